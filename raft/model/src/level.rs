@@ -1,7 +1,7 @@
 //! Cluster feature levels: members of different releases use only features that all of them support.
 
 /// Feature level of this build: the highest that any of its features needs.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// Feature level from which members run virtual machines. A member downgraded to an earlier release could not manage
 /// them.
@@ -25,3 +25,6 @@ pub const VOLUMES_LEVEL: u32 = 4;
 
 /// Feature level from which containers run while they are moved.
 pub const LIVE_LEVEL: u32 = 5;
+
+/// Feature level from which virtual machines can have PCI and USB devices of their member, and hardware for old systems.
+pub const HARDWARE_LEVEL: u32 = 6;
