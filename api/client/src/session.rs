@@ -82,7 +82,14 @@ impl Session {
             Streams::Terminal(socket) => {
                 let (mut sink, mut source) = (*socket).split();
                 let inputs = pump::send(input, &mut sink);
-                drive(inputs, control, pump::receive(&mut source, output), client.wait(&operation)).await
+                let outputs = async {
+                    match pump::receive(&mut source, output).await {
+                        // A terminal may lose its connection because the program has ended.
+                        Err(Error::Transport { .. }) => Ok(()),
+                        ended => ended,
+                    }
+                };
+                drive(inputs, control, outputs, client.wait(&operation)).await
             }
             Streams::Pipes(sockets) => {
                 let [stdin, stdout, stderr] = *sockets;
@@ -112,8 +119,13 @@ async fn drive(
 ) -> Result<Operation> {
     let main = async {
         match outputs.await {
-            // The connection may have been lost because the program has ended or failed: the operation has its result.
-            Ok(()) | Err(Error::Transport { .. }) => ended.await,
+            Ok(()) => ended.await,
+            // The connection may have been lost because the program has failed. If it has not, a script would take a part of its
+            // output for the whole.
+            Err(lost @ Error::Transport { .. }) => match ended.await? {
+                ended if matches!(crate::exit_code(&ended), Ok(0)) => Err(lost),
+                ended => Ok(ended),
+            },
             Err(error) => Err(error),
         }
     };
@@ -158,4 +170,22 @@ pub(crate) fn socket_path(operation: &Operation, name: &str) -> Result<String> {
     let secret = fds.and_then(|fds| fds.get(name)).and_then(serde_json::Value::as_str);
     let secret = secret.ok_or_else(|| Error::protocol("attach", format!("the operation has no socket {name:?}")))?;
     Ok(Path::of("operations").segment(&operation.id).segment("websocket").with("secret", secret).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_program_whose_output_was_cut_off_has_not_succeeded() {
+        let ends_with = async |code: i32| {
+            let lost = async { Err(Error::transport("stream", std::io::Error::other("reset"))) };
+            let ended = json!({"status": "Success", "status_code": 200, "metadata": {"return": code}});
+            drive(pending(), pending(), lost, async { Ok(serde_json::from_value(ended).unwrap()) }).await
+        };
+        assert!(matches!(ends_with(0).await, Err(Error::Transport { .. })));
+        assert_eq!(crate::exit_code(&ends_with(3).await.unwrap()).unwrap(), 3);
+    }
 }

@@ -36,6 +36,11 @@ impl Fd {
         }
     }
 
+    /// Reads what the kernel has now, also if the runtime has not heard of it yet; 0 if there is nothing.
+    pub(crate) fn read_now(&self, buffer: &mut [u8]) -> usize {
+        nix::unistd::read(self.0.as_fd(), buffer).unwrap_or(0)
+    }
+
     /// Writes all of `bytes`.
     pub(crate) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {

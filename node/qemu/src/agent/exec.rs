@@ -127,7 +127,11 @@ pub(super) async fn start(
             let signal = pump::control(control, receiver).await;
             ended(&client, &operation.id).await?.code(signal)
         };
-        let code = Box::pin(streams.run(end)).await;
+        let code = match Box::pin(streams.run(end)).await {
+            // A script would take the part for the whole.
+            (Ok(0), false) => Err(Error::failed("read the output", "the connection broke before its end")),
+            (code, _) => code,
+        };
         sender.send_replace(Some(code.map_err(|error| chain(&error))));
     });
     Ok((io, Box::new(Process { id, requests, code, _task: task })))

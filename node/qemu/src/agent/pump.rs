@@ -69,18 +69,22 @@ impl Streams {
         Ok((GuestIo::Pipes { stdin, stdout, stderr }, streams))
     }
 
-    /// Runs until all output is copied and the process has ended. The end of its input ends nothing.
-    pub(super) async fn run<T>(self, end: impl Future<Output = T>) -> T {
+    /// Runs until all output is copied and the process has ended. The end of its input ends nothing. Also returns whether
+    /// the output is complete, as far as pipes tell.
+    pub(super) async fn run<T>(self, end: impl Future<Output = T>) -> (T, bool) {
         match self {
             Streams::Terminal(local, socket) => {
                 let (input, output) = local.into_split();
                 let (mut sink, source) = socket.split();
                 // The agent reports the end only after this socket is closed.
                 let moved = async move { while_running(receive(source, output), send(input, &mut sink)).await };
-                tokio::join!(end, moved).0
+                (tokio::join!(end, moved).0, true)
             }
             Streams::Pipes { stdin: (input, mut sink), outputs: [(output, stdout), (errors, stderr)] } => {
-                let ended = async { tokio::join!(end, receive(stdout, output), receive(stderr, errors)).0 };
+                let ended = async {
+                    let (ended, output, errors) = tokio::join!(end, receive(stdout, output), receive(stderr, errors));
+                    (ended, output && errors)
+                };
                 while_running(ended, send(input, &mut sink)).await
             }
         }
@@ -113,20 +117,25 @@ async fn send(mut input: impl AsyncRead + Unpin, sink: &mut (impl Sink<Message> 
     }
 }
 
-/// Writes what arrives until its end, or until the reader is gone: the process notices that by its closed socket.
-async fn receive(mut source: impl Stream<Item = Result<Message, Error>> + Unpin, mut output: impl AsyncWrite + Unpin) {
+/// Writes what arrives until its end, or until the reader is gone: the process notices that by its closed socket. Returns
+/// false if the connection breaks before that.
+async fn receive(
+    mut source: impl Stream<Item = Result<Message, Error>> + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+) -> bool {
     while let Some(Ok(message)) = source.next().await {
         let written = match message {
             Message::Binary(bytes) => output.write_all(&bytes).await,
-            Message::Text(text) if text.is_empty() => return,
+            Message::Text(text) if text.is_empty() => return true,
             Message::Text(text) => output.write_all(text.as_bytes()).await,
-            Message::Close(_) => return,
+            Message::Close(_) => return true,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => Ok(()),
         };
         if written.is_err() {
-            return;
+            return true;
         }
     }
+    false
 }
 
 /// Forwards requests until the agent closes the socket, which says that the process has ended. (If we close it, the
@@ -176,7 +185,9 @@ mod tests {
         send(input.as_slice(), &mut host).await;
         host.send(Message::binary("more")).await.unwrap();
         let mut output = Vec::new();
-        receive(&mut guest, &mut output).await;
+        assert!(receive(&mut guest, &mut output).await);
         assert!(output == input);
+        drop(host);
+        assert!(!receive(&mut guest, &mut output).await, "the end of what follows is missing");
     }
 }
