@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use basalt_api::port::{LiveCpuTime, LiveDisk, LiveFileSystem, LiveInterface, LiveState};
 use basalt_driver::{DiskUsage, FileSystemUsage, GuestStatus, InstanceDriver, Link, Links, Measured, State};
 use basalt_model::device::Device;
+use basalt_model::instance::Kind;
 use basalt_model::{InstanceId, Mac, Timestamp};
 use futures_util::{FutureExt, StreamExt};
 
@@ -18,7 +19,8 @@ use crate::agent::device::{self, nic};
 const PERIOD: Duration = Duration::from_secs(10);
 const EARLY: Duration = Duration::from_millis(500);
 const EARLY_FOR: Duration = Duration::from_secs(15);
-/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies.
+/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is also the
+/// shortest one of a virtual machine, which spends its own CPU time on each answer.
 const BOOTING: Duration = Duration::from_secs(2);
 const BOOTING_FOR: Duration = Duration::from_secs(180);
 /// How often disk usage of volumes is measured, at most. Some pools have to look at each file for that, so it is rarer for
@@ -34,7 +36,8 @@ struct Sample {
     pid: u32,
     started_at: Timestamp,
     first_seen: Instant,
-    taken: Option<Instant>,
+    /// When it was last measured, and the shortest interval for its kind.
+    taken: Option<(Instant, Duration)>,
     /// When disk usage was last measured, and how long that took.
     disk_taken: Option<(Instant, Duration)>,
     live: LiveState,
@@ -98,7 +101,7 @@ impl Samples {
                 true if age < BOOTING_FOR => BOOTING,
                 true | false => PERIOD,
             };
-            sample.taken.is_none_or(|taken| now.duration_since(taken) >= period)
+            sample.taken.is_none_or(|(taken, shortest)| now.duration_since(taken) >= period.max(shortest))
         };
         let disk = |sample: &Sample| {
             let period = |took: Duration| DISK_PERIOD.max(took.saturating_mul(DISK_REST));
@@ -108,7 +111,7 @@ impl Samples {
     }
 
     /// Keeps what was measured. `disk` is how long its disk took; `None` if that was left out.
-    fn keep(&self, id: InstanceId, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
+    fn keep(&self, id: InstanceId, kind: Kind, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
         let mut samples = self.lock();
         let sample = samples.get_mut(&id)?;
         let (disk_used, disk_total) = match disk {
@@ -117,7 +120,7 @@ impl Samples {
         };
         sample.live = LiveState { pid: sample.pid, started_at: sample.started_at, disk_used, disk_total, ..measured };
         let now = Instant::now();
-        sample.taken = Some(now);
+        sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOTING } else { EARLY }));
         sample.disk_taken = disk.map(|took| (now, took)).or(sample.disk_taken);
         Some(sample.live.clone())
     }
@@ -193,7 +196,7 @@ impl Agent {
             downtime: downtime::known(ctx, id),
             ..LiveState::default()
         };
-        ctx.samples.keep(id, live, disk_took)
+        ctx.samples.keep(id, instance.spec.kind, live, disk_took)
     }
 
     async fn disk(&self, view: &basalt_model::StateView, instance: &basalt_model::instance::Instance) -> (u64, u64) {
