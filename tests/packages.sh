@@ -15,8 +15,10 @@ qemu=qemu-system-x86
 release=$(. /etc/os-release && echo "${VERSION_CODENAME:-}")
 spice=qemu-system-modules-spice
 case $release,$qemu in bookworm,*/backports) spice=$spice/backports ;; bookworm,*) spice= ;; esac
+# Debian 13 and later have a package for what serves folders to them.
+folders=$([ "$release" = bookworm ] || echo virtiofsd)
 # For virtual machines, and for building their small image. Not in `run` either.
-vm="$qemu $spice qemu-utils ovmf swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools xz-utils zstd"
+vm="$qemu $spice $folders qemu-utils ovmf genisoimage swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools syslinux syslinux-common xz-utils zstd"
 test="$ovn bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools"
 bench="etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
@@ -50,8 +52,13 @@ crate=
 if [[ " $* " == *" vm "* && ! -e /dev/vhost-vsock ]] && ! command -v vhost-device-vsock >/dev/null; then
     crate=vhost-device-vsock@0.3.0
 fi
-[ -n "$missing$backports$crate" ] || exit 0
-[ "$(id -u)" = 0 ] || { echo "missing packages, which only root can install:$missing$backports $crate" >&2; exit 1; }
+# Serves folders to virtual machines. Debian 12 has it only in its own QEMU, not in that of its backports.
+virtiofsd=
+if [[ " $* " == *" vm "* && $release,$qemu == bookworm,*/backports ]] && ! command -v virtiofsd >/dev/null; then
+    virtiofsd=usr/lib/qemu/virtiofsd
+fi
+[ -n "$missing$backports$crate$virtiofsd" ] || exit 0
+[ "$(id -u)" = 0 ] || { echo "missing packages, which only root can install:$missing$backports $crate ${virtiofsd##*/}" >&2; exit 1; }
 
 # Keeps the packages from starting services. An existing policy of the machine is not changed.
 policy=/usr/sbin/policy-rc.d
@@ -76,7 +83,7 @@ add_backports() {
 
 export DEBIAN_FRONTEND=noninteractive
 [ -z "$backports" ] || [ "$release" != bookworm ] || add_backports
-[ -z "$missing$backports" ] || apt-get -q update
+[ -z "$missing$backports$virtiofsd" ] || apt-get -q update
 if [ -n "$missing" ]; then
     echo "installing:$missing"
     apt-get -q -y --no-install-recommends install $missing
@@ -87,6 +94,13 @@ if [ -n "$backports" ]; then
     suite=$([ "$release" != bookworm ] || echo "-t $release-backports")
     # If they are not available, the tests that need them are skipped.
     apt-get -q -y --no-install-recommends $suite install $backports || echo "not available:$backports" >&2
+fi
+if [ -n "$virtiofsd" ]; then
+    echo "installing: virtiofsd"
+    scratch=$(mktemp -d)
+    (cd "$scratch" && apt-get -q -o APT::Sandbox::User=root download qemu-system-common/bookworm && dpkg-deb -x ./*.deb .)
+    install "$scratch/$virtiofsd" /usr/local/bin
+    rm -r "$scratch"
 fi
 if [ -n "$crate" ]; then
     echo "installing: $crate"

@@ -36,7 +36,8 @@ pub fn containers() -> Missing {
 
 /// Virtual machines (emulated if there is no KVM) and the tools that build their small image.
 pub fn machines() -> Missing {
-    let programs = ["qemu-system-x86_64", "qemu-img", "depmod", "cpio", "mkfs.vfat", "mcopy", "mkfs.ext4", "sfdisk"];
+    let programs =
+        ["qemu-system-x86_64", "qemu-img", "depmod", "cpio", "mkfs.vfat", "mcopy", "mkfs.ext4", "sfdisk", "syslinux"];
     let found = |path: &str| std::path::Path::new(path).exists();
     containers()
         .or_else(|| missing_program(&programs))
@@ -66,7 +67,7 @@ pub fn moving_machines() -> Missing {
 /// A machine that is emulated, and the tools that make it.
 pub fn emulation() -> Missing {
     let root = if host::is_root() { None } else { Some("the machine's disk can only be made by root".into()) };
-    root.or_else(|| missing_program(&["qemu-system-x86_64", "mmdebstrap", "mkfs.ext4", "cpio", "busybox", "strip"]))
+    root.or_else(|| missing_program(&["qemu-system-x86_64", "mmdebstrap", "mkfs.ext4", "cpio", "busybox", "modprobe"]))
 }
 
 /// OVN from Debian's packages, on the userspace datapath.

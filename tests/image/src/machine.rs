@@ -1,5 +1,6 @@
 //! A small image of a virtual machine: the busybox of the container image below Debian's kernel. It starts by UEFI with
-//! secure boot on, asks for an address on `enp5s0`, runs the host's agent, and has a shell on its serial console.
+//! secure boot on, or by a BIOS, asks for an address on `enp5s0`, runs the host's agent, and has a shell on its serial
+//! console.
 //!
 //! Making one takes some ten seconds of CPU time, and the first time a download of 70 MB from a Debian mirror. So both
 //! the packages and the image are cached in [`CACHE`]; a changed recipe makes a new image.
@@ -41,7 +42,7 @@ const RULES: &str = "  /etc/hostname:\n    when: [create, copy, rename]\n    tem
 const HOSTNAME: &[u8] = b"{{ instance.name }}\n";
 
 /// Debian's packages with the programs that `make.sh` runs.
-const PACKAGES: &str = "cpio dosfstools e2fsprogs fdisk kmod mtools qemu-utils";
+const PACKAGES: &str = "cpio dosfstools e2fsprogs fdisk kmod mtools qemu-utils syslinux syslinux-common";
 
 /// Writes the image, a unified tar.gz. Needs root, Debian's apt and [`PACKAGES`].
 ///

@@ -2,6 +2,7 @@
 # make.sh ROOT CACHE IMAGE: packs the folder ROOT, Debian's kernel and what loads it into the disk IMAGE (qcow2).
 #
 #   disk  GPT | EFI partition: shim -> GRUB -> kernel, initrd | root: ROOT and the modules of the kernel
+#         boot code for a BIOS -> SYSLINUX ----^
 #
 # Shim, GRUB and kernel are as Debian signed them, so the disk starts with secure boot on. No mount and no loop device
 # is needed. CACHE keeps the packages for the next time.
@@ -34,8 +35,8 @@ for applet in $("$root/bin/busybox" --list); do [ -e "$root/bin/$applet" ] || ln
 ln -s ../bin/busybox "$root/sbin/modprobe" # the kernel's own calls
 
 # What the root disk may hang on.
-boot="virtio_pci virtio_scsi virtio_blk nvme sd_mod ext4"
-rest="virtio_net virtio_console virtio_balloon virtio_rng virtio_mem vmw_vsock_virtio_transport 9p 9pnet_virtio virtiofs
+boot="virtio_pci virtio_scsi virtio_blk nvme ahci sd_mod ext4"
+rest="virtio_net e1000 e1000e virtio_console virtio_balloon virtio_rng virtio_mem vmw_vsock_virtio_transport 9p 9pnet_virtio virtiofs
     button evdev efivarfs sr_mod isofs vfat nls_ascii nls_cp437 xhci_pci usb_storage uas usbhid tpm_crb"
 modules $boot $rest | while read -r file; do install -D -m 644 "$file" "$root/${file#"$debian/"}"; done
 cp "$debian/lib/modules/$version"/modules.{builtin,order} "$root/lib/modules/$version/"
@@ -55,11 +56,14 @@ done >"$initrd/modules/order"
 esp=32 size=256
 truncate -s ${esp}M "$work/esp"
 mkfs.vfat -n ESP "$work/esp" >"$work/log"
+sed -n 's|^linux \(.*\)|DEFAULT \1 initrd=/initrd.img|p' "$guest/grub.cfg" >"$work/syslinux.cfg"
+syslinux --install "$work/esp"
 mmd -i "$work/esp" ::EFI ::EFI/BOOT ::EFI/debian
 while read -r from to; do mcopy -i "$work/esp" "$from" "::$to"; done <<END
 $debian/usr/lib/shim/shimx64.efi.signed EFI/BOOT/BOOTX64.EFI
 $debian/usr/lib/grub/x86_64-efi-signed/grubx64.efi.signed EFI/BOOT/grubx64.efi
 $guest/grub.cfg EFI/debian/grub.cfg
+$work/syslinux.cfg syslinux.cfg
 $debian/boot/vmlinuz-$version vmlinuz
 $work/initrd.img initrd.img
 END
@@ -68,9 +72,10 @@ mkfs.ext4 -q -L root -m 0 -E assume_storage_prezeroed=1 -d "$root" "$work/root"
 truncate -s $((1 + esp + size + 1))M "$work/disk"
 sfdisk -q "$work/disk" <<END
 label: gpt
-start=1MiB, size=${esp}MiB, type=U
+start=1MiB, size=${esp}MiB, type=U, attrs=LegacyBIOSBootable
 start=$((1 + esp))MiB, size=${size}MiB, type=L
 END
+dd if=/usr/lib/syslinux/mbr/gptmbr.bin of="$work/disk" conv=notrunc status=none
 dd if="$work/esp" of="$work/disk" bs=1M seek=1 conv=notrunc,sparse status=none
 dd if="$work/root" of="$work/disk" bs=1M seek=$((1 + esp)) conv=notrunc,sparse status=none
 qemu-img convert -c -O qcow2 "$work/disk" "$image"
