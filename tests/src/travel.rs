@@ -43,7 +43,9 @@ pub fn launch_machine(bed: &Testbed, name: &str, home: &Node, options: &[&str]) 
 /// # Errors
 /// If it does not.
 pub fn wait_for_agent(node: &Node, name: &str) -> Result<()> {
-    let responds = || node.basalt(&["exec", name, "--", "true"]).map(|_| true);
+    // Not with the client: starting that program again and again would slow down the guest.
+    let (api, body) = (node.api(), json!({"command": ["true"], "wait-for-websocket": false}));
+    let responds = || api.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| true);
     wait::until_true(&format!("the agent of {name} responds"), BOOT, responds)
         .inspect_err(|_| eprintln!("{}", machines::describe(node)))
 }

@@ -16,18 +16,22 @@ pub(super) const SAVED: &str = "saved ";
 /// Makes its first argument the counter, and has the guest's init start it.
 const INSTALL: &str = "printf %s \"$0\" > /root/counter; printf %s \"$1\" >> /etc/inittab; sync; kill -HUP 1";
 
+/// Most of what a move costs is its memory and the questions to its agent, and half of what a boot costs is UEFI.
+const SMALL: [&str; 4] =
+    ["-climits.memory=192MiB", "-csecurity.agent.metrics=false", "-csecurity.csm=true", "-csecurity.secureboot=false"];
+
 /// Everything that the counter has written. The guest's agent answers again some time after a move.
 pub(super) fn counted(node: &Node) -> Result<String> {
-    node.basalt(&["exec", "v1", "--", "cat", "/root/count"])
+    wait::until("the agent of v1 responds", BOOT, || node.basalt(&["exec", "v1", "--", "cat", "/root/count"]).map(Some))
 }
 
 /// Three nodes, with a virtual machine `v1` that counts.
 pub(super) fn counting() -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
     let node = &bed.nodes[0];
-    launch_machine(&bed, "v1", node, &[])?;
+    launch_machine(&bed, "v1", node, &SMALL)?;
     wait_for_agent(node, "v1")?;
-    let program = counter::program(&format!("echo {SAVED}$n $run > /dev/ttyS0"), "0.1");
+    let program = counter::program(&format!("echo {SAVED}$n $run > /dev/ttyS0"), "0.3");
     node.basalt(&["exec", "v1", "--", "sh", "-c", INSTALL, &program, counter::INIT])?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(last(&counted(node)?)? > 0))?;
     Ok(bed)
@@ -45,7 +49,7 @@ fn a_machine_keeps_its_memory() {
     // Its new home copies the disk once. All further rounds are made while it runs, and not in the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((home(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
-    let after = wait::until("the agent of v1 responds", BOOT, || counted(second).map(Some)).unwrap();
+    let after = counted(second).unwrap();
     assert_eq!(run(&after), run(&before), "the counter has started anew");
     wait::until_true("the counter goes on", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
     // Here, as another machine would take long to boot.

@@ -55,7 +55,7 @@ impl<'a> Outcome<'a> {
     /// Waits until the instance runs on at the home that the user was told, and nowhere else is anything of it.
     pub(super) fn settles(&self) -> Result<()> {
         let settled = || -> Result<()> {
-            self.subject.runs_on(self.asked, self.was_killed())?;
+            self.subject.runs_on(self.home(), self.asked, self.was_killed())?;
             self.subject.is_alone()?;
             let home = home(&self.asked.api(), self.subject.name())?;
             ensure!(home == self.home().name, "its home is {home}, not {}", self.home().name);
@@ -67,9 +67,9 @@ impl<'a> Outcome<'a> {
     /// Checks that it has everything that it had saved, of which these are some lines, the first one from before the fault.
     pub(super) fn has_kept(&self, saved: &[String]) -> Result<()> {
         let written = self.subject.written(self.asked)?;
-        last(&written)?;
+        let end = last(&written)?;
         let lost = saved.iter().find(|line| !written.lines().any(|written| written == *line));
-        ensure!(lost.is_none(), "{lost:?} was saved, and is lost after {:?}", self.told);
+        ensure!(lost.is_none(), "{lost:?} was saved, and is lost after {:?}: the file ends with {end}", self.told);
         self.subject.is_whole(self.home())?;
         let first = saved.first().context("it has saved nothing meanwhile")?;
         let keeps_memory = self.subject.kind == Kind::VirtualMachine && !self.was_killed();

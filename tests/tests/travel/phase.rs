@@ -59,7 +59,8 @@ impl Phase {
     pub(super) fn room(self, kind: Kind) -> Duration {
         Duration::from_millis(match (self, kind) {
             (Phase::Accepted, _) => 0,
-            (Phase::FirstCopy | Phase::Stopping | Phase::Memory | Phase::Arrived, _) => 500,
+            (Phase::FirstCopy | Phase::Stopping | Phase::Arrived, _) => 500,
+            (Phase::Memory, _) => 300,
             // The container starts.
             (Phase::Committed, Kind::Container) => 200,
             (Phase::LaterCopies, _) => 50,

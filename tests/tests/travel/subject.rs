@@ -12,7 +12,6 @@ use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel::{BOOT, home};
 use basalt_tests::{census, wait};
 
-use crate::counter::last;
 use crate::{live, machine};
 
 /// How much of a file is read to find its last line.
@@ -95,15 +94,16 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Waits until it counts on. If it has ended, its user starts it again.
-    pub(super) fn runs_on(&self, through: &Node, has_ended: bool) -> Result<()> {
+    /// Waits until it counts on at its `home`. If it has ended, its user starts it again.
+    pub(super) fn runs_on(&self, home: &Node, through: &Node, has_ended: bool) -> Result<()> {
         let (api, mut before) = (through.api(), None);
         wait::until_true("it runs on", BOOT, || {
             if has_ended && api.status(self.name())? != "Running" {
                 api.act(self.name(), "start", false)?;
             }
-            let now = last(&self.written(through)?)?;
-            Ok(now > *before.get_or_insert(now))
+            // Not by asking the guest: each call takes a second of an emulated processor.
+            let now = self.saved(home).context("it has saved nothing there")?;
+            Ok(now != *before.get_or_insert_with(|| now.clone()))
         })
     }
 
