@@ -80,6 +80,8 @@ pub(crate) fn means_no_member(view: &StateView, parameter: &str, value: &str) ->
 /// Supported API extensions, under the names used by LXD and Incus. Clients choose the features to offer from this
 /// list, so it contains only what works.
 pub(crate) const EXTENSIONS: &[&str] = &[
+    "agent_config_drive",
+    "agent_nic_config",
     "api_filtering",
     "backup_compression",
     "backup_compression_algorithm",
@@ -214,6 +216,7 @@ pub(crate) const EXTENSIONS: &[&str] = &[
     "networks_all_projects",
     "operations_get_query_all_projects",
     "patch",
+    "pci_device_type",
     "profile_usedby",
     "profiles_all_projects",
     "project_access",

@@ -14,7 +14,7 @@ mod vain_failover;
 use std::collections::BTreeMap;
 
 use basalt_model::architecture::kernel_name;
-use basalt_model::device::{self, Device};
+use basalt_model::device::{self, Device, Passthrough};
 use basalt_model::instance::Kind;
 use basalt_model::keys::{self, Entry, InvalidKey, instance};
 use basalt_model::{ClusterState, ProfileName, ProjectName, StateView};
@@ -203,7 +203,9 @@ fn place(device: Device) -> Option<(&'static str, String)> {
         Device::Unix(file) => Some((keys::unix::PATH.name(), file.path)),
         Device::Root(_) => Some((keys::disk::PATH.name(), "/".to_owned())),
         Device::Tpm => Some((keys::tpm::TYPE.name(), "tpm".to_owned())),
-        Device::Drive(_) | Device::Proxy(_) | Device::None => None,
+        Device::Passthrough(Passthrough::Pci(address)) => Some((keys::pci::ADDRESS.name(), address.to_string())),
+        Device::Drive(drive) if drive.is_for_agent() => Some((keys::disk::SOURCE.name(), drive.source)),
+        Device::Drive(_) | Device::Proxy(_) | Device::Passthrough(_) | Device::None => None,
     }
 }
 

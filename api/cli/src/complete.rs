@@ -28,7 +28,16 @@ use crate::target::{self, Last};
 const DEADLINE: Duration = Duration::from_secs(2);
 
 const SERVER: Objects = &["server"];
-const DEVICE: Objects = &["device-disk", "device-nic", "device-proxy", "device-tpm", "device-unix-char-block"];
+const DEVICE: Objects = &[
+    "device-disk",
+    "device-gpu",
+    "device-nic",
+    "device-pci",
+    "device-proxy",
+    "device-tpm",
+    "device-unix-char-block",
+    "device-usb",
+];
 
 /// Commands that take configuration keys, themselves or in their subcommands, and the objects with these keys. Other
 /// groups of commands are named like their object: `network address-set` takes the keys of `network_address_set`.

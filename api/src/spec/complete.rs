@@ -2,10 +2,12 @@
 //!
 //! A spec often replaces the `present` one. What stays the same is not checked, as in [`Given`](super::Given).
 
-use basalt_model::device;
+use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
+use basalt_model::level::HARDWARE_LEVEL;
 use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::restriction::check_machine_folders;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 use rand::Rng;
@@ -36,7 +38,7 @@ pub(crate) fn complete(
     }
     let parsed = view.parsed_devices(project, &spec);
     if present.is_none_or(|present| (&present.devices, &present.profiles) != (&spec.devices, &spec.profiles)) {
-        check_engine(&spec, devices)?;
+        check_engine(view, project, &spec, devices)?;
         own_places(clash::without_hidden(parsed.clone(), &spec.devices), &spec.devices, devices)?;
         clash::check(view, project, &spec, present)?;
         nat::check(view, project, &spec, devices)?;
@@ -87,10 +89,20 @@ fn replaced(present: Option<&Spec>) -> (&Map, &Devices) {
 ///
 /// # Errors
 /// Names the device and the key at fault.
-fn check_engine(spec: &Spec, present: &Devices) -> Result<(), Error> {
+fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
     for (name, properties) in changed(&spec.devices, present) {
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
         device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
+        if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
+            let allowed = match state.feature_level < HARDWARE_LEVEL {
+                true => {
+                    Err("some members run a release that gives no folders to virtual machines: upgrade them first"
+                        .into())
+                }
+                false => check_machine_folders(state, project),
+            };
+            allowed.map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
+        }
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Devices that keep the memory of a virtual machine from being saved, although `migration.stateful` wants that: folders that
 //! others see, disks that would not match it after a while, and hardware whose state is not saved.
 
-use basalt_model::device::{self, Device, DiskBus, DiskIo, is_usb_interface};
+use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::instance::MIGRATION_STATEFUL;
 use basalt_model::profile::Profile;
@@ -50,16 +50,24 @@ fn obstacles(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Ob
         return Vec::new();
     }
     let devices = state.expanded_devices(project, spec).into_iter();
-    devices.filter_map(|(name, properties)| Some((name, remedy(state, project, &properties)?))).collect()
+    devices
+        .filter_map(|(name, properties)| {
+            let is_own = spec.devices.contains_key(&name);
+            Some((name, remedy(state, project, &properties, is_own)?))
+        })
+        .collect()
 }
 
-fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map) -> Option<&'static str> {
-    if DiskIo::of(properties).bus == DiskBus::Nvme || is_usb_interface(properties) {
+fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own: bool) -> Option<&'static str> {
+    if DiskIo::of(properties).bus == DiskBus::Nvme || NicBus::of(properties) == NicBus::Usb {
         return Some("choose another io.bus");
     }
     let (folder, disk) = ("have no folders that others see", "set readonly=true");
     match device::parse(properties).ok()? {
         Device::Tpm => Some("have no TPM"),
+        Device::Passthrough(_) => Some("have no hardware of the member"),
+        // Those of profiles are for containers.
+        Device::Mount(_) => is_own.then_some(folder),
         Device::Drive(drive) => (!drive.readonly).then_some(disk),
         Device::Volume(volume) => {
             let found = state.volumes_named(&volume.pool, project, &volume.volume).next();
@@ -69,7 +77,7 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map) -> Opti
                 Some(Content::Iso) | None => None,
             }
         }
-        Device::Root(_) | Device::Mount(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,
+        Device::Root(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,
     }
 }
 
@@ -113,6 +121,8 @@ mod tests {
             (&nvme[..], "another io.bus"),
             (&[("type", "nic"), ("io.bus", "usb")], "another io.bus"),
             (&[("type", "tpm")], "no TPM"),
+            (&[("type", "gpu")], "no hardware of the member"),
+            (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "no folders that others see"),
         ] {
             let why = check(&machine(&wanted, device), None).unwrap_err().to_string();
             assert!(why.ends_with(remedy), "{why}");

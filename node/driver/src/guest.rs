@@ -1,10 +1,11 @@
 //! Values exchanged with drivers: what a guest should be, and what was found of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use basalt_model::device::{self, DiskIo, DiskLimits, FileKind, Ipvlan, MountOptions, Vlans};
+use basalt_model::device::{self, DiskIo, DiskLimits, FileKind, Ipvlan, MountOptions, NicBus, Passthrough, Vlans};
+use basalt_model::hardware::Nodes;
 use basalt_model::id_map::HostIds;
 use basalt_model::{Epoch, Generation, InstanceId, Mac, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -267,8 +268,18 @@ pub struct Machine {
     pub disk_limits: BTreeMap<String, DiskLimits>,
     /// How it is connected to its disks, by device, if not in the usual way. The root disk counts as `root` here, too.
     pub disk_io: BTreeMap<String, DiskIo>,
-    /// Interfaces that it has on USB. It has all others on virtio.
-    pub usb_interfaces: BTreeSet<String>,
+    /// What it sees its interfaces as, by device, if not as virtio.
+    pub nic_buses: BTreeMap<String, NicBus>,
+    /// Whether its agent gives interfaces their [names](Nic::name).
+    pub names_interfaces: bool,
+    /// The device that is a CD with its agent, if it has one.
+    pub agent_cd: Option<String>,
+    /// Hardware that it takes from the host, by device.
+    pub passthrough: BTreeMap<String, Passthrough>,
+    /// Whether it has an IOMMU of its own.
+    pub iommu: bool,
+    /// The NUMA nodes of the host that it is confined to.
+    pub nodes: Option<Nodes>,
     /// The device that is its TPM, if it has one.
     pub tpm: Option<String>,
     /// Devices to boot from, the highest number first. That of the root disk, which counts as `root`, is 0 if missing.

@@ -16,6 +16,7 @@
 //! **Failure.** [`Error::Absent`] says that no agent answers: the guest has none, or it has not started yet.
 
 mod calls;
+pub(crate) mod cd;
 mod client;
 mod error;
 mod exec;
@@ -38,8 +39,8 @@ pub use error::Error;
 pub use keys::{Identity, Keys};
 pub use port::{Port, probe_port};
 pub use share::{
-    METADATA, Mount, Share, ShareError, Templates, mark_templates_written, program, read_access, write_access,
-    write_mounts,
+    METADATA, Mount, NamedInterface, Share, ShareError, Templates, mark_templates_written, program, read_access,
+    write_access, write_mounts,
 };
 pub use state::{Address, Counters, Cpu, CpuSeconds, Disk, FileSystem, Interface, Memory, Metrics, Server, State};
 

@@ -11,6 +11,7 @@ mod guest_api;
 mod limits;
 mod merge;
 mod migrate;
+mod nodes;
 mod plug;
 mod quiesce;
 mod recorded;
@@ -44,7 +45,7 @@ use tokio::sync::{OnceCell, mpsc};
 use crate::accelerator::{self, Accelerator};
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState, Stop};
-use crate::{QemuOptions, console};
+use crate::{QemuOptions, console, passthrough};
 use contact::Sought;
 use discover::MachineRecord;
 use events::Listeners;
@@ -261,7 +262,7 @@ impl InstanceDriver for QemuDriver {
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.stamp(id)? else { return Ok(None) };
         let found = self.status(&stamp, !self.locks.is_locked(id)).await?;
-        if found.state != State::Stopped || !self.group(id).exists() {
+        if found.state != State::Stopped || !(self.group(id).exists() || passthrough::is_held_by(id)) {
             return Ok(Some(found));
         }
         // The guest ended by itself, unless another operation has just started it again.

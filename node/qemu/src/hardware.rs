@@ -6,10 +6,11 @@
 //!          -- port2  9p: the share `config`, from which the agent is installed
 //!          -- port3  graphics
 //!          -- port4  the first NIC: `enp5s0`, as public images expect it; the others behind it
-//!          -- folders of the host, by virtiofs; disks on virtio-blk and NVMe
+//!          -- folders of the host, by virtiofs; disks on virtio-blk and NVMe; PCI devices of the host
 //!          -- free ports, for devices that are plugged in later
 //!          -- port-vsock  vsock, where a program carries it
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
+//!          -- 1f  SATA: six disks and CDs, for systems without other drivers
 //! ```
 //! A machine that has run before has the same as then: see [`Recorded`].
 
@@ -74,6 +75,8 @@ pub(crate) struct Setup<'a> {
     /// Whether QEMU serves the screen, with SPICE.
     pub(crate) serves_screen: bool,
     pub(crate) devices: &'a Devices,
+    /// The NUMA nodes of the host that have its memory; none for any.
+    pub(crate) nodes: &'a [u32],
     /// Whether the machine comes from another host, and waits for its memory.
     pub(crate) arrives: bool,
 }
@@ -127,6 +130,11 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
     let mut out = Arguments::default();
     process(&mut out, guest, setup);
     board(&mut out, guest, machine, setup);
+    if setup.devices.iommu {
+        // Before all devices. To remap interrupts, QEMU has to emulate their controller, instead of the kernel.
+        out.option("-machine", "kernel-irqchip=split");
+        out.option("-device", "intel-iommu,intremap=on,caching-mode=on");
+    }
     out.option("-uuid", machine.uuid.to_string());
     out.device(json!({ "driver": "vmgenid", "guid": machine.generation_id.to_string() }));
     channels(&mut out, setup);
@@ -198,7 +206,7 @@ fn board(out: &mut Arguments, guest: &GuestSpec, machine: &Machine, setup: &Setu
         out.option("-global", "ICH9-LPC.x-smi-cpu-hotplug=off");
         out.option("-global", "ICH9-LPC.x-smi-cpu-hotunplug=off");
     }
-    let mut backend = memory_backend("memory", memory, setup.devices.merges_memory);
+    let mut backend = memory_backend("memory", memory, setup);
     if machine.huge_pages {
         // All of them now: without enough of them, QEMU would be killed later.
         backend["hugetlb"] = true.into();
@@ -294,7 +302,7 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, machine: &Machine) {
     }
     out.function(0, 6, json!({ "driver": "qemu-xhci", "id": "usb", "p2": USB_PORTS, "p3": USB_PORTS }));
     if let Some(headroom) = setup.devices.headroom {
-        headroom.add(out, setup.devices.merges_memory);
+        headroom.add(out, setup);
     }
     let share = escape(&machine.state.join("config").to_string_lossy());
     out.option("-fsdev", format!("local,id=config,path={share},security_model=none,readonly=on"));

@@ -16,7 +16,8 @@
 //! and waits for the one before. A machine runs (`cont`) only once everything it needs is in place; one that a crash
 //! left before that point never ran, and is removed. `machine.json` lists the devices that a running machine can gain
 //! and lose: see `driver::plug`. What a machine keeps from one start to the next is recorded on its own volume: see
-//! `hardware::recorded`. Its memory can be saved there, too: see `driver::migrate::saved`.
+//! `hardware::recorded`. Its memory can be saved there, too: see `driver::migrate::saved`. Hardware that it takes from the
+//! host is claimed until the host has it back: see `passthrough`.
 //!
 //! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
 //!
@@ -31,6 +32,8 @@ mod hardware;
 mod launch;
 mod memory;
 mod network;
+mod numa;
+mod passthrough;
 mod probe;
 mod qmp;
 mod tpm;

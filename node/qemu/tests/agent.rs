@@ -186,8 +186,15 @@ async fn the_agent_of_a_real_guest() {
     let keys = Keys::load_or_make(path).unwrap();
     let rendered = BTreeMap::from([("hostname.tpl".to_owned(), b"tiny1\n".to_vec())]);
     let templates = Some(Templates { metadata: METADATA, rendered: &rendered });
-    let share =
-        Share { program: agent::program().unwrap(), keys: &keys, templates, mounts: &[], has_api: true, owner: (0, 0) };
+    let share = Share {
+        program: agent::program().unwrap(),
+        keys: &keys,
+        templates,
+        mounts: &[],
+        interfaces: &[],
+        has_api: true,
+        owner: (0, 0),
+    };
     share.write(&path.join("config")).unwrap();
     let agent = Agent::new(id, Transport::Socket(path.join("guest")), &keys).unwrap();
     assert!(matches!(agent.server().await, Err(agent::Error::Absent)));

@@ -18,7 +18,8 @@ use basalt_driver::{
     Attachment, Disk, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, GuestStatus, InstanceDriver, Limits,
     Links, Machine, Nic, State, testing,
 };
-use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits};
+use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, NicBus};
+use basalt_model::hardware::Nodes;
 use basalt_model::instance::StopMode;
 use basalt_model::{Epoch, Generation, InstanceId};
 use basalt_qemu::{QemuDriver, QemuOptions};
@@ -97,22 +98,14 @@ impl TestBed {
             files: state.join("files"),
             state,
             firmware: FirmwareKind::Uefi,
-            windows: false,
-            hyper_v: false,
             processors: 1,
-            huge_pages: false,
-            watchdog: false,
-            smbios: Default::default(),
-            merges_memory: false,
-            ignores_agent: false,
             vsock_id: 4242,
             disk_limits: [("root".to_owned(), LIMITS)].into(),
-            disk_io: Default::default(),
-            usb_interfaces: ["eth2".to_owned()].into(),
-            tpm: None,
-            boot_priorities: Default::default(),
-            hardware_version: None,
-            raw: None,
+            nic_buses: [("eth1".to_owned(), NicBus::E1000e), ("eth2".to_owned(), NicBus::Usb)].into(),
+            agent_cd: Some("agent".to_owned()),
+            iommu: true,
+            nodes: Some(Nodes::Balanced),
+            ..Machine::default()
         };
         GuestSpec {
             id: InstanceId(Uuid::new_v4()),
@@ -253,6 +246,13 @@ async fn agent_answers(driver: &QemuDriver, id: InstanceId) {
     }
 }
 
+/// Checks that the agent has come from its CD with the guest's name, and that the guest has an IOMMU.
+async fn has_its_fixtures(driver: &QemuDriver, id: InstanceId) {
+    let script = "hostname; cat /run/agent.cd; cd /sys/firmware/acpi/tables; ls DMAR";
+    let output = testing::run(access(driver), id, testing::request(&["sh", "-c", script]), Vec::new()).await;
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "v1\n/dev/sr0\nDMAR\n", "{output:?}");
+}
+
 /// Gives a running guest its new devices, and waits until a script in it prints `expected`.
 async fn follows(driver: &QemuDriver, guest: &GuestSpec, expected: &str) {
     const SEEN: &str = "ls /sys/class/net | grep -c enp; cat /sys/block/sdb/size 2>/dev/null || echo none";
@@ -322,12 +322,6 @@ async fn folders_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let mut more = guest.clone();
     let (within, path) = ("sub".into(), Some("/srv/files".into()));
     more.disks.push(Disk { device: "files".into(), source, within, path, ..Disk::default() });
-    let programs = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/bin/virtiofsd"];
-    if !programs.iter().any(|program| Path::new(program).exists()) {
-        let refused = driver.prepare(&more).await.unwrap_err();
-        assert!(matches!(&refused, Error::Host(why) if why.contains("no virtiofsd")), "{refused}");
-        return driver.prepare(guest).await.unwrap();
-    }
     let deadline = Instant::now() + BOOT;
     let script = "cat /srv/files/file 2>/dev/null; echo > /srv/files/new && rm /srv/files/new && echo ' written'";
     for (guest, expected) in [(&more, "of the host written\n"), (guest, "")] {
@@ -412,8 +406,7 @@ async fn a_machine_from_start_to_end() {
     assert!(usage.cpu_ns > 0 && usage.memory > 64 << 20 && usage.memory_total == MEMORY, "{usage:?}");
 
     agent_answers(&driver, id).await;
-    let output = testing::run(access(&driver), id, testing::request(&["hostname"]), Vec::new()).await;
-    assert_eq!((output.code, &*output.stdout), (0, &b"v1\n"[..]), "{output:?}");
+    has_its_fixtures(&driver, id).await;
     let Links::Reported { links, processes, measured } = driver.links(id).await.unwrap() else {
         panic!("the host sees none")
     };
@@ -449,7 +442,9 @@ async fn a_machine_from_start_to_end() {
     needs_its_machine_type(&driver, &guest).await;
     guest.start += 1;
     guest.nics.insert(0, nic(1));
-    for (file, bus) in [("a.img", DiskBus::VirtioBlk), ("b.img", DiskBus::Nvme), ("c.iso", DiskBus::Usb)] {
+    for (file, bus) in
+        [("a.img", DiskBus::VirtioBlk), ("b.img", DiskBus::Nvme), ("c.iso", DiskBus::Usb), ("e.iso", DiskBus::Sata)]
+    {
         add_disk(&bed, &mut guest, file, bus);
     }
     machine(&mut guest).firmware = FirmwareKind::Bios;

@@ -10,6 +10,7 @@ use basalt_driver::{DeviceFile, Disk, Nic, Proxy};
 use basalt_model::device::{Device, Root};
 use basalt_model::instance::{Ability, Instance, Kind, Spec};
 use basalt_model::pool::PoolKind;
+use basalt_model::restriction::check_machine_folders;
 use basalt_model::{ClusterState, ProjectName, StateView};
 
 use super::Context;
@@ -70,9 +71,16 @@ pub(super) async fn build(
     for (name, device) in devices {
         let own = instance.spec.devices.contains_key(&name);
         let device = match device {
-            Device::Mount(mount) if !mounts => {
-                disk::drive_with_path(&mount, own).map_or(Device::Mount(mount), Device::Drive)
-            }
+            Device::Mount(mount) if !mounts => match disk::drive_with_path(&mount, own) {
+                Some(drive) => Device::Drive(drive),
+                None if own => {
+                    let allowed = check_machine_folders(view, &instance.project);
+                    allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
+                    Device::Mount(mount)
+                }
+                // Machines that share the profile with containers must not depend on a program that serves folders.
+                None => continue,
+            },
             other => other,
         };
         if let Err(error) = device.check_engine(instance.spec.engine()) {
@@ -86,6 +94,8 @@ pub(super) async fn build(
             Device::Mount(mount) => disk::mount(&name, mount, folders.as_deref()).map(|disk| built.disks.extend(disk)),
             // It needs values that are still to be recorded: see `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
+            // The engine makes it.
+            Device::Drive(drive) if drive.is_for_agent() => Ok(()),
             Device::Drive(drive) => disk::drive(&name, drive, folders.as_deref()).map(|disk| built.disks.extend(disk)),
             Device::Volume(disk) => volume::build(ctx, view, instance, (&name, disk), runs).await.map(|found| {
                 let (disk, files) = found.unzip();
@@ -103,8 +113,8 @@ pub(super) async fn build(
                 built.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
                 Ok(())
             }
-            // The root disk is a volume and part of the guest itself, as is its TPM.
-            Device::Root(_) | Device::Tpm | Device::None => Ok(()),
+            // The root disk is a volume and part of the guest itself, as is the hardware of a machine.
+            Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
         built.lacking.extend(added.err().map(|error| (name, error)));
     }

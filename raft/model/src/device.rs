@@ -6,6 +6,7 @@ mod disk_io;
 mod disk_limits;
 mod mount;
 mod nic;
+mod passthrough;
 mod place;
 mod proxy;
 mod reference;
@@ -20,7 +21,8 @@ pub use disk::{Drive, Mount, Root};
 pub use disk_io::{DiskBus, DiskCache, DiskIo};
 pub use disk_limits::DiskLimits;
 pub use mount::MountOptions;
-pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, Parent, Rates, Routed, Vlans};
+pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, NicBus, Parent, Rates, Routed, Vlans};
+pub use passthrough::{GpuFilter, Passthrough, UsbFilter};
 pub use proxy::{Endpoint, Ports, Proxy, Side, Socket};
 pub use reference::Reference;
 pub use unix::{DeviceFile, FileKind};
@@ -29,7 +31,7 @@ pub(crate) use volume::{is_volume, set_volume};
 
 use crate::instance::{Ability, Engine};
 use crate::keys::{self, Entry, InvalidKey, OptionalKey};
-use crate::level::{LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
 
 type Properties = BTreeMap<String, String>;
 
@@ -45,6 +47,7 @@ pub enum Device {
     Proxy(Proxy),
     /// One that an engine emulates.
     Tpm,
+    Passthrough(Passthrough),
     /// Masks a device of the same name from a profile.
     None,
 }
@@ -64,12 +67,13 @@ impl Device {
         match self {
             Device::Root(root) => vec![Reference::Pool(&root.pool)],
             Device::Mount(mount) => vec![Reference::Path(&mount.source)],
-            Device::Drive(drive) if drive.is_for_cloud_init() => Vec::new(),
+            Device::Drive(drive) if drive.is_for_cloud_init() || drive.is_for_agent() => Vec::new(),
             Device::Drive(drive) => vec![Reference::Path(&drive.source)],
             Device::Volume(disk) => vec![Reference::Pool(&disk.pool), Reference::Volume(&disk.pool, &disk.volume)],
             Device::Nic(nic) => nic.references(),
             Device::Unix(file) => vec![Reference::Path(&file.source)],
             Device::Proxy(proxy) => proxy.references(),
+            Device::Passthrough(_) => vec![Reference::Hardware],
             Device::Tpm | Device::None => Vec::new(),
         }
     }
@@ -82,14 +86,15 @@ impl Device {
     /// Returns the engine ability that the device requires, if not all engines have it.
     fn need(&self) -> Option<&'static Need> {
         match self {
-            Device::Mount(_) => Some(&disk::MOUNT),
             Device::Drive(drive) if drive.is_for_cloud_init() => Some(&disk::FOR_CLOUD_INIT),
+            Device::Drive(drive) if drive.is_for_agent() => Some(&disk::FOR_AGENT),
             Device::Drive(_) | Device::Volume(VolumeDisk { path: None, .. }) => Some(&disk::DRIVE),
             Device::Unix(_) => Some(&unix::FILE),
             Device::Proxy(proxy) => proxy.need(),
             Device::Tpm => Some(&tpm::EMULATED),
+            Device::Passthrough(_) => Some(&passthrough::PLUGGED),
             Device::Nic(nic) => nic.need(),
-            Device::Root(_) | Device::Volume(_) | Device::None => None,
+            Device::Root(_) | Device::Mount(_) | Device::Volume(_) | Device::None => None,
         }
     }
 
@@ -111,10 +116,12 @@ impl Device {
         match self {
             Device::Volume(_) => VOLUMES_LEVEL,
             Device::Drive(drive) if drive.is_for_cloud_init() => LIVE_LEVEL,
+            Device::Drive(drive) if drive.is_for_agent() => HARDWARE_LEVEL,
             Device::Drive(_) | Device::Unix(_) | Device::Proxy(_) => MACHINES_LEVEL,
             Device::Nic(nic) if nic.filter.overrules_mac() => MACHINES_LEVEL,
             Device::Nic(nic) => nic.parent.since(),
             Device::Tpm => LIVE_LEVEL,
+            Device::Passthrough(_) => HARDWARE_LEVEL,
             Device::Root(_) | Device::Mount(_) | Device::None => 0,
         }
     }
@@ -130,6 +137,7 @@ impl Device {
             | Device::Unix(_)
             | Device::Proxy(_)
             | Device::Tpm
+            | Device::Passthrough(_)
             | Device::None => None,
         }
     }
@@ -145,6 +153,7 @@ impl Device {
             | Device::Unix(_)
             | Device::Proxy(_)
             | Device::Tpm
+            | Device::Passthrough(_)
             | Device::None => None,
         }
     }
@@ -160,6 +169,7 @@ impl Device {
             | Device::Unix(_)
             | Device::Proxy(_)
             | Device::Tpm
+            | Device::Passthrough(_)
             | Device::None => None,
         }
     }
@@ -189,6 +199,9 @@ const TYPES: &[Type] = &[
         parse: |properties| unix::parse(FileKind::Character, properties),
     },
     Type { name: "tpm", keys: Some(keys::tpm::TABLE), parse: |_| Ok(Device::Tpm) },
+    Type { name: "pci", keys: Some(keys::pci::TABLE), parse: passthrough::parse_pci },
+    Type { name: "gpu", keys: Some(keys::gpu::TABLE), parse: passthrough::parse_gpu },
+    Type { name: "usb", keys: Some(keys::usb::TABLE), parse: passthrough::parse_usb },
     Type { name: "none", keys: None, parse: |_| Ok(Device::None) },
 ];
 
@@ -249,6 +262,10 @@ pub fn validate(properties: &Properties, present: Option<&Properties>, level: u3
             return Err(wrong);
         }
     }
+    if bus_since(properties) > level {
+        let why = "some members run a release that does not know this value: upgrade them first";
+        return Err(bad(keys::disk::IO_BUS.name(), why));
+    }
     match device.since() > level {
         true => Err(bad("type", "some members run a release that does not know such a device: upgrade them first")),
         false => Ok(device),
@@ -274,9 +291,11 @@ pub fn boot_priority(properties: &Properties) -> Option<u32> {
     }
 }
 
-/// Whether a device is an interface that a virtual machine has on USB.
-pub fn is_usb_interface(properties: &Properties) -> bool {
-    Type::of(properties).is_ok_and(|kind| kind.name == "nic") && keys::nic::IO_BUS.of(properties) == "usb"
+/// Returns the lowest feature level at which all members know the bus of a disk or an interface.
+fn bus_since(properties: &Properties) -> u32 {
+    let is_for_old_systems =
+        DiskIo::of(properties).bus == DiskBus::Sata || matches!(NicBus::of(properties), NicBus::E1000 | NicBus::E1000e);
+    if is_for_old_systems { HARDWARE_LEVEL } else { 0 }
 }
 
 /// Returns the lowest feature level at which all members accept these devices.
@@ -284,7 +303,7 @@ pub(crate) fn since(devices: &BTreeMap<String, Properties>) -> u32 {
     let of = |properties: &Properties| {
         let kind = Type::of(properties).ok()?;
         let keys = properties.keys().filter_map(|key| Some(kind.entry(key)?.since)).max();
-        keys.max(parse(properties).ok().map(|device| device.since()))
+        keys.max(parse(properties).ok().map(|device| device.since().max(bus_since(properties))))
     };
     devices.values().filter_map(of).max().unwrap_or_default()
 }

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod disk;
 mod entry;
 pub mod forward;
+pub mod gpu;
 pub mod instance;
 mod kinds;
 pub mod logical;
@@ -27,12 +28,14 @@ pub mod member;
 mod nearest;
 pub mod nic;
 pub mod parse;
+pub mod pci;
 pub mod pool;
 pub mod project;
 pub mod proxy;
 pub mod tpm;
 pub mod unix;
 pub mod uplink;
+pub mod usb;
 pub mod vault;
 pub mod volume;
 pub mod zone;
@@ -251,8 +254,8 @@ macro_rules! objects {
 }
 
 objects! {
-    instance, cluster, member, bridge, logical, uplink, disk, nic, unix, proxy, tpm, acl, forward, balancer, address_set, zone,
-    zone_record, pool, volume, vault, project
+    instance, cluster, member, bridge, logical, uplink, disk, nic, unix, proxy, tpm, pci, gpu, usb, acl, forward, balancer,
+    address_set, zone, zone_record, pool, volume, vault, project
 }
 
 /// An invalid key, and the reason.

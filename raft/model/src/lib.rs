@@ -27,6 +27,7 @@ pub mod device;
 pub mod evacuation;
 pub mod failover;
 pub mod generation;
+pub mod hardware;
 pub mod id;
 pub mod id_map;
 pub mod identity;

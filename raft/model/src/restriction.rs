@@ -67,6 +67,19 @@ pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
     restricted(project) && word(project, key.name()) == "block"
 }
 
+/// Checks that virtual machines of a project may have folders of their member. Their root user is the member's there, and
+/// could leave programs that run with its rights.
+///
+/// # Errors
+/// Names the restriction.
+pub fn check_machine_folders(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
+    let Some(project) = state.projects.get(project) else { return Ok(()) };
+    match devices::against_host_owners(project) {
+        Some(key) => Err(format!("{key} keeps virtual machines of this project from folders of their member")),
+        None => Ok(()),
+    }
+}
+
 /// Splits a list such as `a,b`; `None` if the project is not restricted or does not set the key.
 fn list<'a>(project: &'a Project, key: &str) -> Option<impl Iterator<Item = &'a str>> {
     let value = project.config.get(key).filter(|v| !v.is_empty() && restricted(project))?;

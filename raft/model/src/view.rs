@@ -176,7 +176,11 @@ impl ClusterState {
             Reference::Volume(pool, volume) => self.volumes_named(pool, project, volume).any(Volume::is_ready),
             Reference::Network(network) => self.network_of(project, network).is_some(),
             Reference::Acl(acl) => self.acls.contains_key(&self.meant(project, acl)),
-            Reference::Bridge(_) | Reference::Interface(_) | Reference::Member | Reference::Path(_) => true,
+            Reference::Bridge(_)
+            | Reference::Interface(_)
+            | Reference::Member
+            | Reference::Path(_)
+            | Reference::Hardware => true,
         }
     }
 

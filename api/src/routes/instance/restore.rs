@@ -124,7 +124,11 @@ fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> 
         Reference::Network(network) => view.network_of(project, network).is_some(),
         Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
         // Only their member can tell.
-        Reference::Bridge(_) | Reference::Interface(_) | Reference::Member | Reference::Path(_) => true,
+        Reference::Bridge(_)
+        | Reference::Interface(_)
+        | Reference::Member
+        | Reference::Path(_)
+        | Reference::Hardware => true,
     }
 }
 

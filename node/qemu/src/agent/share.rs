@@ -5,6 +5,7 @@
 //!   agent.crt, agent.key       its certificate            server.crt     ours, the only one that it accepts
 //!   agent.conf                 what it may ask of its host
 //!   agent-mounts.json          folders of the host        files/         rendered templates of the image
+//!   nics/                      names for its interfaces
 //!   install.sh, systemd/, udev/    for images that do not know of agents
 //! ```
 //! Unchanged files are not written again, so that snapshots of the volume below stay small.
@@ -88,6 +89,16 @@ pub struct Mount {
     pub options: Vec<String>,
 }
 
+/// An interface that the agent names when it starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct NamedInterface {
+    pub device_name: String,
+    pub nic_name: String,
+    pub mac_address: String,
+    /// 0 leaves it as it is.
+    pub mtu: u32,
+}
+
 /// Contents of the share.
 #[derive(Debug, Clone, Copy)]
 pub struct Share<'a> {
@@ -96,6 +107,7 @@ pub struct Share<'a> {
     pub keys: &'a Keys,
     pub templates: Option<Templates<'a>>,
     pub mounts: &'a [Mount],
+    pub interfaces: &'a [NamedInterface],
     /// Whether programs in the guest can call the host.
     pub has_api: bool,
     /// User and group of QEMU, which reads the folder on behalf of the guest.
@@ -121,7 +133,15 @@ impl Share<'_> {
             let within = root.below(path.parent().unwrap_or(Path::new("")))?;
             within.file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
         }
+        self.interfaces(&root.below(Path::new("nics"))?)?;
         self.templates(&root.below(Path::new("files"))?)
+    }
+
+    fn interfaces(&self, folder: &Folder) -> Result<(), ShareError> {
+        let wanted: BTreeMap<String, &NamedInterface> =
+            self.interfaces.iter().map(|interface| (format!("{}.json", interface.device_name), interface)).collect();
+        folder.keep_only(&wanted.keys().map(String::as_str).collect())?;
+        wanted.iter().try_for_each(|(name, interface)| folder.json(name, interface))
     }
 
     /// Replaces the templates of the last start by those due at this one.

@@ -1,5 +1,6 @@
 //! Finds the process of an instance: from its record, checked against the processes of the host.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use basalt_driver::host::record::{Folder, Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, FirmwareKind};
+use basalt_model::device::UsbFilter;
 use basalt_model::{InstanceId, Timestamp};
 use basalt_runtime::chain;
 use serde::{Deserialize, Serialize};
@@ -16,7 +18,8 @@ use super::QemuDriver;
 use super::crash::with_last_words;
 use super::events::EventsSince;
 use super::start::START_TIMEOUT;
-use crate::hardware::Devices;
+use crate::agent::cd;
+use crate::hardware::{Device, Devices, Plugged};
 use crate::launch::failure;
 use crate::qmp::{Qmp, QueryStatus, RunState};
 
@@ -53,9 +56,22 @@ pub(crate) struct MachineRecord {
     /// Whether its agent is not asked for what it measures.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) ignores_agent: bool,
+    /// The NUMA nodes of this host that it is confined to, if any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nodes: Vec<u32>,
+    /// The USB devices that it is to have whenever they are plugged into the host, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) usb: BTreeMap<String, UsbFilter>,
 }
 
 impl MachineRecord {
+    /// The CD with its agent, if it has one.
+    pub(crate) fn agent_cd(&self) -> Option<&Plugged> {
+        let image = cd::image(&self.state);
+        let mut plugged = self.devices.iter().flat_map(|devices| &devices.plugged);
+        plugged.find(|held| matches!(&held.device, Device::Drive(drive) if drive.path == image))
+    }
+
     pub(crate) fn write(&self, folder: &Folder) -> std::io::Result<()> {
         folder.write_if_changed("machine.json", &serde_json::to_string(self)?)
     }

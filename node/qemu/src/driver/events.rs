@@ -24,7 +24,8 @@ use tokio::sync::mpsc;
 use super::contact::Device;
 use super::limits::use_memory;
 use super::{CONNECT_TIMEOUT, Host, clock, contact, crash};
-use crate::agent::mark_templates_written;
+use crate::agent::{cd, mark_templates_written};
+use crate::hardware::Plugged;
 use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock, RingbufRead};
 
 /// Delay between attempts to connect.
@@ -144,14 +145,17 @@ fn care(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Tas
 
 /// Takes CDs out of the drives that the guest has opened. QEMU closes these when the guest reboots.
 async fn empty_drives(host: &Host, id: InstanceId) {
-    if let Err(error) = take_ejected(&host.folder(id).file("qmp.sock")).await {
+    // Guests eject the CD with their agent at each boot, and need it at the next one.
+    let stays = host.machine_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
+    if let Err(error) = take_ejected(&host.folder(id).file("qmp.sock"), stays).await {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may find an ejected CD again when it reboots");
     }
 }
 
-async fn take_ejected(socket: &Path) -> Result<(), QmpError> {
+async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpError> {
     let mut qmp = Qmp::connect(socket, CONNECT_TIMEOUT).await?;
-    for drive in qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::ejected) {
+    let ejected = qmp.run(&QueryBlock {}).await?.into_iter().filter_map(BlockInfo::ejected);
+    for drive in ejected.filter(|drive| Some(drive) != stays.as_ref()) {
         match qmp.run(&BlockdevRemoveMedium { id: drive }).await {
             // The guest has closed it again.
             Ok(_) | Err(QmpError::Refused { .. }) => {}
@@ -168,6 +172,11 @@ async fn update_share(host: &Host, id: InstanceId) {
     let written = spawn_blocking("qemu share", move || mark_templates_written(&share, began)).await;
     if let Ok(Err(error)) = written {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files once more");
+    }
+    if record.agent_cd().is_some()
+        && let Err(error) = cd::write(&*host.runner, &record.state).await
+    {
+        tracing::warn!(instance = %id, error = chain(&*error), "cannot renew the CD with the guest's agent");
     }
 }
 
@@ -193,6 +202,7 @@ mod tests {
     const DRIVES: &str = r#"{"return": [
         {"device": "", "qdev": "dev-incus_root", "removable": false, "locked": false, "inserted": {"ro": false}},
         {"device": "", "qdev": "dev-incus_a", "removable": true, "tray_open": false, "inserted": {"ro": true}},
+        {"device": "", "qdev": "dev-incus_agent", "removable": true, "tray_open": true, "inserted": {"ro": true}},
         {"device": "", "qdev": "dev-incus_b", "removable": true, "tray_open": true},
         {"device": "", "qdev": "dev-incus_c", "removable": true, "tray_open": true, "inserted": {"ro": true}}]}"#;
 
@@ -221,7 +231,7 @@ mod tests {
             }
             removed
         };
-        let (removed, taken) = tokio::join!(serve, take_ejected(&path));
+        let (removed, taken) = tokio::join!(serve, take_ejected(&path, Some("dev-incus_agent".into())));
         taken.unwrap();
         assert_eq!(removed, ["dev-incus_c"]);
     }

@@ -35,7 +35,7 @@ pub(super) fn mounts(guest: &GuestSpec) -> Vec<Mount> {
 fn folders<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
     let folders = devices.filter_map(|device| match device {
         Device::FileSystem(folder) => Some(folder.clone()),
-        Device::Interface(_) | Device::Drive(_) => None,
+        Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
     });
     folders.collect()
 }

@@ -20,16 +20,20 @@ use std::time::{Duration, Instant};
 use basalt_driver::error::CHANGE;
 use basalt_driver::host::record::Folder;
 use basalt_driver::host::{interface_exists, step};
-use basalt_driver::{Error, GuestSpec};
+use basalt_driver::{Error, GuestSpec, Machine};
 use basalt_model::InstanceId;
+use basalt_model::device::{NicBus, Passthrough, UsbFilter};
 use basalt_runtime::{BoxError, CommandRunner, chain};
 use serde_json::json;
 
 use super::discover::{MachineRecord, process_of};
-use super::{QemuDriver, qmp_error};
+use super::{QemuDriver, qmp_error, share};
 use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged};
 use crate::network;
-use crate::qmp::{BlockdevDel, ChardevAdd, ChardevRemove, Getfd, NetdevAdd, NetdevDel, Qmp, QmpError, QomList};
+use crate::passthrough::{self, Owner};
+use crate::qmp::{
+    BlockdevDel, ChardevAdd, ChardevRemove, DeviceAdd, Getfd, NetdevAdd, NetdevDel, Qmp, QmpError, QomList,
+};
 use crate::virtiofs::{self, Server};
 
 /// How long a guest may take to release all devices that it loses. Clients wait 10 s for a change, and should see why
@@ -48,7 +52,10 @@ impl QemuDriver {
     /// some have not changed.
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
-        let record = self.host.machine_record(id)?;
+        let record = MachineRecord { usb: usb_filters(guest.machine()?), ..self.host.machine_record(id)? };
+        if record.agent_cd().is_none() {
+            share::write_cd(&*self.host.runner, guest).await?;
+        }
         let (mut wanted, mut unknown, mut errors) = (Vec::new(), BTreeSet::new(), Vec::new());
         let revision = record.devices.as_ref().map_or(0, |devices| devices.revision);
         for (name, device) in Device::each(guest, revision) {
@@ -68,12 +75,12 @@ impl QemuDriver {
             true => Vec::new(),
             false => self.group(id).create().map_err(step(id, CHANGE))?,
         };
-        let (runner, folder, user) = (&*self.host.runner, self.folder(id), hardware::user(id));
+        let (runner, folder, owner) = (&*self.host.runner, self.folder(id), Owner::of(guest, &wanted));
         let changed = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.qmp(id).await.map_err(qmp_error(id, CHANGE))?;
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
-                Slots { runner, folder, groups, user, qmp, deadline, record, devices }.change(&wanted, &unknown).await
+                Slots { runner, folder, groups, owner, qmp, deadline, record, devices }.change(&wanted, &unknown).await
             }
             None => check_unlisted(&folder, &wanted).map(|()| Failures::new()),
         };
@@ -86,14 +93,29 @@ impl QemuDriver {
         Ok(errors)
     }
 
-    /// Whether QEMU lacks a device that is listed. `false` if it does not answer.
+    /// Whether QEMU lacks a device that is listed, or the host has other USB devices for it by now. `false` if it does not answer.
     pub(super) async fn lacks_device(&self, id: InstanceId) -> bool {
-        let listed = self.host.machine_record(id).ok().and_then(|record| record.devices);
-        let Some(devices) = listed else { return false };
+        let Ok(MachineRecord { devices: Some(devices), usb, .. }) = self.host.machine_record(id) else { return false };
+        let has_changed = |(name, filter): (String, UsbFilter)| {
+            let held = devices.plugged.iter().map(|held| &held.device).find(|device| device.name() == name);
+            passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten().as_ref() != held
+        };
+        if usb.into_iter().any(has_changed) {
+            return true;
+        }
         let socket = self.folder(id).file("qmp.sock");
         let found = async { names(&mut Qmp::connect(&socket, LOOK_TIMEOUT).await?).await };
         found.await.is_ok_and(|found| devices.plugged.iter().any(|held| !found.contains(&held.id())))
     }
+}
+
+/// The USB devices that a machine is to have, by name.
+pub(super) fn usb_filters(machine: &Machine) -> BTreeMap<String, UsbFilter> {
+    let filters = machine.passthrough.iter().filter_map(|(name, hardware)| match hardware {
+        Passthrough::Usb(filter) => Some((name.clone(), filter.clone())),
+        Passthrough::Pci(_) | Passthrough::Gpu(_) => None,
+    });
+    filters.collect()
 }
 
 /// What QEMU calls the devices that it has.
@@ -111,7 +133,7 @@ fn check_unlisted(folder: &Folder, wanted: &[Device]) -> Result<(), BoxError> {
             let master = std::fs::read_link(format!("/sys/class/net/{host_name}/master"));
             master.is_ok_and(|master| master.ends_with(bridge))
         }
-        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => true,
+        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => true,
     };
     match has_all(&String::from_utf8_lossy(&command), wanted) && wanted.iter().all(follows) {
         true => Ok(()),
@@ -126,7 +148,7 @@ fn has_all(command: &str, wanted: &[Device]) -> bool {
     let has = |device: &Device| match device {
         Device::Interface(interface) => command.contains(&interface.mac.to_string()),
         Device::Drive(drive) => command.contains(&json!(drive.path.to_string_lossy()).to_string()),
-        Device::FileSystem(_) => false,
+        Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => false,
     };
     count == wanted.len() && wanted.iter().skip(1).all(has)
 }
@@ -137,8 +159,7 @@ struct Slots<'a> {
     folder: Folder,
     /// Files through which programs for new devices enter the machine's control groups.
     groups: Vec<PathBuf>,
-    /// The user that QEMU runs as.
-    user: u32,
+    owner: Owner,
     qmp: Qmp,
     /// Until when the guest may take its time to release devices.
     deadline: Instant,
@@ -191,6 +212,9 @@ impl Slots<'_> {
             && let Some(bridge) = interface.bridge.as_ref().filter(|bridge| !interface_exists(bridge))
         {
             return Err(format!("this member has no bridge {bridge}").into());
+        }
+        if let Some(what) = device.built_in() {
+            return Err(format!("the machine gets {what} at its next start").into());
         }
         let excluded = |held: &&Plugged| held.device.excludes(device) && self.devices.plugged.contains(held);
         let old: Vec<&Plugged> = old.iter().filter(excluded).collect();
@@ -266,12 +290,12 @@ impl Slots<'_> {
     async fn make(&mut self, new: &Plugged) -> Result<(), BoxError> {
         match &new.device {
             Device::Interface(interface) => {
-                network::create(self.runner, interface, self.user).await?;
+                network::create(self.runner, interface, hardware::user(self.owner.id)).await?;
                 let mut netdev = json!({
                     "type": "tap", "id": new.backend(), "ifname": interface.host_name,
                     "script": "no", "downscript": "no",
                 });
-                if Path::new(network::VHOST).exists() && !interface.usb {
+                if Path::new(network::VHOST).exists() && interface.bus == NicBus::Virtio {
                     let file = File::options().read(true).write(true).open(network::VHOST)?;
                     self.qmp.run_with(&Getfd { fdname: "vhost" }, Some(&file)).await?;
                     netdev["vhost"] = true.into();
@@ -286,11 +310,26 @@ impl Slots<'_> {
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
                 let (folder, port, readonly) = (self.folder.path(), new.place, *readonly);
-                let server = Server { folder, groups: &self.groups, user: self.user, port, source, readonly };
+                let user = hardware::user(self.owner.id);
+                let server = Server { folder, groups: &self.groups, user, port, source, readonly };
                 server.start(self.runner).await?;
                 let address = json!({ "type": "unix", "data": { "path": virtiofs::socket(folder, port) } });
                 let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
                 self.qmp.run(&ChardevAdd { id: new.backend(), backend }).await?;
+            }
+            Device::Pci(_) => {
+                passthrough::take(self.runner, &self.owner, &new.device).await?;
+                let qemu = process_of(&self.folder).ok_or("QEMU's process is gone")?;
+                passthrough::allow_locking(self.runner, qemu.pid).await?;
+            }
+            Device::Usb(usb) => {
+                passthrough::take(self.runner, &self.owner, &new.device).await?;
+                let (file, mut device) = (File::options().read(true).write(true).open(usb.file())?, new.frontend());
+                let opened_as = |name: String| {
+                    device["hostdevice"] = name.into();
+                    DeviceAdd { device }
+                };
+                return Ok(self.qmp.run_on(&file, opened_as).await.map(drop)?);
             }
         }
         disks::show(&mut self.qmp, new, &self.devices).await?;
@@ -299,6 +338,9 @@ impl Slots<'_> {
 
     /// Unplugs a device, or removes what is left of it.
     async fn unplug(&mut self, held: &Plugged) -> Result<(), BoxError> {
+        if let Some(what) = held.device.built_in() {
+            return Err(format!("the machine loses {what} at its next start").into());
+        }
         let limit = self.deadline.saturating_duration_since(Instant::now()).max(LAST_RELEASE_TIMEOUT);
         self.qmp.unplug(&held.id(), limit).await?;
         if let Some((adapter, _)) = held.adapter() {
@@ -313,6 +355,11 @@ impl Slots<'_> {
             Device::FileSystem(_) => {
                 self.disconnect(held.backend()).await?;
                 virtiofs::dismiss(self.folder.path(), held.place);
+            }
+            Device::Pci(_) | Device::Usb(_) => {
+                let others = self.devices.plugged.iter().filter(|other| *other != held);
+                let others: Vec<&Device> = others.map(|other| &other.device).collect();
+                passthrough::give_back(self.owner.id, others).await?;
             }
         }
         self.devices.plugged.retain(|other| other != held);

@@ -48,6 +48,7 @@ impl QemuDriver {
         });
         let all = Device::each(guest, before.places.revision).map(|(_, device)| device);
         let devices = Devices::at_next_start(all.collect::<Result<Vec<_>, _>>()?, &before.places);
+        devices.check_places()?;
         let here = self.processor().await;
         let processor = Processor::at_next_start(before.processor.clone(), here.clone());
         let address_bits = processor.as_ref().zip(here.as_ref()).map(|(own, here)| own.on(here).address_bits());
@@ -59,7 +60,7 @@ impl QemuDriver {
         });
         let (tpm, watchdog, merges_memory) = (machine.tpm.clone(), machine.watchdog, machine.merges_memory);
         let queues = Some(machine.processors);
-        let devices = Devices { tpm, watchdog, headroom, merges_memory, queues, ..devices };
+        let devices = Devices { tpm, watchdog, iommu: machine.iommu, headroom, merges_memory, queues, ..devices };
         let chosen = hardware::firmware(machine, before.firmware.as_deref())?;
         let firmware = firmware::record(machine.firmware, chosen, before.firmware.clone());
         let recorded = Recorded { processor, processor_slots, firmware, ..before };

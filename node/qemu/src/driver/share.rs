@@ -4,27 +4,37 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use basalt_driver::{Error, GuestSpec, Machine};
+use basalt_driver::{Error, GuestSpec, Nic};
 use basalt_model::InstanceId;
-use basalt_runtime::{BoxError, chain, spawn_blocking};
+use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
 
 use super::file_systems::mounts;
-use crate::agent::{Keys, METADATA, Mount, Share, Templates, program};
+use crate::agent::{Keys, METADATA, NamedInterface, Share, Templates, cd, program};
 use crate::hardware;
 
 /// Fills the folder that the guest mounts. Without an agent on the host it stays empty, and `probe` reports that.
-pub(super) async fn prepare(guest: &GuestSpec) -> Result<(), Error> {
-    let (id, machine, user) = (guest.id, guest.machine()?.clone(), hardware::user(guest.id));
-    let (mounts, has_api) = (mounts(guest), guest.has_api);
-    let written = spawn_blocking("qemu share", move || write(&machine, &mounts, has_api, user)).await;
-    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| failed(id, error))
+pub(super) async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
+    let copy = guest.clone();
+    let written = spawn_blocking("qemu share", move || write(&copy)).await;
+    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| failed(guest.id, error))?;
+    write_cd(runner, guest).await
+}
+
+/// Copies the folder to the CD with the agent, if the guest has one.
+pub(super) async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
+    let machine = guest.machine()?;
+    match machine.agent_cd {
+        Some(_) => cd::write(runner, &machine.state).await.map_err(|error| failed(guest.id, error)),
+        None => Ok(()),
+    }
 }
 
 fn failed(id: InstanceId, error: BoxError) -> Error {
     Error::Step { id, doing: "prepare the share for the agent", detail: chain(&*error), source: Some(error) }
 }
 
-fn write(machine: &Machine, mounts: &[Mount], has_api: bool, user: u32) -> Result<(), BoxError> {
+fn write(guest: &GuestSpec) -> Result<(), BoxError> {
+    let (machine, user) = (guest.machine()?, hardware::user(guest.id));
     let folder = machine.state.join("config");
     let Ok(program) = program() else {
         std::fs::create_dir_all(folder)?;
@@ -34,8 +44,15 @@ fn write(machine: &Machine, mounts: &[Mount], has_api: bool, user: u32) -> Resul
     let mut rendered = rendered(&machine.files)?;
     let metadata = rendered.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
-    let share = Share { program, keys: &keys, templates, mounts, has_api, owner: (user, user) };
+    let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| machine.names_interfaces).map(named).collect();
+    let (mounts, interfaces, has_api) = (&mounts(guest), &interfaces, guest.has_api);
+    let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
     Ok(share.write(&folder)?)
+}
+
+fn named(nic: &Nic) -> NamedInterface {
+    let (device_name, nic_name) = (nic.device.clone(), nic.name.clone());
+    NamedInterface { device_name, nic_name, mac_address: nic.mac.to_string(), mtu: nic.mtu.unwrap_or(0) }
 }
 
 /// Rendered templates by name.

@@ -23,12 +23,15 @@ use super::discover::{MachineRecord, process_of};
 use super::events::EventsSince;
 use super::limits::processor_limits;
 use super::plug::disks::limit;
+use super::plug::usb_filters;
 use super::recorded::{Hardware, READ};
 use super::{QemuDriver, merge, qmp_error, share};
+use crate::agent::cd;
 use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};
 use crate::launch::{Launch, log_tail, with_status_file};
 use crate::network;
+use crate::passthrough::{self, Owner};
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
 use crate::tpm::{self, Tpm};
@@ -124,6 +127,9 @@ impl QemuDriver {
         if machine.tpm.is_some() {
             tpm::program().map_err(Error::Host)?;
         }
+        if machine.agent_cd.is_some() {
+            cd::check().map_err(Error::Host)?;
+        }
         let before = Recorded::of(machine).map_err(step(guest.id, READ))?;
         if let Some(before) = &before {
             self.check_board(&program, &before.board).await?;
@@ -170,11 +176,13 @@ impl QemuDriver {
         last: Option<Started>,
     ) -> Result<(), Error> {
         let (id, folder, vsock) = (guest.id, self.folder(guest.id), Vsock::of_host());
-        let command = self.command(guest, hardware, &vsock).await?;
+        let nodes = self.choose_nodes(guest)?;
+        let command = self.command(guest, hardware, &vsock, &nodes).await?;
+        let record = MachineRecord { arrives: hardware.arrives, nodes, ..machine_record(guest, &hardware.devices)? };
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
         folder.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let launched = async {
-            let (mut qmp, process) = self.launch(guest, hardware, &vsock, command).await?;
+            let (mut qmp, process) = self.launch(guest, (&hardware.devices, &record), &vsock, command).await?;
             self.record(guest, hardware, &mut qmp).await?;
             if let Some(folder) = &hardware.memory {
                 drop(qmp);
@@ -215,7 +223,13 @@ impl QemuDriver {
     }
 
     /// QEMU's command line. If the host lacks something, fails here, before anything is changed.
-    async fn command(&self, guest: &GuestSpec, hardware: &Hardware, vsock: &Vsock) -> Result<Vec<String>, Error> {
+    async fn command(
+        &self,
+        guest: &GuestSpec,
+        hardware: &Hardware,
+        vsock: &Vsock,
+        nodes: &[u32],
+    ) -> Result<Vec<String>, Error> {
         let (id, machine) = (guest.id, guest.machine()?);
         let folder = self.folder(id);
         let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
@@ -236,7 +250,7 @@ impl QemuDriver {
         if machine.huge_pages {
             probe::check_huge_pages(hardware::memory(guest)).map_err(Error::Host)?;
         }
-        share::prepare(guest).await?;
+        share::prepare(&*self.host.runner, guest).await?;
         let processor = self.processor_options(&program, &hardware.recorded).await?;
         let setup = Setup {
             folder: folder.path(),
@@ -249,6 +263,7 @@ impl QemuDriver {
             vhost_net: Path::new(network::VHOST).exists(),
             serves_screen: self.serves_screen(&program, machine).await?,
             devices: &hardware.devices,
+            nodes,
             arrives: hardware.arrives,
         };
         let mut command = vec![program.to_string_lossy().into_owned()];
@@ -260,19 +275,18 @@ impl QemuDriver {
     async fn launch(
         &self,
         guest: &GuestSpec,
-        Hardware { devices, arrives, .. }: &Hardware,
+        (devices, record): (&Devices, &MachineRecord),
         vsock: &Vsock,
         command: Vec<String>,
     ) -> Result<(Qmp, Process), Error> {
         let id = guest.id;
         let folder = self.folder(id);
-        let groups = self.make_group(guest)?;
+        let groups = self.make_group(guest, &record.nodes)?;
         if devices.merges_memory
             && let Err(error) = merge::begin(Path::new(merge::SWITCH))
         {
             tracing::warn!(instance = %id, %error, "this host does not merge the memory of machines");
         }
-        let record = MachineRecord { arrives: *arrives, ..machine_record(guest, devices)? };
         record.write(&folder).map_err(step(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash"].into_iter().chain(sockets) {
@@ -286,6 +300,7 @@ impl QemuDriver {
         // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
         ignore_missing(std::fs::rename(folder.file("qemu.log"), folder.file("qemu.log.old")))
             .map_err(step(id, "keep the last log"))?;
+        self.take_hardware(guest, devices).await?;
         if let Vsock::Program(program) = vsock {
             let (user, vsock_id) = (hardware::user(id), guest.machine()?.vsock_id);
             let backend = Backend { program, folder: folder.path(), groups: &groups, user, id: vsock_id };
@@ -319,14 +334,29 @@ impl QemuDriver {
         }
         let lost = || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
         let process = process_of(&folder).ok_or_else(lost)?;
+        if devices.plugged.iter().any(|held| held.device.pci().is_some()) {
+            let allowed = passthrough::allow_locking(&*self.host.runner, process.pid).await;
+            allowed.map_err(command_error(id, "let QEMU lock its memory"))?;
+        }
         Ok((qmp, process))
     }
 
+    /// Takes the PCI and USB devices of a machine from the host.
+    async fn take_hardware(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
+        let all = || devices.plugged.iter().map(|held| &held.device);
+        let owner = Owner::of(guest, all());
+        for device in all() {
+            let taken = passthrough::take(&*self.host.runner, &owner, device).await;
+            taken.map_err(|why| Error::Host(format!("device {}: {why}", device.name())))?;
+        }
+        Ok(())
+    }
+
     /// Creates the guest's control group, with its limits. Returns the files through which processes enter it.
-    fn make_group(&self, guest: &GuestSpec) -> Result<Vec<PathBuf>, Error> {
+    fn make_group(&self, guest: &GuestSpec, nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
         let group = self.group(guest.id);
         let procs_files = group.create().map_err(step(guest.id, "create the cgroups"))?;
-        let settings = settings(&processor_limits(guest), &self.host.layout);
+        let settings = settings(&processor_limits(guest, nodes), &self.host.layout);
         let settings = settings.map_err(|error| Error::Host(error.to_string()))?;
         group.apply_all(&settings).map_err(step(guest.id, "apply the limits"))?;
         Ok(procs_files)
@@ -345,6 +375,8 @@ fn machine_record(guest: &GuestSpec, devices: &Devices) -> Result<MachineRecord,
         devices: Some(devices.clone()),
         arrives: false,
         ignores_agent: machine.ignores_agent,
+        nodes: Vec::new(),
+        usb: usb_filters(machine),
     })
 }
 

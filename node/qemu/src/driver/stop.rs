@@ -11,8 +11,8 @@ use basalt_model::InstanceId;
 use super::discover::process_of;
 use super::start::command_error;
 use super::{QemuDriver, qmp_error};
-use crate::network;
 use crate::qmp::{Cont, Powerdown, QueryStatus, RunState};
+use crate::{network, passthrough};
 
 /// A booting guest does not react to its power button, and some guests want a second press.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,13 +20,14 @@ const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl QemuDriver {
-    /// Cleans up after QEMU has ended: kills the programs that ran beside it, and removes the cgroups and the
-    /// interfaces that were plugged in while the machine ran.
+    /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
+    /// removes the cgroups and the interfaces that were plugged in while the machine ran.
     pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
         let group = self.group(id);
         if group.exists() {
             group.remove().await.map_err(step(id, "remove the cgroups"))?;
         }
+        passthrough::give_back(id, []).await.map_err(step(id, "give the host its hardware back"))?;
         if let Some(devices) = self.host.machine_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let removed = network::remove(&*self.host.runner, interface).await;

@@ -3,6 +3,8 @@
 use basalt_driver::Error;
 use serde_json::{Value, json};
 
+use super::Setup;
+
 /// A command line under construction.
 #[derive(Debug, Default)]
 pub(crate) struct Arguments(pub(crate) Vec<String>);
@@ -32,11 +34,16 @@ impl Arguments {
 }
 
 /// The host's side of memory. What the host does not merge is shared with the programs beside QEMU that serve devices.
-pub(super) fn memory_backend(id: &str, size: u64, merges: bool) -> Value {
-    match merges {
+pub(super) fn memory_backend(id: &str, size: u64, setup: &Setup<'_>) -> Value {
+    let mut backend = match setup.devices.merges_memory {
         true => json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": true }),
         false => json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true }),
+    };
+    if !setup.nodes.is_empty() {
+        backend["host-nodes"] = setup.nodes.into();
+        backend["policy"] = "bind".into();
     }
+    backend
 }
 
 /// Escapes a value inside a list, which a comma would end.

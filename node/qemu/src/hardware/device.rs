@@ -1,7 +1,8 @@
-//! Devices that a running machine can gain and lose: its network interfaces, its disks, and folders of the host.
+//! Devices that a running machine can gain and lose: its network interfaces, its disks, and folders and
+//! hardware of the host.
 
 use basalt_driver::{Disk, Error, GuestSpec, Nic};
-use basalt_model::device::{DiskBus, DiskIo};
+use basalt_model::device::{DiskBus, DiskIo, NicBus};
 use basalt_model::keys::disk::IO_BUS;
 use basalt_model::keys::nic;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use super::arguments::{Arguments, escape};
 use super::drive::ROOT;
 use super::place::Row;
 use super::{Drive, FileSystem, Interface, Setup};
+use crate::passthrough::{self, PciDevice, UsbDevice};
 use crate::virtiofs;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +20,8 @@ pub(crate) enum Device {
     Interface(Interface),
     Drive(Drive),
     FileSystem(FileSystem),
+    Pci(PciDevice),
+    Usb(UsbDevice),
 }
 
 /// A device in its place, which is counted in its [`Row`].
@@ -31,7 +35,7 @@ impl Device {
     /// All devices of a guest, the root disk first, as a machine of this revision has them. Each comes with its name in the
     /// instance's configuration, or the reason why a machine cannot have it.
     pub(crate) fn each(guest: &GuestSpec, revision: u32) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
-        let set_up = move |drive: Drive| guest.machine().map(|machine| Device::Drive(drive.set_up_for(machine)));
+        let set_up = move |drive: Drive| drive.set_up_for(guest.machine()?).map(Device::Drive);
         let root = guest.machine().and_then(|machine| Drive::root(&machine.disk)).and_then(set_up);
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
         let disks = disks.map(move |disk| (disk.device.as_str(), Drive::of_disk(disk, revision).and_then(set_up)));
@@ -41,8 +45,32 @@ impl Device {
         let nics = guest.nics.iter().map(move |nic| (nic.device.as_str(), interface(nic)));
         let folder = |disk: &Disk| Some(FileSystem::of(disk, disk.path.as_ref()?).map(Device::FileSystem));
         let folders = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), folder(disk)?)));
+        let machine = guest.machine().ok();
+        let agent = machine.and_then(|machine| Some((machine.agent_cd.as_deref()?, &machine.state)));
+        let agent = agent.map(|(name, state)| (name, set_up(Drive::with_agent(name, state))));
+        let hardware = machine.into_iter().flat_map(|machine| &machine.passthrough).filter_map(|(name, wanted)| {
+            let found = passthrough::find(name, wanted).map_err(|why| Error::Host(format!("device {name}: {why}")));
+            Some((name.as_str(), found.transpose()?))
+        });
         // The first interface is at the first port.
-        std::iter::once((ROOT, root)).chain(disks).chain(nics).chain(folders)
+        std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(folders).chain(hardware)
+    }
+
+    /// The PCI device of the host, if it is one.
+    pub(crate) fn pci(&self) -> Option<&PciDevice> {
+        match self {
+            Device::Pci(device) => Some(device),
+            Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Usb(_) => None,
+        }
+    }
+
+    /// What it is, if a running machine can neither gain nor lose it.
+    pub(crate) fn built_in(&self) -> Option<&'static str> {
+        match self {
+            Device::Drive(drive) if drive.io.bus == DiskBus::Sata => Some("this disk on sata"),
+            Device::Pci(device) if device.functions.len() > 1 => Some("this card with several functions"),
+            Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
+        }
     }
 
     /// Name in the instance's configuration.
@@ -51,6 +79,8 @@ impl Device {
             Device::Interface(interface) => &interface.name,
             Device::Drive(drive) => &drive.name,
             Device::FileSystem(folder) => &folder.name,
+            Device::Pci(device) => &device.name,
+            Device::Usb(device) => &device.name,
         }
     }
 
@@ -59,19 +89,23 @@ impl Device {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.is_same(other),
             (Device::Drive(one), Device::Drive(other)) => one.is_same(other),
-            (Device::FileSystem(one), Device::FileSystem(other)) => one == other,
-            (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_), _) => false,
+            (Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => self == other,
+            (Device::Interface(_) | Device::Drive(_), _) => false,
         }
     }
 
-    /// Whether a machine cannot have both at once: they need the same tap or disk of the host, or the guest would take
+    /// Whether a machine cannot have both at once: they need the same tap, disk or hardware of the host, or the guest would take
     /// them for two paths to one disk.
     pub(crate) fn excludes(&self, other: &Self) -> bool {
         match (self, other) {
             (Device::Interface(one), Device::Interface(other)) => one.host_name == other.host_name,
             (Device::Drive(one), Device::Drive(other)) => one.name == other.name || one.path == other.path,
             (Device::FileSystem(one), Device::FileSystem(other)) => one.excludes(other),
-            (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_), _) => false,
+            (Device::Pci(one), Device::Pci(other)) => one.name == other.name || one.overlaps(other),
+            (Device::Usb(one), Device::Usb(other)) => one.name == other.name || one.key() == other.key(),
+            (Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_), _) => {
+                false
+            }
         }
     }
 
@@ -81,22 +115,30 @@ impl Device {
             (Device::Drive(own), Device::Drive(other)) => {
                 Device::Drive(Drive { io: DiskIo { bus: other.io.bus, ..own.io }, ..own })
             }
-            (Device::Interface(own), Device::Interface(Interface { usb, more_queues, .. })) => {
-                Device::Interface(Interface { usb: *usb, more_queues: *more_queues, ..own })
+            (Device::Interface(own), Device::Interface(Interface { bus, more_queues, .. })) => {
+                Device::Interface(Interface { bus: *bus, more_queues: *more_queues, ..own })
             }
-            (own @ (Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_)), _) => own,
+            (
+                own @ (Device::Drive(_)
+                | Device::Interface(_)
+                | Device::FileSystem(_)
+                | Device::Pci(_)
+                | Device::Usb(_)),
+                _,
+            ) => own,
         }
     }
 
     /// What its place is counted in.
     pub(super) fn row(&self) -> Row {
         match self {
-            Device::Interface(Interface { usb: true, .. }) => Row::Usb,
-            Device::Interface(_) | Device::FileSystem(_) => Row::Port,
+            Device::Interface(Interface { bus: NicBus::Usb, .. }) | Device::Usb(_) => Row::Usb,
+            Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Row::Port,
             Device::Drive(drive) => match drive.io.bus {
                 DiskBus::VirtioScsi => Row::Lun,
                 DiskBus::VirtioBlk | DiskBus::Nvme => Row::Port,
                 DiskBus::Usb => Row::Usb,
+                DiskBus::Sata => Row::Sata,
             },
         }
     }
@@ -108,9 +150,10 @@ impl Device {
             Device::Drive(drive) if drive.io.bus == DiskBus::Nvme => {
                 Some(format!("device {} has {IO_BUS}=nvme, whose state QEMU cannot save", drive.name))
             }
-            Device::Interface(Interface { name, usb: true, .. }) => {
+            Device::Interface(Interface { name, bus: NicBus::Usb, .. }) => {
                 Some(format!("device {name} has {}=usb, whose state QEMU cannot save", nic::IO_BUS))
             }
+            Device::Pci(_) | Device::Usb(_) => Some(format!("device {} is hardware of its member", self.name())),
             Device::Drive(_) | Device::Interface(_) => None,
         }
     }
@@ -125,10 +168,12 @@ impl Plugged {
     /// What QEMU calls the host's side of the device.
     pub(crate) fn backend(&self) -> String {
         match &self.device {
-            Device::Interface(Interface { usb: true, .. }) => format!("usbnic{}", self.place),
+            Device::Interface(Interface { bus: NicBus::Usb, .. }) => format!("usbnic{}", self.place),
             Device::Interface(_) => format!("nic{}", self.place),
             Device::Drive(drive) => drive.id(),
             Device::FileSystem(_) => format!("fs{}", self.place),
+            Device::Pci(_) => format!("pci{}", self.place),
+            Device::Usb(_) => format!("usb{}", self.place),
         }
     }
 
@@ -151,6 +196,8 @@ impl Plugged {
                 device["bus"] = format!("port{}", self.place).into();
                 device
             }
+            Device::Pci(device) => device.frontends(self.place).swap_remove(0),
+            Device::Usb(device) => device.frontend(self.place),
         };
         device["id"] = self.id().into();
         device
@@ -164,7 +211,7 @@ impl Plugged {
                 let device = json!({ "driver": "usb-bot", "id": id, "bus": "usb.0", "port": self.place.to_string() });
                 Some((id, device))
             }
-            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => None,
+            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         }
     }
 
@@ -174,7 +221,9 @@ impl Plugged {
             Device::Drive(drive) if drive.io.bus == DiskBus::VirtioBlk => {
                 format!("/machine/peripheral/{}/virtio-backend", self.id())
             }
-            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => self.id(),
+            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => {
+                self.id()
+            }
         }
     }
 
@@ -182,7 +231,7 @@ impl Plugged {
     pub(super) fn add(&self, out: &mut Arguments, setup: &Setup<'_>, position: Option<usize>) {
         match &self.device {
             Device::Interface(interface) => {
-                let vhost = if setup.vhost_net && !interface.usb { "on" } else { "off" };
+                let vhost = if setup.vhost_net && interface.bus == NicBus::Virtio { "on" } else { "off" };
                 let (id, name) = (self.backend(), &interface.host_name);
                 let queues = match interface.more_queues {
                     0 => String::new(),
@@ -199,6 +248,7 @@ impl Plugged {
                     format!("socket,id={},path={}", self.backend(), escape(&socket.to_string_lossy())),
                 );
             }
+            Device::Pci(_) | Device::Usb(_) => {}
         }
         if let Some((_, adapter)) = self.adapter() {
             out.device(adapter);
@@ -209,5 +259,8 @@ impl Plugged {
             device["bootindex"] = position.into();
         }
         out.device(device);
+        for function in self.device.pci().into_iter().flat_map(|card| card.frontends(self.place)).skip(1) {
+            out.device(function);
+        }
     }
 }

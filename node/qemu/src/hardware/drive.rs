@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use crate::agent::cd;
+
 /// Longer names are replaced by their hash: guests see only a short name of a disk.
 const MAX_NAME: usize = 25;
 /// The same for disks that are not on SCSI: their serial numbers have at most 20 characters.
@@ -65,6 +67,13 @@ impl Drive {
         Ok(Drive { medium, ..drive })
     }
 
+    /// The CD with the agent of a machine whose state is in this folder. Its image is written just before QEMU opens it.
+    pub(super) fn with_agent(name: &str, state: &Path) -> Self {
+        let (name, path, size) = (name.to_owned(), cd::image(state), cd::SIZE);
+        let (medium, limits, io) = (Medium::Cd, DiskLimits::default(), DiskIo::default());
+        Drive { name, path, readonly: true, block: false, direct: false, size, medium, limits, io }
+    }
+
     fn of(name: &str, path: &Path, readonly: bool) -> io::Result<Self> {
         let found = std::fs::metadata(path)?;
         let block = found.file_type().is_block_device();
@@ -94,10 +103,14 @@ impl Drive {
     }
 
     /// The disk with its settings in the machine's configuration.
-    pub(super) fn set_up_for(self, machine: &Machine) -> Self {
+    pub(super) fn set_up_for(self, machine: &Machine) -> Result<Self, Error> {
         let limits = machine.disk_limits.get(&self.name).copied().unwrap_or_default();
         let io = machine.disk_io.get(&self.name).copied().unwrap_or_default();
-        Drive { limits, io, direct: self.direct && io.cache == DiskCache::None, ..self }
+        if io.bus == DiskBus::Sata && self.readonly && self.medium != Medium::Cd {
+            let why = "only CDs on sata can be read-only: choose another io.bus";
+            return Err(Error::Unsupported(format!("device {}: {why}", self.name)));
+        }
+        Ok(Drive { limits, io, direct: self.direct && io.cache == DiskCache::None, ..self })
     }
 
     /// Opens the disk for a running QEMU, which takes only a file that was opened as it would open it itself.
@@ -143,6 +156,10 @@ impl Drive {
             }),
             DiskBus::VirtioBlk => json!({ "driver": "virtio-blk-pci", "bus": port(), "serial": serial() }),
             DiskBus::Nvme => json!({ "driver": "nvme", "bus": port(), "serial": serial() }),
+            DiskBus::Sata => {
+                let driver = if self.medium == Medium::Cd { "ide-cd" } else { "ide-hd" };
+                json!({ "driver": driver, "bus": format!("ide.{place}"), "serial": serial() })
+            }
         }
     }
 }

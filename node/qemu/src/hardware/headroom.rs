@@ -15,6 +15,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::Setup;
 use super::arguments::{Arguments, memory_backend};
 
 /// The device for more memory, and the memory behind it.
@@ -70,12 +71,12 @@ impl Headroom {
         wanted.min(self.memory) / BLOCK * BLOCK
     }
 
-    /// Adds the device for more memory, which the host may merge.
-    pub(super) fn add(self, out: &mut Arguments, merges: bool) {
+    /// Adds the device for more memory.
+    pub(super) fn add(self, out: &mut Arguments, setup: &Setup<'_>) {
         if self.memory == 0 {
             return;
         }
-        out.option("-object", memory_backend(MORE_MEMORY, self.memory, merges).to_string());
+        out.option("-object", memory_backend(MORE_MEMORY, self.memory, setup).to_string());
         let device =
             json!({ "driver": "virtio-mem-pci", "id": MORE_MEMORY, "memdev": MORE_MEMORY, "block-size": BLOCK });
         out.function(0, 7, device);

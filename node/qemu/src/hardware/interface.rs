@@ -2,6 +2,7 @@
 
 use basalt_driver::{Attachment, Error, Machine, Nic, SwitchPort};
 use basalt_model::Mac;
+use basalt_model::device::NicBus;
 use basalt_runtime::Invocation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,9 +23,8 @@ pub(crate) struct Interface {
     pub(crate) bridge: Option<String>,
     /// Commands that connect it to a userspace switch: program and arguments of each.
     pub(crate) registration: Vec<Vec<String>>,
-    /// Whether the guest has it on USB, and not on virtio.
     #[serde(default)]
-    pub(crate) usb: bool,
+    pub(crate) bus: NicBus,
     /// How many queues for packets it has besides the first one. Processors can use one each at the same time.
     #[serde(default)]
     pub(crate) more_queues: u32,
@@ -51,16 +51,16 @@ impl Interface {
             Attachment::Userspace(port) => (None, registration(&host_name, port)),
         };
         let (name, mac, mtu) = (nic.device.clone(), nic.mac, nic.mtu);
-        Ok(Interface { name, host_name, mac, mtu, bridge, registration, usb: false, more_queues: 0 })
+        Ok(Interface { name, host_name, mac, mtu, bridge, registration, bus: NicBus::Virtio, more_queues: 0 })
     }
 
     /// The interface with its settings in the machine's configuration, as a machine of this revision has it.
     pub(super) fn set_up_for(self, machine: &Machine, revision: u32) -> Self {
-        let usb = machine.usb_interfaces.contains(&self.name);
+        let bus = machine.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one.
-        let has_one = usb || !self.registration.is_empty() || revision == 0;
+        let has_one = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
         let more_queues = if has_one { 0 } else { machine.processors.clamp(1, MAX_QUEUES) - 1 };
-        Interface { usb, more_queues, ..self }
+        Interface { bus, more_queues, ..self }
     }
 
     /// Whether a guest that has one of the two need not lose it for the other. On a logical network, the MTU follows
@@ -80,10 +80,22 @@ impl Interface {
     /// The device that the guest sees, in this place, without its names.
     pub(super) fn frontend(&self, place: usize) -> Value {
         let (mac, port) = (self.mac.to_string(), format!("port{place}"));
-        if self.usb {
-            return json!({ "driver": "usb-net", "bus": "usb.0", "port": place.to_string(), "mac": mac });
+        let card = |driver: &str| json!({ "driver": driver, "bus": port, "mac": mac, "romfile": "" });
+        match self.bus {
+            NicBus::Virtio => self.tuned(card("virtio-net-pci")),
+            NicBus::E1000 => card("e1000"),
+            NicBus::E1000e => {
+                let mut device = card("e1000e");
+                // QEMU then computes checksums and cuts segments itself, which a userspace switch does not do.
+                device["disable_vnet_hdr"] = u8::from(!self.registration.is_empty()).into();
+                device
+            }
+            NicBus::Usb => json!({ "driver": "usb-net", "bus": "usb.0", "port": place.to_string(), "mac": mac }),
         }
-        let mut device = json!({ "driver": "virtio-net-pci", "bus": port, "mac": mac, "romfile": "" });
+    }
+
+    /// Adds the settings that only virtio has.
+    fn tuned(&self, mut device: Value) -> Value {
         if self.more_queues > 0 {
             device["mq"] = true.into();
         }
@@ -145,7 +157,7 @@ mod tests {
             mtu: Some(1400),
             bridge: None,
             registration: vec![vec!["register".into()]],
-            usb: false,
+            bus: NicBus::Virtio,
             more_queues: 0,
         };
         let smaller = Interface { mtu: Some(1300), ..logical.clone() };
@@ -154,7 +166,7 @@ mod tests {
         let bridged = Interface { bridge: Some("br0".into()), ..unregistered.clone() };
         let smaller_on_bridge = Interface { mtu: Some(1300), ..bridged.clone() };
         let wide = Interface { more_queues: 3, ..bridged.clone() };
-        let usb = Interface { usb: true, ..bridged.clone() };
+        let usb = Interface { bus: NicBus::Usb, ..bridged.clone() };
         for (one, other, same) in [
             (&logical, &smaller, true),
             (&logical, &unregistered, true),

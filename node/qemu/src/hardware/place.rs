@@ -19,6 +19,8 @@ const FREE_PORTS: usize = 4;
 const LAST_PLACE: usize = 127;
 /// Number of ports of the USB controller.
 pub(super) const USB_PORTS: usize = 8;
+/// Number of ports of the SATA controller.
+const SATA_PORTS: usize = 6;
 /// Revision of what machines get if nobody asks for something else. They keep that of their first start. From 1 on, images
 /// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
 const REVISION: u32 = 1;
@@ -32,6 +34,8 @@ pub(crate) enum Row {
     Lun,
     /// Ports of the USB controller.
     Usb,
+    /// Ports of the SATA controller.
+    Sata,
 }
 
 /// Where a machine has its devices. They keep their places from one start to the next.
@@ -66,6 +70,9 @@ pub(crate) struct Devices {
     /// Whether the machine has a watchdog, also on the board.
     #[serde(default)]
     pub(crate) watchdog: bool,
+    /// Whether it has an IOMMU there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) iommu: bool,
     /// `None` if its hardware was recorded without any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) headroom: Option<Headroom>,
@@ -97,8 +104,9 @@ impl Places {
 /// The row in which such a device is without any settings.
 fn usual_row(device: &Device) -> Row {
     match device {
-        Device::Interface(_) | Device::FileSystem(_) => Row::Port,
+        Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) => Row::Port,
         Device::Drive(_) => Row::Lun,
+        Device::Usb(_) => Row::Usb,
     }
 }
 
@@ -106,9 +114,10 @@ fn usual_row(device: &Device) -> Row {
 fn possible(device: &Device) -> RangeInclusive<usize> {
     match (device.row(), device) {
         (Row::Port, Device::Interface(_)) => FIRST_INTERFACE..=LAST_PLACE,
-        (Row::Port, Device::FileSystem(_) | Device::Drive(_)) => FIRST_INTERFACE + 1..=LAST_PLACE,
+        (Row::Port, _) => FIRST_INTERFACE + 1..=LAST_PLACE,
         (Row::Lun, _) => 1..=LAST_PLACE,
         (Row::Usb, _) => 1..=USB_PORTS,
+        (Row::Sata, _) => 0..=SATA_PORTS - 1,
     }
 }
 
@@ -130,6 +139,7 @@ impl Devices {
             revision: before.revision,
             tpm: None,
             watchdog: false,
+            iommu: false,
             headroom: None,
             merges_memory: false,
             queues: None,
@@ -200,6 +210,17 @@ impl Devices {
         is_there && possible(&plugged.device).contains(&plugged.place)
     }
 
+    /// Checks that a machine has a place for each device that it is to start with.
+    pub(crate) fn check_places(&self) -> Result<(), Error> {
+        let Some(Plugged { device, .. }) = self.plugged.iter().find(|held| !self.has_place(held)) else {
+            return Ok(());
+        };
+        let (name, most) = (device.name(), possible(device).count());
+        Err(Error::Unsupported(format!(
+            "device {name}: a machine has at most {most} devices on this bus: choose another one"
+        )))
+    }
+
     /// Gives a device that QEMU is to make its queues, if it has any for disks. By itself, QEMU would count the processors, and
     /// those of a machine that goes on elsewhere, or with saved memory, may have changed since its start.
     pub(crate) fn set_queues(&self, device: &mut Value) {
@@ -230,14 +251,14 @@ impl Devices {
     pub(crate) fn root(&self) -> Option<&Drive> {
         self.plugged.iter().find_map(|held| match &held.device {
             Device::Drive(drive) if drive.name == ROOT => Some(drive),
-            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => None,
+            Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         })
     }
 
     pub(crate) fn interfaces(&self) -> Vec<&Interface> {
         let interfaces = self.plugged.iter().filter_map(|held| match &held.device {
             Device::Interface(interface) => Some(interface),
-            Device::Drive(_) | Device::FileSystem(_) => None,
+            Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
         interfaces.collect()
     }
@@ -246,7 +267,7 @@ impl Devices {
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
         let folders = self.plugged.iter().filter_map(|held| match &held.device {
             Device::FileSystem(folder) => Some((held.place, folder)),
-            Device::Interface(_) | Device::Drive(_) => None,
+            Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
         folders.collect()
     }

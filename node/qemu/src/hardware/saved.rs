@@ -48,7 +48,7 @@ fn known_as(own: Device, known: &Device, is_same_file: impl Fn(&Path, &Path) -> 
 #[cfg(test)]
 mod tests {
     use basalt_driver::Medium;
-    use basalt_model::device::{DiskBus, DiskIo, DiskLimits};
+    use basalt_model::device::{DiskBus, DiskIo, DiskLimits, NicBus};
 
     use super::*;
 
@@ -68,7 +68,7 @@ mod tests {
             mtu: None,
             bridge,
             registration,
-            usb: false,
+            bus: NicBus::Virtio,
             more_queues: 0,
         })
     }

@@ -6,7 +6,7 @@ mod headroom;
 
 use basalt_driver::testing::{disk_that_needs, nic_that_needs};
 use basalt_driver::{Attachment, Disk, FirmwareKind, Guest, Limits, Medium, Nic, SwitchPort};
-use basalt_model::device::{DiskIo, DiskLimits};
+use basalt_model::device::{DiskIo, DiskLimits, NicBus};
 use basalt_model::instance::{Ability, Engine};
 use basalt_model::{Epoch, Generation};
 
@@ -33,24 +33,10 @@ fn guest() -> GuestSpec {
             generation_id: uuid::Uuid::from_u128(2),
             disk: "/pool/v1/root.img".into(),
             state: "/pool/v1/a,b".into(),
-            firmware: FirmwareKind::SecureUefi,
-            windows: false,
-            hyper_v: false,
             processors: 1,
-            huge_pages: false,
-            watchdog: false,
-            smbios: Default::default(),
-            merges_memory: false,
-            ignores_agent: false,
             vsock_id: 42,
             files: "/pool/v1/files".into(),
-            disk_limits: Default::default(),
-            disk_io: Default::default(),
-            usb_interfaces: Default::default(),
-            tpm: None,
-            boot_priorities: Default::default(),
-            hardware_version: None,
-            raw: None,
+            ..Machine::default()
         }),
     }
 }
@@ -84,6 +70,7 @@ fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
         vhost_net: true,
         serves_screen: true,
         devices,
+        nodes: &[],
         arrives: false,
     }
 }
@@ -223,7 +210,7 @@ fn interfaces_have_a_queue_for_each_processor() {
     let (backend, device) = of(&guest, 0);
     assert_eq!((backend, device.get("mq")), (format!("tap,id=nic4,{tap}=on"), None), "as it was first started");
     let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.usb_interfaces.insert("eth0".into());
+    machine.nic_buses.insert("eth0".into(), NicBus::Usb);
     let (backend, device) = of(&guest, 1);
     assert_eq!(backend, format!("tap,id=usbnic1,{tap}=off"));
     let expected = json!({

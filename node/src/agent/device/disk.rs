@@ -9,8 +9,8 @@ use basalt_model::device::{Drive, Mount};
 
 use crate::agent::error::StepError;
 
-/// Builds the disk for a host folder or file that a container mounts. For `within` see [`source`]. `None` if there is no
-/// such folder or file, and the container can do without.
+/// Builds the disk for a host folder or file that a guest mounts. For `within` see [`source`]. `None` if there is no
+/// such folder or file, and the guest can do without.
 pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
     if !mount.required && is_missing(device, &mount.source) {
         return Ok(None);
@@ -46,13 +46,12 @@ fn is_missing(device: &str, source: &str) -> bool {
 }
 
 /// The disk of a virtual machine that has a path too, as all disks once had to; the path is ignored. `None` for a folder,
-/// which only containers can mount, and for a file from a profile, which is more likely meant for containers. `own` says
+/// and for a file from a profile, which is more likely meant for containers. `own` says
 /// that the device is not from a profile.
 pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
     let is_drive = match std::fs::metadata(&mount.source) {
         Ok(found) => found.file_type().is_block_device() || own && found.is_file(),
-        // The start fails, and names the source.
-        Err(_) => own,
+        Err(_) => false,
     };
     is_drive.then(|| Drive { source: mount.source.clone(), readonly: mount.readonly, required: mount.required })
 }
@@ -107,7 +106,7 @@ mod tests {
         assert_eq!(given(&image, true), Some(drive));
         assert_eq!((given(&image, false), given(folder.path(), true)), (None, None));
         let missing = folder.path().join("missing");
-        assert!(given(&missing, true).is_some() && given(&missing, false).is_none());
+        assert_eq!((given(&missing, true), given(&missing, false)), (None, None));
     }
 
     #[test]

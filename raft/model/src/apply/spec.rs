@@ -52,7 +52,8 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
                 | Reference::Bridge(_)
                 | Reference::Interface(_)
                 | Reference::Member
-                | Reference::Path(_) => {}
+                | Reference::Path(_)
+                | Reference::Hardware => {}
             }
         }
         if let Some(disk) = device.volume() {

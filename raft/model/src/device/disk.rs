@@ -36,11 +36,18 @@ pub struct Drive {
 
 /// Source of a disk that Basalt makes itself, with the data for cloud-init.
 const CLOUD_INIT: &str = "cloud-init:config";
+/// Source of one with the agent, for systems that cannot mount its share.
+const AGENT: &str = "agent:config";
 
 impl Drive {
     /// Whether Basalt makes the disk itself, with the data for cloud-init.
     pub fn is_for_cloud_init(&self) -> bool {
         self.source == CLOUD_INIT
+    }
+
+    /// Whether Basalt makes the disk itself, with the agent.
+    pub fn is_for_agent(&self) -> bool {
+        self.source == AGENT
     }
 }
 
@@ -50,10 +57,10 @@ pub(super) const FOR_CLOUD_INIT: Need = Need {
     refusal: "cloud-init:config is for virtual machines: containers get this data without a disk",
 };
 
-pub(super) const MOUNT: Need = Need {
-    ability: Ability::Mounts,
-    key: PATH.name(),
-    refusal: "virtual machines cannot mount folders of the host: without path, a block device or disk image becomes a disk",
+pub(super) const FOR_AGENT: Need = Need {
+    ability: Ability::Drives,
+    key: SOURCE.name(),
+    refusal: "agent:config is for virtual machines: containers need no agent",
 };
 
 pub(super) const DRIVE: Need = Need {
@@ -85,14 +92,14 @@ pub(super) fn parse(properties: &Properties) -> Result<Device, InvalidKey> {
         (None, Some(_)) => return Err(bad(SOURCE.name(), "is missing")),
         (None, None) => return Err(bad(PATH.name(), "is missing")),
     };
-    if source == CLOUD_INIT {
+    if source == CLOUD_INIT || source == AGENT {
         return match path {
             None => Ok(Device::Drive(Drive { source: source.to_owned(), readonly: true, required: true })),
-            Some(_) => Err(bad(PATH.name(), format!("must not be set: {CLOUD_INIT} is a disk"))),
+            Some(_) => Err(bad(PATH.name(), format!("must not be set: {source} is a disk"))),
         };
     }
     if !is_plain(source) {
-        let or = if path.is_none() { format!(", or {CLOUD_INIT}") } else { String::new() };
+        let or = if path.is_none() { format!(", {AGENT} or {CLOUD_INIT}") } else { String::new() };
         return Err(bad(SOURCE.name(), format!("must be an absolute path of the host, free of ..{or}")));
     }
     // The first releases stored any value. Whoever wrote one meant to protect the source.
@@ -126,6 +133,7 @@ fn check_size(device: &Device, properties: &Properties) -> Result<(), InvalidKey
         | Device::Unix(_)
         | Device::Proxy(_)
         | Device::Tpm
+        | Device::Passthrough(_)
         | Device::None => Ok(()),
     }
 }
@@ -142,6 +150,7 @@ fn check_place(device: &Device) -> Result<(), InvalidKey> {
         | Device::Unix(_)
         | Device::Proxy(_)
         | Device::Tpm
+        | Device::Passthrough(_)
         | Device::None => (None, ""),
     };
     path.map_or(Ok(()), |path| place::check(path, source)).map_err(|why| bad(PATH.name(), why))

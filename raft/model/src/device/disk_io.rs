@@ -15,6 +15,8 @@ pub enum DiskBus {
     VirtioBlk,
     Nvme,
     Usb,
+    /// The controller on the board, for which nearly every system has a driver.
+    Sata,
 }
 
 /// What the host does with what a machine writes.
@@ -46,6 +48,7 @@ impl DiskIo {
             "virtio-blk" => DiskBus::VirtioBlk,
             "nvme" => DiskBus::Nvme,
             "usb" => DiskBus::Usb,
+            "sata" => DiskBus::Sata,
             _ => DiskBus::VirtioScsi,
         };
         let cache = match IO_CACHE.of(properties) {

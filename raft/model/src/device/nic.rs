@@ -1,11 +1,13 @@
 //! Devices of type `nic`.
 
+mod bus;
 mod ipvlan;
 mod parent;
 mod vlans;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+pub use bus::NicBus;
 use ipnet::IpNet;
 pub use ipvlan::{Gateway, Ipvlan};
 pub use parent::{Parent, Routed};

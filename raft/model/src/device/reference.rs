@@ -22,6 +22,8 @@ pub enum Reference<'a> {
     Member,
     /// A path on the member.
     Path(&'a str),
+    /// A PCI or USB device of the member.
+    Hardware,
 }
 
 impl fmt::Display for Reference<'_> {
@@ -35,6 +37,7 @@ impl fmt::Display for Reference<'_> {
             Reference::Interface(interface) => write!(f, "interface {interface}"),
             Reference::Member => f.write_str("the member's own network"),
             Reference::Path(path) => write!(f, "path {path}"),
+            Reference::Hardware => f.write_str("hardware of the member"),
         }
     }
 }
@@ -44,7 +47,11 @@ impl Reference<'_> {
     pub fn is_local(&self) -> bool {
         match self {
             Reference::Pool(_) | Reference::Volume(..) | Reference::Network(_) | Reference::Acl(_) => false,
-            Reference::Bridge(_) | Reference::Interface(_) | Reference::Member | Reference::Path(_) => true,
+            Reference::Bridge(_)
+            | Reference::Interface(_)
+            | Reference::Member
+            | Reference::Path(_)
+            | Reference::Hardware => true,
         }
     }
 }
@@ -53,9 +60,8 @@ impl ClusterState {
     /// Returns the name of a device that only its present member may have: without it, the instance cannot start elsewhere.
     pub fn bound_device(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
         let is_bound = |device: &Device| {
-            // An engine ignores devices that it does not support. For a mount, only the member knows whether it is
-            // supported: its source may be a disk image, which virtual machines can use too.
-            let is_used = matches!(device, Device::Mount(_)) || device.check_engine(spec.engine()).is_ok();
+            // An engine ignores devices that it does not support.
+            let is_used = device.check_engine(spec.engine()).is_ok();
             // Every member has the managed bridges, however the interface names them.
             let is_everywhere = device.nic().is_some_and(|nic| self.network_on(project, nic).is_some());
             is_used && !is_everywhere && device.references().iter().any(Reference::is_local)

@@ -87,7 +87,7 @@ fn reads_each_type() {
 fn names_the_key_at_fault() {
     let key = |pairs: &[(&str, &str)]| parse(&map(pairs)).unwrap_err().key;
     assert_eq!(key(&[("path", "/")]), "type");
-    assert_eq!(key(&[("type", "gpu")]), "type");
+    assert_eq!(key(&[("type", "infiniband")]), "type");
     assert_eq!(key(&[("type", "disk")]), "path");
     assert_eq!(key(&[("type", "disk"), ("path", "/")]), "pool");
     assert_eq!(key(&[("type", "disk"), ("path", "/a/../b"), ("source", "/x")]), "path");
@@ -179,7 +179,7 @@ fn engines_refuse_what_they_cannot_do() {
     for engine in Engine::ALL {
         assert!([ROOT, NIC, BRIDGED, P2P].iter().all(|pairs| key(pairs, engine).is_none()));
     }
-    assert_eq!((key(MOUNT, Engine::Lxc), key(MOUNT, Engine::Qemu)), (None, Some("path".into())));
+    assert_eq!((key(MOUNT, Engine::Lxc), key(MOUNT, Engine::Qemu)), (None, None));
     assert_eq!((key(DRIVE, Engine::Lxc), key(DRIVE, Engine::Qemu)), (Some("path".into()), None));
     for device in [MACVLAN, PHYSICAL, ROUTED] {
         assert_eq!((key(device, Engine::Lxc), key(device, Engine::Qemu)), (None, Some("nictype".into())));
@@ -361,10 +361,21 @@ fn only_machines_have_a_tpm() {
 fn only_interfaces_of_machines_are_on_a_bus() {
     let usb = |base: &[(&str, &str)]| map(&[base, &[("io.bus", "usb")]].concat());
     for base in [NIC, BRIDGED, P2P] {
-        assert!(parse(&usb(base)).is_ok() && is_usb_interface(&usb(base)) && !is_usb_interface(&map(base)));
+        assert!(parse(&usb(base)).is_ok() && NicBus::of(&usb(base)) == NicBus::Usb);
+        assert_eq!(NicBus::of(&map(base)), NicBus::Virtio);
     }
     assert_eq!(parse(&usb(MACVLAN)).unwrap_err().key, "io.bus");
-    assert!(!is_usb_interface(&usb(DRIVE)));
+    assert_eq!(NicBus::of(&usb(DRIVE)), NicBus::Virtio);
+}
+
+#[test]
+fn hardware_for_old_systems_waits_until_all_members_know_it() {
+    for (base, bus) in [(ROOT, "sata"), (NIC, "e1000"), (NIC, "e1000e")] {
+        let device = map(&[base, &[("io.bus", bus)]].concat());
+        assert_eq!(validate(&device, HARDWARE_LEVEL - 1).unwrap_err().key, "io.bus");
+        assert!(validate(&device, HARDWARE_LEVEL).is_ok());
+        assert_eq!(since(&[("a".to_owned(), device)].into()), HARDWARE_LEVEL);
+    }
 }
 
 #[test]

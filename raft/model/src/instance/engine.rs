@@ -44,7 +44,7 @@ impl Engine {
 /// A guest feature that only some engines support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ability {
-    /// Mounting folders and files of the host.
+    /// Mounting single files of the host, and entering its network.
     Mounts,
     /// Attaching block devices and disk images of the host as disks.
     Drives,

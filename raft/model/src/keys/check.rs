@@ -4,6 +4,7 @@ mod container;
 mod describe;
 mod level;
 mod lxc;
+mod machine;
 mod names;
 mod network;
 mod seccomp;
@@ -24,6 +25,8 @@ use crate::{Mac, NetworkName};
 
 pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};
+pub use machine::MachineFormat;
+pub(super) use machine::{HARDWARE_ID, NODES, PCI_ADDRESS};
 use network::{addresses, domain, family, gateway, ranges4, remotes, subnet};
 
 /// Accepted format of a value.
@@ -40,6 +43,8 @@ pub enum Check {
     Lxc,
     /// A format that only keys of containers have.
     Container(Format),
+    /// One that only keys of virtual machines have.
+    Machine(MachineFormat),
     Bool,
     /// A whole number in this range.
     Number(u64, u64),
@@ -255,6 +260,7 @@ impl Check {
             },
             Check::Lxc => lxc::check(value),
             Check::Container(format) => format.accepts(value),
+            Check::Machine(format) => format.accepts(value),
             Check::Bool => match is_true(value) || is_false(value) {
                 true => Ok(()),
                 false => Err(format!("{value:?} is neither true nor false")),

@@ -10,15 +10,16 @@ use crate::mount::MountFlag;
 table! {
     "device-disk", "Disks",
     "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With another path, \
-     a container sees a folder or file of its member there. Without one, a virtual machine gets another disk. With a \
-     pool, the source is a storage volume instead. Instances ignore disks of profiles that are for the other type.";
+     an instance sees a folder of its member there, and a container also a file. Without one, a virtual machine gets \
+     another disk. With a pool, the source is a storage volume instead. Of the member's folders and disks in profiles, \
+     containers get the former, and virtual machines the latter.";
 
     BOOT_PRIORITY: OptionalKey<u32> = "boot.priority", number(0, 4_294_967_295), "0 for the root disk",
         "Virtual machines: the firmware tries the disks and interfaces that have a priority, the highest first.",
         since(MACHINES_LEVEL);
-    IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio-scsi", "virtio-blk", "nvme", "usb"]), "virtio-scsi",
-        "Virtual machines: how the disk is connected. Systems without virtio drivers see disks on nvme and usb. A CD is \
-         one on virtio-scsi and usb, and a read-only disk on the others.", since(LIVE_LEVEL);
+    IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio-scsi", "virtio-blk", "nvme", "sata", "usb"]), "virtio-scsi",
+        "Virtual machines: how the disk is connected. Systems without virtio drivers see disks on sata, nvme and usb. A CD \
+         is a read-only disk on virtio-blk and nvme.", since(LIVE_LEVEL);
     IO_CACHE: Key<&'static str> = "io.cache", one_of(&["none", "writeback", "unsafe"]), "none",
         "Virtual machines: whether the member keeps what they read and write in its own memory, too (writeback). With \
          unsafe, it also ignores requests to write it to the disk, and a crash of the member can destroy the disk.",
@@ -57,9 +58,9 @@ table! {
         "Virtual machines: how much room the saved memory may take, which is compressed. For the root disk.", live,
         since(LIVE_LEVEL);
     SOURCE: OptionalKey<String> = "source", LINE, "",
-        "Path on the member: of a folder or file for containers, of a block device or disk image for virtual machines. \
+        "Path on the member: of a folder, of a file for containers, or of a block device or disk image for virtual machines. \
          With a pool: the name of a storage volume, and perhaps a path in it (VOLUME/PATH). With cloud-init:config, a \
-         virtual machine gets a CD with the data for cloud-init.",
+         virtual machine gets a CD with the data for cloud-init, and with agent:config one with its agent.",
         checked_since(MACHINES_LEVEL);
     TYPE: OptionalKey<&'static str> = "type", one_of(&["disk"]), "", "Says that the device is a disk.";
     USER: Family = "user.*", TEXT, "", "For your own use.", live;

@@ -3,15 +3,16 @@
 use uuid::Uuid;
 
 use super::check::{
-    ALLOWANCE, BOOL, CPU, Check, HOST_IDS, INTERVAL, LXC, MAC, MEMORY, MODULES, RLIMIT, SCHEDULE, SECCOMP, SIZE,
+    ALLOWANCE, BOOL, CPU, Check, HOST_IDS, INTERVAL, LXC, MAC, MEMORY, MODULES, NODES, RLIMIT, SCHEDULE, SECCOMP, SIZE,
     SNAPSHOT_PATTERN, SPAN, SSH_KEY, SYSCALLS, SYSCTL, TEXT, TIMES, VARIABLE, number, one_of, text,
 };
 use super::parse::Span;
 use super::{Config, Entry, Family, Key, OptionalKey, table};
 use crate::VaultName;
+use crate::hardware::Nodes;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
-use crate::level::{LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
 use crate::limit::Allowance;
 use crate::limit::Cpu;
 use crate::limit::Memory;
@@ -22,6 +23,9 @@ table! {
     "Set with `basalt config set INSTANCE` or in a profile. A profile may have keys for both types of instances: each \
      instance ignores those of the other type.";
 
+    AGENT_NIC_CONFIG: Key<bool> = "agent.nic_config", BOOL, "false",
+        "Whether the agent in the machine gives its interfaces the names and MTUs of their devices, as in a container.",
+        since(HARDWARE_LEVEL), only(VirtualMachine);
     BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
         "When backups are sent to backups.target (@daily).", live, since(VOLUMES_LEVEL);
     BACKUPS_TARGET: OptionalKey<VaultName> = "backups.target", text(), "none",
@@ -68,6 +72,10 @@ table! {
         "How many CPUs (2) or which (0-3).", live;
     LIMITS_CPU_ALLOWANCE: OptionalKey<Allowance> = "limits.cpu.allowance", ALLOWANCE, "100%",
         "Share under contention (50%) or hard quota (25ms/100ms).", live;
+    LIMITS_CPU_NODES: OptionalKey<Nodes> = "limits.cpu.nodes", NODES, "all",
+        "NUMA nodes of the member whose memory the machine uses, and their CPUs unless limits.cpu is a set. With balanced, \
+         the one node on which other machines have the least memory when it starts.", since(HARDWARE_LEVEL),
+        only(VirtualMachine);
     LIMITS_CPU_PRIORITY: Key<u64> = "limits.cpu.priority", number(0, 10), "10",
         "Among guests with the same share of the CPUs, those with a higher number go first.", live;
     LIMITS_DISK_PRIORITY: Key<u64> = "limits.disk.priority", number(0, 10), "5",
@@ -126,9 +134,9 @@ table! {
         only(Container);
     MIGRATION_STATEFUL: Key<bool> = "migration.stateful", BOOL, "false",
         "Whether the machine's memory can be saved: when it stops, in snapshots, and when its host shuts down. It can then \
-         have no shared folders, no other disks that it writes to, no TPM, no disk on nvme and no interface on usb. For \
-         Windows, this applies from the next start, and only then can the machine be moved while it runs.", live,
-        since(LIVE_LEVEL), only(VirtualMachine);
+         have no shared folders, no other disks that it writes to, no TPM, no PCI or USB devices of its member, no disk on \
+         nvme and no interface on usb. For Windows, this applies from the next start, and only then can the machine \
+         be moved while it runs.", live, since(LIVE_LEVEL), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
         "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
         since(MACHINES_LEVEL), mainly(Container);
@@ -174,6 +182,9 @@ table! {
          effect.", since(MACHINES_LEVEL), only(Container);
     SECURITY_IDMAP_SIZE: Key<u32> = "security.idmap.size", number(65_536, 1_000_000_000), "1000000",
         "How many user and group IDs the guest has, from 0 on.", since(MACHINES_LEVEL), only(Container);
+    SECURITY_IOMMU: Key<bool> = "security.iommu", BOOL, "false",
+        "Whether the machine has an IOMMU (Intel VT-d), with which it can give devices to programs and machines of its own.",
+        since(HARDWARE_LEVEL), only(VirtualMachine);
     SECURITY_NESTING: Key<bool> = "security.nesting", BOOL, "false",
         "Whether containers can run inside the guest.", mainly(Container);
     SECURITY_PRIVILEGED: Key<bool> = "security.privileged", BOOL, "false",

@@ -18,8 +18,8 @@ table! {
         "Virtual machines: also boot from the network through this interface; see boot.priority of disks.",
         since(MACHINES_LEVEL);
     HWADDR: OptionalKey<Mac> = "hwaddr", MAC, "generated once", "The interface's hardware address.";
-    IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio", "usb"]), "virtio",
-        "Virtual machines: how the interface is connected. Systems without virtio drivers see it on usb.",
+    IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio", "e1000", "e1000e", "usb"]), "virtio",
+        "Virtual machines: the kind of adapter. Systems without virtio drivers know e1000e, and the oldest ones e1000.",
         since(LIVE_LEVEL);
     IPV4_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.address", address(), "chosen by the network",
         "The address that DHCP assigns to it, or that it has without DHCP (nictype=ipvlan and routed).";

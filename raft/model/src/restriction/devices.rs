@@ -29,14 +29,10 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
     if leads_out && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
-    // The container's root could leave programs in the folder that run with the rights of the member's root.
-    if matches!(&parsed, Some(Device::Mount(mount)) if mount.options.shift) {
-        if list(project, PATHS).is_some() {
-            return Err(PATHS.into());
-        }
-        if blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
-            return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
-        }
+    if matches!(&parsed, Some(Device::Mount(mount)) if mount.options.shift)
+        && let Some(key) = against_host_owners(project)
+    {
+        return Err(key.into());
     }
     for reference in references {
         match reference {
@@ -53,10 +49,18 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
             | Reference::Bridge(_)
             | Reference::Interface(_)
             | Reference::Member
-            | Reference::Path(_) => {}
+            | Reference::Path(_)
+            | Reference::Hardware => {}
         }
     }
     Ok(())
+}
+
+/// Returns the restriction that forbids folders in which a guest has the users of the host. Its root could leave programs there
+/// that run with the rights of the member's root.
+pub(super) fn against_host_owners(project: &Project) -> Option<&'static str> {
+    let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
+    list(project, PATHS).map(|_| PATHS).or(blocks(project, lowlevel).then_some(lowlevel.name()))
 }
 
 /// Whether a host path is in a folder that the project's disks may use. Compares only the text of the paths.

@@ -102,7 +102,7 @@ pub(crate) fn devices(by: u8) -> Devices {
         devices.insert("eth0".into(), nic);
     }
     if by & 12 == 12 {
-        devices.insert("root".into(), device(&[("type", *pick(&["none", "gpu"], by / 16))]));
+        devices.insert("root".into(), device(&[("type", *pick(&["none", "infiniband"], by / 16))]));
     }
     devices
 }

@@ -34,7 +34,8 @@ fn a_share_is_written_once() {
     let at = folder.path().join("config");
     let rendered = BTreeMap::from([("hostname.tpl".to_owned(), b"c1\n".to_vec())]);
     let templates = Some(Templates { metadata: b"templates: {}", rendered: &rendered });
-    let share = Share { program: &program, keys: &keys, templates, mounts: &[], has_api: true, owner: me() };
+    let share =
+        Share { program: &program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() };
     share.write(&at).unwrap();
     let first = files(&at);
     assert_eq!(std::fs::read(at.join("incus-agent")).unwrap(), b"agent");
@@ -70,7 +71,9 @@ fn a_guest_that_reboots_keeps_its_files() {
                      /var/lib/cloud/seed/user-data: {template: seed.tpl}\n";
     let rendered = ["hostname.tpl", "seed.tpl"].map(|name| (name.to_owned(), b"c1\n".to_vec())).into();
     let templates = Some(Templates { metadata, rendered: &rendered });
-    Share { program: &program, keys: &keys, templates, mounts: &[], has_api: true, owner: me() }.write(&at).unwrap();
+    Share { program: &program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() }
+        .write(&at)
+        .unwrap();
     for began in [false, true] {
         mark_templates_written(&at, began).unwrap();
         let text = std::fs::read_to_string(at.join("files/metadata.yaml")).unwrap();
@@ -93,7 +96,7 @@ fn templates_stay_in_their_folder() {
         let rendered = BTreeMap::from([(bad.to_owned(), Vec::new())]);
         let templates = Some(Templates { metadata: b"", rendered: &rendered });
         let program = Path::new("/bin/true");
-        let share = Share { program, keys: &keys, templates, mounts: &[], has_api: true, owner: me() };
+        let share = Share { program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() };
         assert!(matches!(share.write(folder.path()), Err(ShareError::Name(_))), "{bad:?}");
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn as_plugged(device: &Device) -> Device {
     match device {
         Device::Drive(drive) => Device::Drive(Drive { limits: DiskLimits::default(), ..drive.clone() }),
         Device::Interface(interface) => Device::Interface(Interface { more_queues: 0, ..interface.clone() }),
-        Device::FileSystem(_) => device.clone(),
+        Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => device.clone(),
     }
 }
 
@@ -24,7 +24,7 @@ pub(super) fn as_plugged(device: &Device) -> Device {
 pub(in crate::driver) async fn limit(qmp: &mut Qmp, new: &Plugged) -> Result<(), QmpError> {
     match &new.device {
         Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, new.disk(), drive.limits).await,
-        Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => Ok(()),
+        Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => Ok(()),
     }
 }
 

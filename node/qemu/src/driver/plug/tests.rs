@@ -136,7 +136,9 @@ impl Bed {
             let qmp = Qmp::connect(&socket, LIMIT).await.unwrap();
             let (runner, folder, deadline) = (&self.runner, self.folder(), Instant::now() + LIMIT);
             let record = MachineRecord::default();
-            let mut slots = Slots { runner, folder, groups: Vec::new(), user: 77, qmp, deadline, record, devices };
+            let owner =
+                Owner { id: InstanceId(uuid::Uuid::from_u128(77)), name: "v1".into(), functions: BTreeSet::new() };
+            let mut slots = Slots { runner, folder, groups: Vec::new(), owner, qmp, deadline, record, devices };
             let mut told = Vec::new();
             for wanted in changes {
                 let failures = slots.change(wanted, &unknown.iter().copied().collect()).await.unwrap();
@@ -158,7 +160,7 @@ fn interface(name: &str, mac: &str) -> Device {
         mtu: None,
         bridge: None,
         registration: Vec::new(),
-        usb: false,
+        bus: NicBus::Virtio,
         more_queues: 0,
     })
 }

@@ -82,7 +82,7 @@ fn the_host_keeps_what_a_cache_says() {
         let mut guest = guest();
         let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
         machine.disk_io.insert("root".into(), DiskIo { cache, ..DiskIo::default() });
-        let node = Drive { direct: true, ..fast.clone() }.set_up_for(machine).node("/x");
+        let node = Drive { direct: true, ..fast.clone() }.set_up_for(machine).unwrap().node("/x");
         (node["file"]["aio"].clone(), node["cache"].clone())
     };
     assert_eq!(node(DiskCache::None), (json!("native"), json!({ "direct": true, "no-flush": false })));

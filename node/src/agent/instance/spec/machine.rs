@@ -1,18 +1,22 @@
 //! Settings that only virtual machines have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use basalt_driver::{FirmwareKind, Machine};
 use basalt_model::ClusterState;
-use basalt_model::device::{self, Device, DiskIo, DiskLimits};
+use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
+use basalt_model::keys::parse::is_true;
 use basalt_model::limit::{Cpu, most_processors};
 use uuid::Uuid;
 
 use super::{MachineDisk, family};
 use crate::agent::error::StepError;
 use crate::agent::instance::templates;
+
+/// Images look for the CD with the agent by the name of its device.
+const AGENT_CD: &str = "agent";
 
 /// What was drawn for a machine, or follows from its limits.
 pub(super) struct Chosen {
@@ -53,7 +57,12 @@ pub(super) fn build(
         files: templates::folder(&disk.state),
         disk_limits: disk_limits(view, instance),
         disk_io: disk_io(view, instance),
-        usb_interfaces: usb_interfaces(view, instance),
+        nic_buses: nic_buses(view, instance),
+        names_interfaces: keys::AGENT_NIC_CONFIG.of(config),
+        agent_cd: agent_cd(view, instance, config),
+        passthrough: passthrough(view, instance),
+        iommu: keys::SECURITY_IOMMU.of(config),
+        nodes: keys::LIMITS_CPU_NODES.of(config),
         tpm: tpm(view, instance),
         boot_priorities: boot_priorities(view, instance),
         disk: disk.disk,
@@ -92,9 +101,27 @@ fn disk_io(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskIo>
     by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
 }
 
-/// Returns the interfaces that it has on USB.
-fn usb_interfaces(view: &ClusterState, instance: &Instance) -> BTreeSet<String> {
-    by_device(view, instance, |properties| device::is_usb_interface(properties).then_some(())).into_keys().collect()
+/// Returns what it sees its interfaces as, by device, if not as virtio.
+fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBus> {
+    by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
+}
+
+/// Returns the device that is the CD with its agent. If its image needs one, it gets that without asking, unless the name is
+/// taken.
+fn agent_cd(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
+    let devices = view.parsed_devices(&instance.project, &instance.spec);
+    let given = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
+    let is_needed = keys::IMAGE.of(config).any(|(name, value)| name == "requirements.cdrom_agent" && is_true(value));
+    let is_free = devices.iter().all(|(name, _)| name != AGENT_CD);
+    given.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD.to_owned()))
+}
+
+/// Returns the hardware that it takes from its member, by device.
+fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Passthrough> {
+    by_device(view, instance, |properties| match device::parse(properties) {
+        Ok(Device::Passthrough(hardware)) => Some(hardware),
+        Ok(_) | Err(_) => None,
+    })
 }
 
 /// Returns the device that is its TPM. Profiles may have several, which are one and the same.
@@ -138,6 +165,18 @@ mod tests {
     }
 
     #[test]
+    fn an_image_that_needs_a_cd_with_the_agent_gets_one() {
+        let (state, mut instance) = (ClusterState::default(), testing::instance("v1"));
+        let needs = map(&[("image.requirements.cdrom_agent", "true")]);
+        assert_eq!(agent_cd(&state, &instance, &map(&[])), None);
+        assert_eq!(agent_cd(&state, &instance, &needs).as_deref(), Some("agent"));
+        instance.spec.devices.insert("agent".into(), map(&[("type", "none")]));
+        assert_eq!(agent_cd(&state, &instance, &needs), None, "its user wants none");
+        instance.spec.devices.insert("cd".into(), map(&[("type", "disk"), ("source", "agent:config")]));
+        assert_eq!(agent_cd(&state, &instance, &map(&[])).as_deref(), Some("cd"));
+    }
+
+    #[test]
     fn each_device_has_its_settings() {
         let mut instance = testing::instance("v1");
         let root = [
@@ -160,7 +199,7 @@ mod tests {
         ];
         assert_eq!(disk_limits(&ClusterState::default(), &instance), wanted.into());
         assert_eq!(boot_priorities(&ClusterState::default(), &instance), [("root".to_owned(), 1)].into());
-        assert_eq!(usb_interfaces(&ClusterState::default(), &instance), ["eth1".to_owned()].into());
+        assert_eq!(nic_buses(&ClusterState::default(), &instance), [("eth1".to_owned(), NicBus::Usb)].into());
         assert_eq!(tpm(&ClusterState::default(), &instance), None);
         instance.spec.devices.insert("secrets".to_owned(), map(&[("type", "tpm")]));
         assert_eq!(tpm(&ClusterState::default(), &instance).as_deref(), Some("secrets"));

@@ -1,0 +1,27 @@
+//! Confines machines to NUMA nodes of the host, from their start to their end.
+
+use std::collections::BTreeMap;
+
+use basalt_driver::host::instances;
+use basalt_driver::{Error, GuestSpec};
+
+use super::QemuDriver;
+use super::discover::process_of;
+use crate::hardware;
+use crate::numa::Topology;
+
+impl QemuDriver {
+    /// The nodes for a machine that is about to be made; none if it may use all.
+    pub(super) fn choose_nodes(&self, guest: &GuestSpec) -> Result<Vec<u32>, Error> {
+        let Some(wanted) = &guest.machine()?.nodes else { return Ok(Vec::new()) };
+        // Not what the kernel counts: a machine takes its memory only bit by bit.
+        let mut used = BTreeMap::new();
+        let running = instances(&self.host.root)?.into_iter().filter(|id| process_of(&self.folder(*id)).is_some());
+        for record in running.filter_map(|id| self.host.machine_record(id).ok()) {
+            for node in &record.nodes {
+                *used.entry(*node).or_default() += record.memory / record.nodes.len() as u64;
+            }
+        }
+        Topology::of_host().choose(wanted, hardware::memory(guest), &used).map_err(Error::Host)
+    }
+}

@@ -1,0 +1,91 @@
+//! NUMA nodes of the host: CPUs, and the memory that is close to them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use basalt_model::hardware::{Nodes, parse_set};
+use basalt_model::keys::instance::LIMITS_CPU_NODES;
+
+const FOLDER: &str = "/sys/devices/system/node";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Node {
+    cpus: Vec<u32>,
+    /// In bytes.
+    memory: u64,
+}
+
+/// All nodes of a host, by their numbers.
+#[derive(Debug)]
+pub(crate) struct Topology(BTreeMap<u32, Node>);
+
+impl Topology {
+    pub(crate) fn of_host() -> Self {
+        let text = |name: &str| std::fs::read_to_string(Path::new(FOLDER).join(name)).unwrap_or_default();
+        let node = |number: u32| {
+            let figures = text(&format!("node{number}/meminfo"));
+            let kib = figures.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+            let memory = kib.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) << 10;
+            (
+                number,
+                Node { cpus: parse_set(text(&format!("node{number}/cpulist")).trim()).unwrap_or_default(), memory },
+            )
+        };
+        Topology(parse_set(text("online").trim()).unwrap_or_default().into_iter().map(node).collect())
+    }
+
+    /// Chooses the nodes for a machine with this `memory`. Other machines have `used` bytes on each node.
+    ///
+    /// # Errors
+    /// The host lacks a node, or they are too small: the kernel would kill the machine later, although others have room.
+    pub(crate) fn choose(&self, wanted: &Nodes, memory: u64, used: &BTreeMap<u32, u64>) -> Result<Vec<u32>, String> {
+        let refused = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
+        let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));
+        let chosen = match wanted {
+            Nodes::Set(set) => set.clone(),
+            // Of equals, the last one would win.
+            Nodes::Balanced => {
+                let best = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free);
+                vec![best.map_or(0, |(number, _)| *number)]
+            }
+        };
+        if let Some(missing) = chosen.iter().find(|number| !self.0.contains_key(number)) {
+            let all: Vec<String> = self.0.keys().map(u32::to_string).collect();
+            return Err(refused(format!("this member has no NUMA node {missing}, only [{}]", all.join(", "))));
+        }
+        let has: u64 = chosen.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
+        match has < memory {
+            true => Err(refused(format!(
+                "{chosen:?} has {} MiB of the {} MiB needed: name more nodes",
+                has >> 20,
+                memory >> 20
+            ))),
+            false => Ok(chosen),
+        }
+    }
+
+    /// The CPUs of some nodes; `None` if they have none.
+    pub(crate) fn cpus(&self, nodes: &[u32]) -> Option<Vec<u32>> {
+        let mut cpus: Vec<u32> =
+            nodes.iter().filter_map(|number| self.0.get(number)).flat_map(|node| node.cpus.clone()).collect();
+        cpus.sort_unstable();
+        Some(cpus).filter(|cpus| !cpus.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_gets_the_emptiest_node_that_has_cpus() {
+        let node = |cpus: &[u32], memory| Node { cpus: cpus.to_vec(), memory };
+        let host = Topology([(0, node(&[0, 2], 8)), (1, node(&[1, 3], 8)), (2, node(&[], 64))].into());
+        let choose = |wanted: &str, memory, used| host.choose(&wanted.parse().unwrap(), memory, &[(0, used)].into());
+        assert_eq!([choose("balanced", 4, 0), choose("balanced", 4, 1)], [Ok(vec![0]), Ok(vec![1])]);
+        assert_eq!(choose("0-1", 9, 0), Ok(vec![0, 1]));
+        assert!(choose("1", 9, 0).unwrap_err().ends_with("name more nodes"));
+        assert!(choose("3", 1, 0).unwrap_err().ends_with("no NUMA node 3, only [0, 1, 2]"));
+        assert_eq!((host.cpus(&[0, 1]), host.cpus(&[2])), (Some(vec![0, 1, 2, 3]), None));
+    }
+}

@@ -1,0 +1,168 @@
+//! PCI and USB devices that machines take from the host.
+//!
+//! ```text
+//!   find     what the configuration names, in sysfs; changes nothing                    see `pci`, `usb`
+//!   take     claim -> the host's driver lets go -> QEMU's user may open the device      see `claim`
+//!   return   the host's driver has it again -> the claim is removed
+//! ```
+//! **Invariants.** A device is claimed before the host loses it, and until the host has it back. So a later agent can finish
+//! either step, and no machine returns what another one uses: the kernel would wait for that one to end.
+
+mod claim;
+mod pci;
+mod usb;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use basalt_driver::GuestSpec;
+use basalt_model::InstanceId;
+use basalt_model::device::Passthrough;
+use basalt_model::hardware::PciAddress;
+use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+
+use crate::hardware::{self, Device};
+use claim::Claims;
+pub(crate) use pci::PciDevice;
+pub(crate) use usb::UsbDevice;
+
+/// Where the kernel shows hardware.
+const SYSFS: &str = "/sys";
+
+/// The machine that takes devices.
+#[derive(Debug, Clone)]
+pub(crate) struct Owner {
+    pub(crate) id: InstanceId,
+    /// For those who want the same device.
+    pub(crate) name: String,
+    /// All PCI functions that it is to have: those of one IOMMU group leave the host together.
+    pub(crate) functions: BTreeSet<PciAddress>,
+}
+
+impl Owner {
+    /// A guest that is to have these devices.
+    pub(crate) fn of<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Self {
+        let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
+        let functions = functions.map(|function| function.address).collect();
+        Owner { id: guest.id, name: guest.hostname.clone(), functions }
+    }
+
+    fn user(&self) -> u32 {
+        hardware::user(self.id)
+    }
+}
+
+/// Finds the hardware for the device `name`. `None` if it is not there, and the machine can do without it.
+pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<Device>, String> {
+    let sysfs = Path::new(SYSFS);
+    Ok(match wanted {
+        Passthrough::Pci(address) => Some(Device::Pci(PciDevice::at(sysfs, name, *address)?)),
+        Passthrough::Gpu(filter) => Some(Device::Pci(PciDevice::card(sysfs, name, filter)?)),
+        Passthrough::Usb(filter) => UsbDevice::find(sysfs, name, filter)?.map(Device::Usb),
+    })
+}
+
+/// Takes a device from the host. Idempotent, and does nothing for devices that QEMU makes up. After a failure, a part of it
+/// may have been taken: see [`give_back`].
+pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: &Device) -> Result<(), String> {
+    let (owner, sysfs) = (owner.clone(), Path::new(SYSFS));
+    let taken = match device.clone() {
+        Device::Pci(device) => {
+            // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.
+            if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
+                tracing::debug!(%error, "cannot load the driver for PCI devices of machines");
+            }
+            spawn_blocking("qemu passthrough", move || device.take(sysfs, &Claims::of_host(), &owner)).await
+        }
+        Device::Usb(device) => {
+            spawn_blocking("qemu passthrough", move || device.take(&Claims::of_host(), &owner)).await
+        }
+        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => return Ok(()),
+    };
+    taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
+}
+
+/// Lets QEMU lock all memory of its machine, which PCI devices write to without the host's knowledge.
+pub(crate) async fn allow_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
+    let limit = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
+    runner.run(limit).await.map(drop)
+}
+
+/// Gives the host back what a machine has taken, except for what the devices need that it `keeps`. QEMU must have closed
+/// the rest. Idempotent.
+pub(crate) async fn give_back<'a>(id: InstanceId, keeps: impl IntoIterator<Item = &'a Device>) -> io::Result<()> {
+    let claims = Claims::of_host();
+    let kept: BTreeSet<String> = keeps.into_iter().flat_map(claimed).collect();
+    let mut held = claims.of_machine(id);
+    held.retain(|(key, _)| !kept.contains(key));
+    if held.is_empty() {
+        return Ok(());
+    }
+    let work = move || {
+        held.into_iter().try_for_each(|(key, claim)| {
+            pci::give_back(Path::new(SYSFS), &claim.functions)?;
+            claim.usb.iter().try_for_each(|device| device.give_back(Path::new(SYSFS)))?;
+            claims.remove(&key)
+        })
+    };
+    spawn_blocking("qemu passthrough", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+}
+
+/// Whether a machine has something of the host.
+pub(crate) fn is_held_by(id: InstanceId) -> bool {
+    !Claims::of_host().of_machine(id).is_empty()
+}
+
+/// The claims that a device needs.
+fn claimed(device: &Device) -> Vec<String> {
+    match device {
+        Device::Pci(device) => device.functions.iter().map(|function| pci::key(function.group)).collect(),
+        Device::Usb(device) => vec![device.key()],
+        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => Vec::new(),
+    }
+}
+
+/// The text of a file in sysfs, if it is there.
+fn attribute(device: &Path, name: &str) -> Option<String> {
+    Some(std::fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
+}
+
+/// The entries of a folder in sysfs, sorted. A bus that the host lacks has none.
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    let mut found: Vec<PathBuf> =
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    found.sort();
+    found
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Refuses a device through which the host has its own disks or network: it would lose them without a warning.
+fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
+    use std::os::unix::fs::OpenOptionsExt;
+
+    let Ok(device) = device.canonicalize() else { return Ok(()) };
+    let is_behind = |entry: &PathBuf| entry.canonicalize().is_ok_and(|entry| entry.starts_with(&device));
+    for interface in entries(&sysfs.join("class/net")).into_iter().filter(is_behind) {
+        let flags = attribute(&interface, "flags").and_then(|flags| u32::from_str_radix(flags.get(2..)?, 16).ok());
+        if flags.is_some_and(|flags| flags & nix::libc::IFF_UP.unsigned_abs() != 0) {
+            let name = file_name(&interface);
+            return Err(format!("this member uses it as its interface {name}: bring that down first"));
+        }
+    }
+    let disks = entries(&sysfs.join("block"));
+    // The kernel may show the disks of an NVMe controller elsewhere, with a link to the controller.
+    let is_held = |disk: &PathBuf| is_behind(disk) || entries(&disk.join("device")).iter().any(is_behind);
+    for name in disks.iter().filter(|disk| is_held(disk)).map(|disk| file_name(disk)) {
+        // Mounts, swap, pools and arrays all hold their disks exclusively, see open(2).
+        let opened =
+            std::fs::File::options().read(true).custom_flags(nix::libc::O_EXCL).open(Path::new("/dev").join(&name));
+        if opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+            return Err(format!("this member uses its disk {name}: unmount that first"));
+        }
+    }
+    Ok(())
+}

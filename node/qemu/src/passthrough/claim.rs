@@ -1,0 +1,96 @@
+//! Which machine has which device: one file for each, which ends with the host's boot, as all that it describes does.
+
+use std::io;
+use std::path::PathBuf;
+
+use basalt_model::InstanceId;
+use basalt_model::hardware::PciAddress;
+use serde::{Deserialize, Serialize};
+
+use super::{Owner, UsbDevice, entries, file_name};
+
+/// All nodes on a host share it, as they share the hardware.
+const FOLDER: &str = "/run/basalt/passthrough";
+
+/// What a machine has of the host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    owner: InstanceId,
+    name: String,
+    /// PCI functions to give back. Those that the administrator has set aside for machines stay so.
+    pub(super) functions: Vec<PciAddress>,
+    pub(super) usb: Option<UsbDevice>,
+}
+
+#[derive(Debug)]
+pub(super) struct Claims(pub(super) PathBuf);
+
+impl Claims {
+    pub(super) fn of_host() -> Self {
+        Claims(FOLDER.into())
+    }
+
+    /// Makes a machine's claim, or changes the one that it has.
+    ///
+    /// # Errors
+    /// Names the machine that was first.
+    pub(super) fn stake(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
+        let taken = |claim: Claim| format!("instance {} has it: stop that one, or remove its device", claim.name);
+        let failed = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
+        let present = self.read(key);
+        let mut claim = match present.clone() {
+            Some(claim) if claim.owner != owner.id => return Err(taken(claim)),
+            Some(claim) => claim,
+            None => Claim { owner: owner.id, name: owner.name.clone(), functions: Vec::new(), usb: None },
+        };
+        change(&mut claim);
+        let (path, next) = (self.0.join(key), self.0.join(format!(".{}", owner.id)));
+        let written =
+            std::fs::create_dir_all(&self.0).and_then(|()| std::fs::write(&next, serde_json::to_vec(&claim)?));
+        written.map_err(failed)?;
+        if present.is_some() {
+            return std::fs::rename(next, path).map_err(failed);
+        }
+        // Unlike a new name, a link does not replace what another machine has just made.
+        let linked = std::fs::hard_link(&next, path);
+        std::fs::remove_file(next).map_err(failed)?;
+        linked.map_err(|error| self.read(key).map_or_else(|| failed(error), taken))
+    }
+
+    /// The claims of one machine, with their keys.
+    pub(super) fn of_machine(&self, id: InstanceId) -> Vec<(String, Claim)> {
+        let keys = entries(&self.0).into_iter().map(|path| file_name(&path)).filter(|key| !key.starts_with('.'));
+        keys.filter_map(|key| self.read(&key).filter(|claim| claim.owner == id).map(|claim| (key, claim))).collect()
+    }
+
+    pub(super) fn remove(&self, key: &str) -> io::Result<()> {
+        std::fs::remove_file(self.0.join(key))
+    }
+
+    fn read(&self, key: &str) -> Option<Claim> {
+        serde_json::from_slice(&std::fs::read(self.0.join(key)).ok()?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_machine_keeps_a_device() {
+        let folder = tempfile::tempdir().unwrap();
+        let claims = Claims(folder.path().join("claims"));
+        let [first, second] = [1, 2].map(|number| Owner {
+            id: InstanceId(uuid::Uuid::from_u128(number)),
+            name: format!("v{number}"),
+            functions: Default::default(),
+        });
+        for address in ["03:00.0", "03:00.1"] {
+            claims.stake("a", &first, |claim| claim.functions.push(address.parse().unwrap())).unwrap();
+        }
+        assert!(claims.stake("a", &second, |_| ()).unwrap_err().starts_with("instance v1 has it"));
+        assert_eq!((claims.of_machine(first.id)[0].1.functions.len(), claims.of_machine(second.id)), (2, Vec::new()));
+        claims.remove("a").unwrap();
+        claims.stake("a", &second, |_| ()).unwrap();
+    }
+}

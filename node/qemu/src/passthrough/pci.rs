@@ -1,0 +1,273 @@
+//! PCI devices, which machines get through VFIO: see `Documentation/driver-api/vfio.rst` of Linux.
+//!
+//! The IOMMU cannot keep the devices of one group apart. So a group belongs to one machine, and the host keeps none of it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::chown;
+use std::path::{Path, PathBuf};
+
+use basalt_model::device::GpuFilter;
+use basalt_model::hardware::{HardwareId, PciAddress};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::claim::Claims;
+use super::{Owner, attribute, check_unused, entries, file_name};
+
+/// The driver that hands devices to programs.
+pub(super) const DRIVER: &str = "vfio-pci";
+/// Drivers that make a device do nothing by itself.
+const PASSIVE: [&str; 2] = [DRIVER, "pci-stub"];
+/// How the classes of graphics cards and of bridges begin.
+const DISPLAY: &str = "0x03";
+const BRIDGE: &str = "0x06";
+
+/// What a machine has at one of its ports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PciDevice {
+    /// Name of the device in the instance's configuration.
+    pub(crate) name: String,
+    /// At least one. The guest counts them from 0.
+    pub(crate) functions: Vec<Function>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Function {
+    pub(crate) address: PciAddress,
+    /// Its IOMMU group.
+    pub(crate) group: u32,
+}
+
+impl PciDevice {
+    /// The function at an address.
+    pub(super) fn at(sysfs: &Path, name: &str, address: PciAddress) -> Result<Self, String> {
+        Ok(PciDevice { name: name.to_owned(), functions: vec![function(sysfs, address)?] })
+    }
+
+    /// The graphics card that matches, with all its functions.
+    pub(super) fn card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
+        let all = addresses(&sysfs.join("bus/pci/devices"));
+        let has = |address, name, wanted: Option<HardwareId>| {
+            wanted.is_none() || attribute(&folder(sysfs, address), name).and_then(|id| id.parse().ok()) == wanted
+        };
+        let matches = |address: &PciAddress| {
+            is_of_class(sysfs, *address, DISPLAY)
+                && filter.address.is_none_or(|wanted| wanted == *address)
+                && has(*address, "vendor", filter.vendor)
+                && has(*address, "device", filter.product)
+        };
+        let card = match all.iter().copied().filter(matches).collect::<Vec<_>>()[..] {
+            [] => return Err("this member has no such graphics card: `lspci -nn` lists those that it has".into()),
+            [card] => card,
+            ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
+        };
+        // A card that is split up shows its parts as functions, too. Each is a card for another machine.
+        let is_part = |address: &PciAddress| folder(sysfs, *address).join("physfn").exists();
+        let is_beside = |address: &PciAddress| *address != card && address.shares_slot(card) && !is_part(address);
+        let others = all.into_iter().filter(is_beside).filter(|_| !is_part(&card));
+        let functions = std::iter::once(card).chain(others).map(|address| function(sysfs, address));
+        Ok(PciDevice { name: name.to_owned(), functions: functions.collect::<Result<_, _>>()? })
+    }
+
+    /// The devices that the guest sees at this port, without their names: one for each function.
+    pub(crate) fn frontends(&self, port: usize) -> Vec<Value> {
+        let frontend = |(number, function): (usize, &Function)| {
+            json!({
+                "driver": DRIVER, "host": function.address.to_string(), "bus": format!("port{port}"),
+                "addr": format!("0.{number}"), "multifunction": self.functions.len() > 1,
+            })
+        };
+        self.functions.iter().enumerate().map(frontend).collect()
+    }
+
+    /// Whether both have a function in common.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.functions.iter().any(|function| other.functions.contains(function))
+    }
+
+    /// Takes its groups from the host. Blocks: a driver may take seconds to let go.
+    pub(super) fn take(&self, sysfs: &Path, claims: &Claims, owner: &Owner) -> Result<(), String> {
+        let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
+        for group in groups {
+            // First, so that the machine that has the group is named, and not its devices.
+            claims.stake(&key(group), owner, |_| ())?;
+            let leaving = leaving(sysfs, group, &owner.functions)?;
+            if !sysfs.join("bus/pci/drivers").join(DRIVER).exists() {
+                return Err(format!("this member's kernel lacks the driver {DRIVER}"));
+            }
+            claims.stake(&key(group), owner, |claim| claim.functions.extend(&leaving))?;
+            for address in leaving {
+                let bound = bind(sysfs, address, DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
+                if bound.is_err() || driver(sysfs, address).as_deref() != Some(DRIVER) {
+                    return bound.and(Err(format!("{DRIVER} does not take {address}: the kernel's log says why")));
+                }
+            }
+            // For a QEMU that runs already, and has given up its rights. The file ends with the group's last device.
+            let file = format!("/dev/vfio/{group}");
+            chown(&file, Some(owner.user()), None).map_err(|error| format!("{file}: {error}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Name of the claim on a group.
+pub(super) fn key(group: u32) -> String {
+    format!("iommu-group-{group}")
+}
+
+/// Lets the host's own drivers have functions again. Blocks.
+pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
+    let present: Vec<PciAddress> =
+        functions.iter().copied().filter(|address| folder(sysfs, *address).exists()).collect();
+    // All of them first: the kernel gives no device to another driver while one of its group is a machine's.
+    for address in present.iter().filter(|address| driver(sysfs, **address).as_deref() == Some(DRIVER)) {
+        unbind(sysfs, *address)?;
+    }
+    present.into_iter().try_for_each(|address| probe(sysfs, address, ""))
+}
+
+/// Returns the functions of a group that have to leave their drivers for a machine that is to have the `wanted` ones.
+///
+/// # Errors
+/// The host uses one of them, or has another one of the group.
+fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Vec<PciAddress>, String> {
+    let all = addresses(&sysfs.join(format!("kernel/iommu_groups/{group}/devices")));
+    let (mut own, others): (Vec<PciAddress>, Vec<PciAddress>) =
+        all.into_iter().partition(|address| wanted.contains(address));
+    for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE)) {
+        if let Some(driver) = driver(sysfs, address).filter(|driver| !PASSIVE.contains(&driver.as_str())) {
+            return Err(format!(
+                "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): give the machine that \
+                 one, too, or put the card into another slot"
+            ));
+        }
+    }
+    own.retain(|address| driver(sysfs, *address).as_deref() != Some(DRIVER));
+    own.iter().try_for_each(|address| check_unused(sysfs, &folder(sysfs, *address)))?;
+    Ok(own)
+}
+
+fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
+    let folder = folder(sysfs, address);
+    if !folder.exists() {
+        return Err(format!("this member has no PCI device {address}: `lspci` lists those that it has"));
+    }
+    if is_of_class(sysfs, address, BRIDGE) {
+        return Err(format!("{address} is a bridge: name the device behind it"));
+    }
+    let group = std::fs::read_link(folder.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
+    let group = group.ok_or_else(|| {
+        format!(
+            "this member has no IOMMU for {address}: enable VT-d or AMD-Vi in its firmware, and with an Intel processor boot it \
+             with intel_iommu=on"
+        )
+    })?;
+    Ok(Function { address, group })
+}
+
+fn bind(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
+    if driver(sysfs, address).is_some() {
+        unbind(sysfs, address)?;
+    }
+    probe(sysfs, address, name)
+}
+
+fn unbind(sysfs: &Path, address: PciAddress) -> io::Result<()> {
+    std::fs::write(folder(sysfs, address).join("driver/unbind"), address.to_string())
+}
+
+/// Offers a function to the driver of this name, or to all drivers if that is empty.
+fn probe(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
+    std::fs::write(folder(sysfs, address).join("driver_override"), format!("{name}\n"))?;
+    std::fs::write(sysfs.join("bus/pci/drivers_probe"), address.to_string())
+}
+
+fn folder(sysfs: &Path, address: PciAddress) -> PathBuf {
+    sysfs.join(format!("bus/pci/devices/{address}"))
+}
+
+fn addresses(folder: &Path) -> Vec<PciAddress> {
+    entries(folder).iter().filter_map(|entry| file_name(entry).parse().ok()).collect()
+}
+
+fn driver(sysfs: &Path, address: PciAddress) -> Option<String> {
+    std::fs::read_link(folder(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
+}
+
+fn is_of_class(sysfs: &Path, address: PciAddress, beginning: &str) -> bool {
+    attribute(&folder(sysfs, address), "class").is_some_and(|class| class.starts_with(beginning))
+}
+
+fn listed(addresses: &[PciAddress]) -> String {
+    addresses.iter().map(PciAddress::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    /// A bridge and a graphics card with sound in group 1, another card in group 2, and an interface without an IOMMU.
+    fn host() -> tempfile::TempDir {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (address, class, vendor, group, driver) in [
+            ("0000:00:01.0", "0x060400", "0x8086", Some(1), "pcieport"),
+            ("0000:01:00.0", "0x030000", "0x10de", Some(1), "nouveau"),
+            ("0000:01:00.1", "0x040300", "0x10de", Some(1), "snd_hda_intel"),
+            ("0000:02:00.0", "0x030200", "0x1002", Some(2), DRIVER),
+            ("0000:03:00.0", "0x020000", "0x8086", None, "igb"),
+        ] {
+            let folder = folder(sysfs.path(), address.parse().unwrap());
+            std::fs::create_dir_all(&folder).unwrap();
+            std::fs::write(folder.join("class"), format!("{class}\n")).unwrap();
+            std::fs::write(folder.join("vendor"), format!("{vendor}\n")).unwrap();
+            symlink(format!("../../drivers/{driver}"), folder.join("driver")).unwrap();
+            if let Some(group) = group {
+                let group = sysfs.path().join(format!("kernel/iommu_groups/{group}"));
+                std::fs::create_dir_all(group.join("devices").join(address)).unwrap();
+                symlink(group, folder.join("iommu_group")).unwrap();
+            }
+        }
+        sysfs
+    }
+
+    fn address(text: &str) -> PciAddress {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn a_card_comes_with_its_sound() {
+        let sysfs = host();
+        let card = |filter: &GpuFilter| PciDevice::card(sysfs.path(), "gpu", filter);
+        let found = card(&GpuFilter { vendor: "10de".parse().ok(), ..GpuFilter::default() }).unwrap();
+        let seen: Vec<String> =
+            found.frontends(5).iter().map(|one| format!("{} {}", one["host"], one["addr"])).collect();
+        assert_eq!(seen, [r#""0000:01:00.0" "0.0""#, r#""0000:01:00.1" "0.1""#]);
+        assert!(card(&GpuFilter::default()).unwrap_err().starts_with("the cards 0000:01:00.0, 0000:02:00.0 all match"));
+        let other = GpuFilter { address: Some(address("03:00.0")), ..GpuFilter::default() };
+        assert!(card(&other).unwrap_err().contains("no such graphics card"));
+    }
+
+    #[test]
+    fn what_no_machine_can_have_is_named() {
+        let sysfs = host();
+        for (wanted, why) in
+            [("04:00.0", "no PCI device 0000:04:00.0"), ("03:00.0", "no IOMMU"), ("00:01.0", "a bridge")]
+        {
+            assert!(PciDevice::at(sysfs.path(), "a", address(wanted)).unwrap_err().contains(why), "{wanted}");
+        }
+    }
+
+    #[test]
+    fn a_group_leaves_the_host_as_a_whole() {
+        let sysfs = host();
+        let leaving =
+            |group, wanted: &[&str]| leaving(sysfs.path(), group, &wanted.iter().copied().map(address).collect());
+        let refused = leaving(1, &["01:00.0"]).unwrap_err();
+        assert!(refused.starts_with("it shares IOMMU group 1 with 0000:01:00.1, which this member uses"), "{refused}");
+        assert_eq!(leaving(1, &["01:00.0", "01:00.1"]).unwrap(), ["01:00.0", "01:00.1"].map(address));
+        assert_eq!(leaving(2, &["02:00.0"]), Ok(Vec::new()), "it was set aside for machines, and stays so");
+    }
+}

@@ -1,0 +1,128 @@
+//! USB devices. QEMU takes them from the host's drivers by itself, once it has opened their files.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use basalt_model::device::UsbFilter;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::claim::Claims;
+use super::{Owner, SYSFS, attribute, check_unused, entries, file_name};
+
+/// The class of hubs, which stay with the host.
+const HUB: &str = "09";
+
+/// A device, until it is unplugged from the host: it then comes back with another number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsbDevice {
+    /// Name of the device in the instance's configuration.
+    pub(crate) name: String,
+    /// What the kernel calls its socket: `1-2.4`.
+    socket: String,
+    bus: u16,
+    number: u16,
+}
+
+impl UsbDevice {
+    /// The device that matches. `None` if there is none, and the machine can do without it.
+    pub(super) fn find(sysfs: &Path, name: &str, filter: &UsbFilter) -> Result<Option<Self>, String> {
+        fn has<T: std::str::FromStr + PartialEq>(folder: &Path, name: &str, wanted: &Option<T>) -> bool {
+            wanted.is_none() || attribute(folder, name).and_then(|value| value.parse().ok()) == *wanted
+        }
+        let matches = |folder: &PathBuf| {
+            attribute(folder, "bDeviceClass").is_some_and(|class| class != HUB)
+                && has(folder, "idVendor", &filter.vendor)
+                && has(folder, "idProduct", &filter.product)
+                && has(folder, "serial", &filter.serial)
+                && has(folder, "busnum", &filter.bus)
+                && has(folder, "devnum", &filter.number)
+        };
+        let read = |folder: PathBuf| {
+            let number = |name| attribute(&folder, name)?.parse().ok();
+            Some(UsbDevice {
+                name: name.to_owned(),
+                socket: file_name(&folder),
+                bus: number("busnum")?,
+                number: number("devnum")?,
+            })
+        };
+        let mut found: Vec<Self> =
+            entries(&sysfs.join("bus/usb/devices")).into_iter().filter(matches).filter_map(read).collect();
+        match found.len() {
+            0 if filter.required => Err("this member has no such USB device: `lsusb` lists those that it has".into()),
+            0 | 1 => Ok(found.pop()),
+            count => {
+                Err(format!("{count} USB devices match: choose one with the key serial, or with busnum and devnum"))
+            }
+        }
+    }
+
+    /// The file through which programs use it.
+    pub(crate) fn file(&self) -> String {
+        format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.number)
+    }
+
+    /// The device that the guest sees at this port, without its name.
+    pub(crate) fn frontend(&self, port: usize) -> Value {
+        json!({ "driver": "usb-host", "bus": "usb.0", "port": port.to_string(), "hostdevice": self.file() })
+    }
+
+    /// Name of the claim on it.
+    pub(crate) fn key(&self) -> String {
+        format!("usb-{:03}-{:03}", self.bus, self.number)
+    }
+
+    pub(super) fn take(&self, claims: &Claims, owner: &Owner) -> Result<(), String> {
+        let sysfs = Path::new(SYSFS);
+        check_unused(sysfs, &self.folder(sysfs))?;
+        claims.stake(&self.key(), owner, |claim| claim.usb = Some(self.clone()))
+    }
+
+    /// Offers the device to the host's drivers: a QEMU that was killed has not done that. Blocks.
+    pub(super) fn give_back(&self, sysfs: &Path) -> io::Result<()> {
+        let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
+        for interface in entries(&self.folder(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface) {
+            match std::fs::write(sysfs.join("bus/usb/drivers_probe"), interface) {
+                // It was just unplugged.
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
+                offered => offered?,
+            }
+        }
+        Ok(())
+    }
+
+    fn folder(&self, sysfs: &Path) -> PathBuf {
+        sysfs.join("bus/usb/devices").join(&self.socket)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_device_has_to_match() {
+        let sysfs = tempfile::tempdir().unwrap();
+        for (socket, class, number, serial) in
+            [("usb1", HUB, "1", "hub"), ("1-1", "00", "2", "a"), ("1-2", "00", "13", "b")]
+        {
+            let folder = sysfs.path().join("bus/usb/devices").join(socket);
+            std::fs::create_dir_all(&folder).unwrap();
+            for (name, value) in
+                [("bDeviceClass", class), ("idVendor", "046d"), ("busnum", "1"), ("devnum", number), ("serial", serial)]
+            {
+                std::fs::write(folder.join(name), format!("{value}\n")).unwrap();
+            }
+        }
+        let find = |serial: Option<&str>, required| {
+            let (vendor, serial) = ("046D".parse().ok(), serial.map(str::to_owned));
+            let filter = UsbFilter { vendor, serial, required, ..UsbFilter::default() };
+            UsbDevice::find(sysfs.path(), "key", &filter).map(|found| found.map(|device| device.file()))
+        };
+        assert_eq!(find(Some("b"), true), Ok(Some("/dev/bus/usb/001/013".to_owned())));
+        assert!(find(None, false).unwrap_err().starts_with("2 USB devices match"));
+        assert_eq!(find(Some("hub"), false), Ok(None));
+        assert!(find(Some("c"), true).unwrap_err().contains("no such USB device"));
+    }
+}
