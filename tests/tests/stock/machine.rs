@@ -8,16 +8,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use basalt_tests::compat::{Rows, Terminal};
-use basalt_tests::{facility, image, machines, wait};
-use serde_json::json;
+use basalt_tests::{facility, image, travel, wait};
 
 use super::{Bed, TIMEOUT, console};
 
-/// Deadline for firmware, kernel and agent, on an emulated processor beside other suites.
-const START: Duration = Duration::from_secs(180);
 /// How a SPICE viewer begins: version 2.2, then 18 bytes that ask for the main channel.
 const SPICE: &[u8] = b"REDQ\x02\0\0\0\x02\0\0\0\x12\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\x12\0\0\0";
 /// A machine of another hypervisor.
@@ -69,15 +65,7 @@ fn ready(bed: &Bed) {
 
 /// Waits until the agent in a machine responds.
 fn responds(bed: &Bed, name: &str) {
-    // Not with the client: starting that program repeatedly would slow down the guest.
-    let body = json!({"command": ["true"], "wait-for-websocket": false});
-    let node = bed.bed.node(&bed.home).unwrap();
-    let home = node.api();
-    wait::until_true(&format!("the agent of {name} responds"), START, || {
-        home.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| true)
-    })
-    .inspect_err(|_| eprintln!("{}", machines::describe(node)))
-    .unwrap();
+    travel::wait_for_agent(bed.bed.node(&bed.home).unwrap(), name).unwrap();
 }
 
 fn status(bed: &Bed) -> String {
@@ -289,11 +277,17 @@ fn import(bed: &Bed) {
     };
     std::fs::write(bed.home().join("lab.ovf"), OVF).unwrap();
     shell(PACK);
-    bed.run(&["import-vm", "rootfs.img", "--name", "bare", "--target", &bed.home]);
-    bed.run(&["export", "bare", "bare.tar", "--instance-only", "--compression", "none"]);
-    let disk = "backup/virtual-machine.img";
-    shell(&format!("tar -xf bare.tar {disk} && qemu-img compare -f raw -F qcow2 {disk} rootfs.img"));
-    bed.run(&["delete", "bare"]);
+    // With the hardware of an old system.
+    let old = ["--firmware", "bios", "--bus", "sata"];
+    bed.run(&[&["import-vm", "rootfs.img", "--name", "bare", "--target", &bed.home], &old[..]].concat());
+    bed.run(&["config", "device", "override", "bare", "eth0", "io.bus=e1000"]);
+    bed.run(&["start", "bare"]);
+    responds(bed, "bare");
+    let drivers =
+        "cd /sys/bus/pci/drivers; ls -d ahci/*/ata*/host*/target*/*/block/sda e1000/*/net/enp5s0 && ip -4 addr";
+    let shown = || Ok(bed.try_run(&["exec", "bare", "--", "sh", "-c", drivers])?.contains("global enp5s0"));
+    wait::until_true("bare has its drivers and an address", TIMEOUT, shown).unwrap();
+    bed.run(&["delete", "--force", "bare"]);
 
     bed.run(&["import-vm", "lab.ova", "--target", &bed.home]);
     bed.run(&["start", "lab"]);

@@ -80,7 +80,7 @@ pub(crate) struct ImportVm {
     /// What starts the machine [default: what its description or its disk says]
     #[arg(long, value_enum)]
     firmware: Option<Firmware>,
-    /// Bus of the disks [default: the old one, if it exists here, nvme for Windows, or virtio-scsi]
+    /// Bus of the disks [default: the old one, if it exists here, sata for Windows, or virtio-scsi]
     #[arg(long, value_enum)]
     bus: Option<Bus>,
     /// Only show what would be created

@@ -53,6 +53,7 @@ pub(super) enum Bus {
     VirtioScsi,
     VirtioBlk,
     Nvme,
+    Sata,
     Usb,
 }
 
@@ -62,6 +63,7 @@ impl Bus {
             Bus::VirtioScsi => "virtio-scsi",
             Bus::VirtioBlk => "virtio-blk",
             Bus::Nvme => "nvme",
+            Bus::Sata => "sata",
             Bus::Usb => "usb",
         }
     }

@@ -15,6 +15,7 @@ use crate::output;
 /// Types of resources, by the numbers of the standard.
 const CPU: &str = "3";
 const MEMORY: &str = "4";
+const IDE: &str = "5";
 const NIC: &str = "10";
 const DISK: &str = "17";
 /// Those that machines have only here and there.
@@ -146,6 +147,9 @@ fn bus(items: &[&Element], disk: &Element) -> Option<Bus> {
     let model = controller.text_of("ResourceSubType").to_lowercase();
     if model.contains("nvme") {
         return Some(Bus::Nvme);
+    }
+    if model.contains("ahci") || controller.text_of("ResourceType") == IDE {
+        return Some(Bus::Sata);
     }
     // `VirtualSCSI` is VMware's own.
     model.contains("virtio").then_some(Bus::VirtioScsi)

@@ -10,11 +10,16 @@ use super::machine::{Bus, Firmware, Machine, Nic};
 use crate::reference::{self, INSTANCE, Objects};
 
 const DISK: Objects = &["device-disk"];
+const NIC: Objects = &["device-nic"];
 const BUS: &str = "io.bus";
 const BIOS: &str = "security.csm";
 const SIGNED: &str = "security.secureboot";
 /// By this key, members know which systems need another clock and processor.
 const SYSTEM: &str = "image.os";
+/// The interface that Windows has a driver for.
+const INTEL: &str = "e1000e";
+/// How many disks a machine can have on SATA.
+const SATA_PORTS: usize = 6;
 /// Longest name of an instance.
 const LONGEST: usize = 63;
 /// Keys of an interface that belong to one instance alone.
@@ -77,9 +82,15 @@ impl Plan {
         let buses = buses(machine, bus, &cluster.keys, warnings);
         let mut disks = buses.into_iter().zip(sizes.iter().map(|bytes| size(*bytes)));
         let (bus, size) = disks.next().context("the machine has no disk")?;
+        let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
         let mut devices = nics(machine, &networks, &cluster.devices)?;
+        if machine.is_windows && !has_virtio && has_bus(&cluster.keys, NIC, INTEL) {
+            for nic in devices.values_mut() {
+                nic.insert(BUS.to_owned(), INTEL.to_owned());
+            }
+        }
         devices.insert("root".to_owned(), root.filter_map(|(key, value)| Some((key.to_owned(), value?))).collect());
         let mut volumes = Vec::new();
         for (number, (bus, size)) in (2..).zip(disks) {
@@ -160,18 +171,31 @@ fn buses(
     keys: &Configuration,
     warnings: &mut Vec<String>,
 ) -> Vec<Option<String>> {
-    let has_others = reference::find(keys, DISK, BUS).is_some();
-    let mut buses = Vec::new();
+    let mut buses: Vec<Option<String>> = Vec::new();
     for disk in &machine.disks {
-        // Windows itself has a driver for this one only.
-        let best = wanted.or(disk.bus).or(machine.is_windows.then_some(Bus::Nvme));
+        // Windows itself has no driver for virtio. All its releases know SATA, and the newer ones NVMe.
+        let best = wanted.or(disk.bus).or(machine.is_windows.then_some(Bus::Sata));
+        let on_sata = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
+        let best = match best {
+            Some(Bus::Sata)
+                if on_sata == SATA_PORTS || wanted.is_none() && !has_bus(keys, DISK, Bus::Sata.as_str()) =>
+            {
+                machine.is_windows.then_some(Bus::Nvme)
+            }
+            best => best,
+        };
         let other = best.filter(|bus| *bus != Bus::VirtioScsi).map(Bus::as_str);
-        if let Some(other) = other.filter(|_| !has_others) {
+        if let Some(other) = other.filter(|bus| !has_bus(keys, DISK, bus)) {
             warnings.push(format!("disk {} is not on {other}, which this server does not support", disk.id));
         }
-        buses.push(other.filter(|_| has_others).map(str::to_owned));
+        buses.push(other.filter(|bus| has_bus(keys, DISK, bus)).map(str::to_owned));
     }
     buses
+}
+
+/// Whether the server knows a bus for such devices.
+fn has_bus(keys: &Configuration, devices: Objects, bus: &str) -> bool {
+    reference::find(keys, devices, BUS).is_some_and(|key| key.longdesc.contains(&format!("`{bus}`")))
 }
 
 /// The interfaces with their old addresses, each on the network that the user has chosen for it, or on that of the profiles.

@@ -100,7 +100,11 @@ fn disk(key: &str, value: &str) -> Option<Disk> {
     let first = value.split(',').next().unwrap_or_default();
     let volume = option(value, "file").unwrap_or(first);
     let is_disk = option(value, "media") != Some("cdrom") && volume != "none";
-    let bus = (bus == "virtio").then_some(Bus::VirtioBlk);
+    let bus = match bus {
+        "virtio" => Some(Bus::VirtioBlk),
+        "scsi" => None,
+        _ => Some(Bus::Sata),
+    };
     is_disk.then(|| Disk { id: key.to_owned(), source: volume.to_owned(), bus })
 }
 
@@ -191,7 +195,8 @@ snaptime: 1730000001
         let ids: Vec<_> = machine.disks.iter().map(|disk| (disk.id.as_str(), disk.source.as_str())).collect();
         assert_eq!(ids, [("sata1", "a:vm-7-disk-2"), ("sata0", "a:vm-7-disk-1"), ("scsi5", "a:vm-7-disk-3")]);
         // Without scsihw, the controller is one of LSI.
-        assert!(machine.disks.iter().all(|disk| disk.bus.is_none()));
+        let buses: Vec<_> = machine.disks.iter().map(|disk| disk.bus).collect();
+        assert_eq!(buses, [Some(Bus::Sata), Some(Bus::Sata), None]);
         assert_eq!((machine.cpus, machine.memory, machine.name.as_str()), (Some(3), Some(512 << 20), ""));
         assert_eq!((machine.firmware, machine.is_windows), (Some(Firmware::Bios), true));
         assert_eq!(machine.nics, [nic("bc:24:11:00:00:03", "vmbr0")]);

@@ -45,7 +45,7 @@ fn exports_of_virtualbox() {
         cpus: Some(1),
         memory: Some(2 << 30),
         firmware: Some(Firmware::Uefi),
-        disks: vec![disk("vmdisk1", "lab-disk001.vmdk", None)],
+        disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(Bus::Sata))],
         nics: vec![nic(Some("08:00:27:00:00:0a"), "NAT")],
         left_out: vec!["a USB controller".into(), "a sound card".into(), "the shared folder src".into()],
         ..Machine::default()

@@ -18,8 +18,9 @@ fn nic(mac: &str, network: &str) -> Nic {
 /// A cluster with these keys, and a profile with one interface.
 fn cluster(keys: bool) -> Cluster {
     let instance = json!({"common": {"keys": [{"security.csm": {}}]}});
-    let disk = json!({"common": {"keys": [{"io.bus": {}}]}});
-    let all = if keys { json!({"instance": instance, "device-disk": disk}) } else { json!({}) };
+    let buses = |list: &str| json!({"common": {"keys": [{"io.bus": {"longdesc": format!("Takes {list}.")}}]}});
+    let (disk, nic) = (buses("`virtio-scsi`, `virtio-blk`, `nvme`, `sata`, `usb`"), buses("`virtio`, `e1000e`"));
+    let all = if keys { json!({"instance": instance, "device-disk": disk, "device-nic": nic}) } else { json!({}) };
     let keys = serde_json::from_value(json!({"configs": all})).unwrap();
     let nic = map(&[("type", "nic"), ("network", "lan"), ("name", "eth0"), ("ipv4.address", "10.0.0.9")]);
     let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
@@ -100,11 +101,23 @@ fn disks_are_on_a_bus_that_their_system_knows() {
     };
     let is = |bus: &str, warnings| (bus.to_owned(), warnings);
     assert_eq!(found(false, None, None, true), is("", 0));
-    assert_eq!(found(true, None, None, true), is("nvme", 0));
+    assert_eq!(found(true, None, None, true), is("sata", 0));
     assert_eq!(found(true, None, Some(Bus::VirtioBlk), true), is("virtio-blk", 0));
     assert_eq!(found(true, Some(Bus::VirtioScsi), None, true), is("", 0));
     assert_eq!(found(false, Some(Bus::Usb), Some(Bus::Nvme), true), is("usb", 0));
     assert_eq!(found(true, None, None, false), is("", 1));
+}
+
+#[test]
+fn windows_gets_hardware_that_it_has_drivers_for() {
+    let plan = |disks: Vec<Disk>| {
+        let machine = Machine { is_windows: true, disks, ..machine() };
+        Plan::new((&machine, Firmware::Uefi, &[1; 7]), Wanted::default(), &cluster(true), &mut Vec::new()).unwrap()
+    };
+    let many = plan(vec![disk(None); 7]);
+    assert_eq!(many.devices["net0"][BUS], "e1000e");
+    assert_eq!([4, 5].map(|volume| many.volumes[volume].bus.as_deref()), [Some("sata"), Some("nvme")]);
+    assert_eq!(plan(vec![disk(Some(Bus::VirtioScsi))]).devices["net0"].get(BUS), None, "it has those of virtio");
 }
 
 #[test]
