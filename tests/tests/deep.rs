@@ -1,12 +1,16 @@
 //! Tests for `make deep`: they take long, or need another kernel than that of the host.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use basalt_tests::{facility, host, require, vm};
+use basalt_tests::testbed::{basalt, basaltd};
+use basalt_tests::vm::{self, Job, Kind};
+use basalt_tests::{facility, host, image, require};
 use serde_json::Value;
+
+const LIMIT: Duration = Duration::from_secs(3600);
 
 /// The suite that defines what a pool does, on ZFS in the kernel, where disks are zvols.
 #[test]
@@ -32,11 +36,43 @@ fn plain_folders_conform_with_quotas() {
     conforms(&["--ignored", "--exact", "quotas::plain_folders_limit_files_by_projects"]).unwrap();
 }
 
+/// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
+#[test]
+#[ignore = "takes a quarter of an hour: make deep"]
+fn machines_run_on_kvm_and_take_hardware() {
+    require!(facility::emulation().or_else(facility::machines));
+    let folder = tempfile::tempdir().unwrap();
+    let tiny = folder.path().join("tiny.tar.gz");
+    image::machine(&tiny).unwrap();
+    let mut devices = HARDWARE.to_owned();
+    for name in ["pci", "usb"] {
+        let (disk, mut content) = (folder.path().join(name), format!("{name} disk").into_bytes());
+        content.resize(1 << 20, 0);
+        std::fs::write(&disk, content).unwrap();
+        devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
+    }
+    let devices: Vec<String> = devices.split_whitespace().map(str::to_owned).collect();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/hardware.sh");
+    let files = &[script, tiny, basaltd().to_owned(), basalt().to_owned()];
+    let command = "bash /job/hardware.sh";
+    vm::run(&Job { kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT }).unwrap();
+}
+
+/// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.
+const HARDWARE: &str = "
+    -object memory-backend-ram,id=low,size=3G -numa node,memdev=low,cpus=0
+    -object memory-backend-ram,id=high,size=3G -numa node,memdev=high,cpus=1
+    -device pcie-root-port,id=slot,chassis=1,addr=10 -device nvme,bus=slot,drive=pci,serial=pci
+    -device bochs-display,addr=11.0,multifunction=on,romfile= -device intel-hda,addr=11.1
+    -device qemu-xhci,addr=12 -device usb-storage,drive=usb,serial=stick";
+
 /// Runs one test of the suite in the machine.
 fn conforms(arguments: &[&str]) -> Result<()> {
     let suite = test_program("conformance")?;
-    let arguments = [arguments, &["--nocapture"]].concat();
-    let output = vm::run(&suite, &arguments, Duration::from_secs(3600))?;
+    let program = suite.file_name().context("a program has a name")?.to_string_lossy();
+    let command = &format!("/job/{program} {} --nocapture", arguments.join(" "));
+    let files = std::slice::from_ref(&suite);
+    let output = vm::run(&Job { kind: Kind::Zfs, files, command, devices: &[], limit: LIMIT })?;
     ensure!(output.contains("1 passed") && !output.contains("skipped: "), "{output}");
     Ok(())
 }

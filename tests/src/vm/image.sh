@@ -1,15 +1,21 @@
 #!/bin/bash
-# Makes a small machine with ZFS in its kernel: kernel, initrd and root.ext4 in a folder. Nothing is done if they are there
-# already, and Debian has no newer kernel. The first time takes 15 minutes on two cores, most of them for the modules.
+# Makes a small machine: kernel, initrd and root.ext4 in a folder. Nothing is done if they are there already, and Debian has no
+# newer kernel.
 #
-#   image.sh FOLDER
+#   image.sh FOLDER zfs           with ZFS in its kernel: 15 minutes on two cores, most of them for the modules
+#   image.sh FOLDER hypervisor    with Debian's own QEMU, and drivers for all hardware: 3 minutes
 set -euo pipefail
 
 here=$(realpath "$(dirname "$0")")
 mkdir -p "$1"
 cd "$1"
 release=$(. /etc/os-release && echo "$VERSION_CODENAME")
-package=$(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: *//p' | sed -n 1p)
+kind=$2
+case $kind in
+    zfs) kernel=cloud-amd64 packages=zfsutils-linux,btrfs-progs,xfsprogs,squashfs-tools ;;
+    hypervisor) kernel=amd64 packages=qemu-system-x86,ovmf,lxd-agent,lxc,dnsmasq-base,nftables,genisoimage ;;
+esac
+package=$(apt-cache depends "linux-image-$kernel" | sed -n 's/.*Depends: *//p' | sed -n 1p)
 [ -n "$package" ] || { echo "apt knows no kernel: run apt-get update" >&2; exit 1; }
 version=${package#linux-image-}
 key="$release $version $(cat "$here"/*.sh | sha256sum)"
@@ -33,7 +39,7 @@ root() {
     rm "$1"/*.deb
 }
 
-if [ "$(cat modules/version 2>/dev/null)" != "$version" ]; then
+if [ "$kind" = zfs ] && [ "$(cat modules/version 2>/dev/null)" != "$version" ]; then
     step "building the modules of ZFS for Linux $version"
     root build "kmod,linux-headers-$version,gcc,make,libc6-dev" zfs-dkms
     chroot build /bin/sh -euc "cd /usr/src/zfs-*
@@ -49,9 +55,9 @@ if [ "$(cat modules/version 2>/dev/null)" != "$version" ]; then
 fi
 
 step "installing the machine"
-root machine kmod,udev,procps,iproute2,zfsutils-linux,btrfs-progs,xfsprogs,qemu-utils,squashfs-tools "$package"
+root machine "kmod,udev,procps,iproute2,qemu-utils,$packages" "$package"
 mkdir -p "machine/lib/modules/$version/updates" machine/job
-cp modules/*.ko "machine/lib/modules/$version/updates"
+[ "$kind" != zfs ] || cp modules/*.ko "machine/lib/modules/$version/updates"
 depmod -b machine "$version"
 install -m 755 "$here/init.sh" machine/sbin/run-job
 cp "machine/boot/vmlinuz-$version" kernel
@@ -63,9 +69,12 @@ mkfs.ext4 -q -F -O ^has_journal -m 0 -d machine root.ext4
 rm -rf early
 mkdir -p early/bin early/modules
 cp "$(command -v busybox)" early/bin/busybox
-for module in virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk; do
-    find "machine/lib/modules/$version/kernel" -name "$module.ko" -exec cp -t early/modules {} +
-done
+modprobe -d machine -S "$version" --show-depends -a virtio_pci virtio_blk crc32c_generic ext4 |
+    awk '$1 == "insmod" && !seen[$2]++ { print $2 }' |
+    while read -r file; do
+        cp "$file" early/modules
+        basename "$file"
+    done >early/modules/order
 install -m 755 "$here/early.sh" early/init
 (cd early && find . | cpio --quiet -o -H newc | gzip) >initrd
 rm -rf early machine sources

@@ -1,0 +1,128 @@
+#!/bin/bash
+# Runs as root in an emulated machine with KVM, /dev/vhost-vsock and an IOMMU, whose devices are listed in ../deep.rs.
+set -euo pipefail
+export PATH=/job:$PATH
+NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
+
+step() { echo "== $(date +%T) $*"; }
+fail() {
+    echo "failed: $*"
+    tail -n 15 agent.log /var/lib/basalt/qemu/*/{qemu,console}.log
+    exit 1
+}
+trap 'fail "$BASH_COMMAND"' ERR
+# soon COMMAND...: waits until it succeeds.
+soon() {
+    local end=$((SECONDS + 900))
+    until "$@" >last 2>&1; do
+        [ $SECONDS -lt $end ] || fail "$*: $(cat last)"
+        sleep 3
+    done
+}
+# refused TEXT COMMAND...: it has to fail, and to say so.
+refused() {
+    if "${@:2}" >last 2>&1 || ! grep -qF -- "$1" last; then fail "${*:2} does not say '$1': $(cat last)"; fi
+}
+guest() { basalt exec v1 -- sh -c "$1" </dev/null; }
+has_driver() { [ "$(basename "$(readlink "/sys/bus/pci/devices/$1/driver")")" = "$2" ]; }
+has_stick() { compgen -G '/sys/bus/usb/drivers/usb-storage/*:1.0' >/dev/null; }
+reads() { guest "for disk in /dev/nvme?n1 /dev/sd?; do head -c 8 \$disk; done 2>/dev/null | grep -q '$1 disk'"; }
+qemu() { pgrep -f "^[^ ]*qemu-system-x86_64 .*guest=$1,"; }
+start_agent() {
+    basaltd >>agent.log 2>&1 &
+    agent=$!
+    soon basalt query /1.0
+}
+
+step "a member with KVM"
+modprobe -a kvm_amd vhost_vsock vhost_net tun
+start_agent
+basalt init --auto
+basalt image import /job/tiny.tar.gz --alias tiny
+basalt create v2 --empty --vm -c limits.memory=128MiB -c security.csm=true -c security.secureboot=false -d root,size=8MiB
+
+step "what no machine can have is named before it starts"
+root=$(basename "$(readlink -f /sys/block/vda/device/..)")
+for refusal in "pci address=09:00.0|no PCI device 0000:09:00.0" "pci address=$root|uses its disk vda" \
+    "pci address=$CARD|with $SOUND, which this member uses" "usb vendorid=1234 required=true|no such USB device"; do
+    basalt config device add v2 wrong ${refusal%|*}
+    refused "${refusal#*|}" basalt start v2
+    basalt config device remove v2 wrong
+done
+basalt config set v2 limits.cpu.nodes=2
+refused "no NUMA node 2" basalt start v2
+basalt config set v2 limits.cpu.nodes=balanced
+
+step "a machine starts with a graphics card and a USB disk"
+basalt create tiny v1 --vm -c security.secureboot=false -c limits.cpu.nodes=0
+basalt config device add v1 card gpu vendorid=1234
+basalt config device add v1 stick usb vendorid=46f4 productid=0001
+basalt start v1
+grep -qa accel=kvm "/proc/$(qemu v1)/cmdline"
+has_driver $CARD vfio-pci
+has_driver $SOUND vfio-pci
+soon guest true
+guest 'cd /sys/bus/pci/devices; for card in *.0; do cat $card/device ${card%0}1/device; done 2>/dev/null | xargs | grep -q "0x1111 0x2668"'
+soon reads usb
+
+step "machines stay on their NUMA nodes, and keep their devices from others"
+basalt config device add v2 card gpu
+refused "instance v1 has it" basalt start v2
+has_driver $CARD vfio-pci
+basalt config device remove v2 card
+basalt start v2
+for placed in v1:0 v2:1; do
+    pid=$(qemu "${placed%:*}")
+    grep -q "^Cpus_allowed_list:.${placed#*:}$" "/proc/$pid/status"
+    grep -q " bind:${placed#*:} " "/proc/$pid/numa_maps"
+done
+basalt delete --force v2
+
+step "a PCI disk comes while it runs, and goes under another agent"
+basalt config device add v1 fast pci address=$NVME
+soon reads pci
+kill -9 $agent
+start_agent
+# Here, the guest may take longer than the command waits. The agent then tries again.
+basalt config device remove v1 fast || basalt config device remove v1 fast || true
+soon has_driver $NVME nvme
+
+step "a USB disk that is plugged in again finds its way back"
+port=$(readlink -f "$(dirname "$(grep -lx stick /sys/bus/usb/devices/*/serial)")/port")
+echo 1 >"$port/disable"
+soon guest '[ $(ls /sys/block | grep -c ^sd) = 1 ]'
+echo 0 >"$port/disable"
+soon reads usb
+
+step "the member gets everything back from a QEMU that is killed"
+kill -9 "$(qemu v1)"
+soon has_driver $SOUND snd_hda_intel
+soon has_stick
+basalt config device remove v1 card stick
+
+step "with KVM, CPUs and memory come and go"
+basalt config unset v1 limits.cpu.nodes
+basalt start v1
+soon guest true
+for limits in "2 1280" "1 1024"; do
+    read -r cpus memory <<<"$limits"
+    basalt config set v1 "limits.cpu=$cpus" "limits.memory=${memory}MiB" || true
+    soon guest "[ \$(grep -c ^processor /proc/cpuinfo) = $cpus ]"
+    soon guest "awk '/MemTotal/ { exit !(\$2 > ($memory - 128) * 1024 && \$2 < $memory * 1024) }' /proc/meminfo"
+done
+
+step "its memory is saved, with the kernel's vsock"
+basalt config set v1 migration.stateful=true
+boot=$(guest 'cat /proc/sys/kernel/random/boot_id')
+basalt stop v1 --stateful
+basalt start v1
+soon guest "grep -q $boot /proc/sys/kernel/random/boot_id"
+basalt stop --force v1
+
+step "Windows would find the interfaces of Hyper-V, and the time of its member's zone"
+basalt config unset v1 migration.stateful
+basalt config set v1 image.os=Windows
+basalt start v1
+soon guest 'dmesg | grep -q "Hypervisor detected: Microsoft Hyper-V"'
+grep -qa base=localtime "/proc/$(qemu v1)/cmdline"
+basalt delete --force v1
