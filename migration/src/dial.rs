@@ -7,7 +7,7 @@ use basalt_runtime::Backoff;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::frame::{self, Frame, bad};
+use crate::frame::{self, Frame, Hello, bad};
 use crate::link::{Connection, Link};
 use crate::session::Session;
 
@@ -38,9 +38,9 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
         };
         let began = Instant::now();
         let error = match connected {
-            Ok(Some((connection, next))) => {
+            Ok(Some((connection, theirs))) => {
                 is_new = false;
-                match session.run(connection, next).await {
+                match session.run(connection, theirs).await {
                     Ok(()) => return Ok(()),
                     Err(error) => error,
                 }
@@ -66,11 +66,12 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
     }
 }
 
-/// Opens a connection, on which the other end expects the returned chunk; `None` if it does not know the session.
-async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result<Option<(Box<dyn Connection>, u64)>> {
+/// Opens a connection, and returns the greeting of the other end; `None` if it does not know the session.
+async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result<Option<(Box<dyn Connection>, Hello)>> {
     let greet = async {
         let mut connection = link.open().await?;
-        frame::write(&mut *connection, &session.hello(is_new)).await?;
+        let hello = Hello { is_new, unpacks: link.may_compress(), ..session.hello() };
+        frame::write(&mut *connection, &Frame::Hello(hello)).await?;
         connection.flush().await?;
         let answer = frame::read(&mut *connection).await?;
         Ok::<_, io::Error>((connection, answer))
@@ -78,8 +79,10 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
     let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member does not answer");
     let (connection, answer) = timeout(GREETING, greet).await.map_err(silent)??;
     match answer {
-        Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello.next))),
+        Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),
         Frame::Unknown => Ok(None),
-        Frame::Hello(_) | Frame::Chunk { .. } | Frame::Seen(_) | Frame::Done => Err(bad("is no greeting")),
+        Frame::Hello(_) | Frame::Chunk { .. } | Frame::Packed { .. } | Frame::Seen(_) | Frame::Done => {
+            Err(bad("is no greeting"))
+        }
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Hello    JSON             first in each direction: the session, and the next chunk that this side expects
 //! Chunk    bytes, number    a part of the stream; each side counts its own
+//! Packed   bytes, number    a Chunk, compressed with zstd; only to a side whose Hello has asked for them
 //! Seen     number           all chunks of the other side below this number have been used
 //! Done                      this side needs nothing more
 //! Unknown                   in place of a Hello: there is no such session here
@@ -32,12 +33,16 @@ pub(crate) struct Hello {
     pub(crate) next: u64,
     /// Whether the other side may begin the session now.
     pub(crate) is_new: bool,
+    /// Whether this side takes compressed chunks. Earlier releases neither say nor read this.
+    #[serde(default)]
+    pub(crate) unpacks: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Frame {
     Hello(Hello),
     Chunk { number: u64, bytes: Bytes },
+    Packed { number: u64, bytes: Bytes },
     Seen(u64),
     Done,
     Unknown,
@@ -55,6 +60,7 @@ pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &
         Frame::Seen(number) => (2, *number, &[]),
         Frame::Done => (3, 0, &[]),
         Frame::Unknown => (4, 0, &[]),
+        Frame::Packed { number, bytes } => (5, *number, bytes),
     };
     let length = u32::try_from(payload.len()).map_err(|_| bad("is too long"))?;
     let mut head = [0; HEAD];
@@ -88,6 +94,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
         2 => Ok(Frame::Seen(number)),
         3 => Ok(Frame::Done),
         4 => Ok(Frame::Unknown),
+        5 => Ok(Frame::Packed { number, bytes: payload.into() }),
         _ => Err(bad("is of an unknown kind")),
     }
 }
@@ -109,9 +116,10 @@ mod tests {
 
     #[tokio::test]
     async fn frames_survive_the_way_or_are_refused() {
-        let hello = Hello { version: VERSION, session: Uuid::from_u128(7), next: 3, is_new: true };
+        let hello = Hello { version: VERSION, session: Uuid::from_u128(7), next: 3, is_new: true, unpacks: true };
         let chunk = Frame::Chunk { number: 1 << 40, bytes: Bytes::from_static(b"data") };
-        for frame in [Frame::Hello(hello), chunk, Frame::Seen(9), Frame::Done, Frame::Unknown] {
+        let packed = Frame::Packed { number: 2, bytes: Bytes::from_static(b"less") };
+        for frame in [Frame::Hello(hello), chunk, packed, Frame::Seen(9), Frame::Done, Frame::Unknown] {
             let mut stream = Vec::new();
             write(&mut stream, &frame).await.unwrap();
             assert_eq!(read(&mut stream.as_slice()).await.unwrap(), frame);
@@ -124,5 +132,21 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn greetings_are_understood_by_and_from_earlier_releases() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Earlier {
+            version: u16,
+            session: Uuid,
+            next: u64,
+            is_new: bool,
+        }
+        let earlier = Earlier { version: 1, session: Uuid::nil(), next: 3, is_new: true };
+        let hello = Hello { version: VERSION, session: Uuid::nil(), next: 3, is_new: true, unpacks: false };
+        assert_eq!(serde_json::from_value::<Hello>(serde_json::to_value(&earlier).unwrap()).unwrap(), hello);
+        let ours = serde_json::to_value(Hello { unpacks: true, ..hello }).unwrap();
+        assert_eq!(serde_json::from_value::<Earlier>(ours).unwrap(), earlier);
     }
 }

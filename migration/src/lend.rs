@@ -12,6 +12,7 @@ use basalt_storage::{Native, Point, Progress, Store};
 
 use crate::error::Error;
 use crate::limit::Limit;
+use crate::pack::Packing;
 use crate::pipe::{Input, Output, SectionWriter};
 use crate::request::{Answer, Head, Refusal, Request};
 use crate::scratch::Scratch;
@@ -37,8 +38,10 @@ pub struct Loan {
     pub store: Store,
     /// Whether it is sent as it is at one moment.
     pub freeze: Freeze,
-    /// Most bytes per second.
+    /// Most bytes per second, as they are sent.
     pub rate: Option<u64>,
+    /// Whether it is compressed for receivers that can read that.
+    pub compress: bool,
     /// Keeps the volume from being changed as a whole.
     pub held: Box<dyn Debug + Send + Sync>,
 }
@@ -58,7 +61,7 @@ pub enum Freeze {
 pub(crate) async fn send(
     library: &dyn Library,
     scratch: &Scratch,
-    limit: &Limit,
+    (limit, packing): (&Limit, &Packing),
     request: &Request,
     (mut input, mut output): (Input, Output),
 ) -> Result<(), Error> {
@@ -84,6 +87,7 @@ pub(crate) async fn send(
         Err(refusal) => return Ok(output.message(&Answer::Refused(refusal)).await?),
     };
     limit.set([request.rate, loan.rate].into_iter().flatten().filter(|rate| *rate > 0).min());
+    packing.set(loan.compress);
     let frozen = match (request.point, loan.freeze) {
         (Some(_), _) | (None, Freeze::Never) => None,
         (None, need) => match freeze(&loan.store, scratch, request.source).await {

@@ -14,7 +14,8 @@
 //! volumes, and only read what has changed. Pools of the same kind use the streams of their file system.
 //!
 //! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
-//! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one.
+//! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are
+//! compressed if the [`Loan`] asks for it and the receiver has said that it can read them.
 //!
 //! **Failure.** A session survives its connection: the receiver tries to connect for four minutes. If the sender was
 //! restarted meanwhile, the receiver describes what has come so far; a stream of a file system begins again. If the receiver
@@ -33,6 +34,7 @@ pub mod lease;
 mod lend;
 mod limit;
 mod link;
+mod pack;
 mod pipe;
 mod request;
 mod rounds;

@@ -21,4 +21,9 @@ pub trait Link: Send + Sync + Debug {
     fn is_spent(&self) -> bool {
         false
     }
+
+    /// Whether the sender may compress what it sends on this way.
+    fn may_compress(&self) -> bool {
+        true
+    }
 }

@@ -299,7 +299,7 @@ mod tests {
         let (far, far_input, far_output) = Session::new(Uuid::nil());
         let (one, other) = tokio::io::duplex(1000);
         let connection = async move {
-            let _ = tokio::join!(near.run(one, 0), far.run(other, 0));
+            let _ = tokio::join!(near.run(one, far.hello()), far.run(other, near.hello()));
         };
         ((near_input, near_output), (far_input, far_output), connection)
     }

@@ -11,12 +11,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::frame::{self, Frame, Hello, VERSION, bad};
 use crate::limit::Limit;
+use crate::pack::{Packing, pack, unpack};
 use crate::pipe::{Input, Output};
 use crate::window::{Due, Window};
 
@@ -31,6 +33,7 @@ pub(crate) struct Session {
     pub(crate) id: Uuid,
     pub(crate) window: Arc<Window>,
     pub(crate) limit: Limit,
+    pub(crate) packing: Packing,
 }
 
 impl Drop for Session {
@@ -43,25 +46,25 @@ impl Session {
     pub(crate) fn new(id: Uuid) -> (Self, Input, Output) {
         let window = Arc::<Window>::default();
         let (input, output) = (Input::new(window.clone()), Output::new(window.clone()));
-        (Session { id, window, limit: Limit::default() }, input, output)
+        (Session { id, window, limit: Limit::default(), packing: Packing::default() }, input, output)
     }
 
     /// The greeting for a new connection.
-    pub(crate) fn hello(&self, is_new: bool) -> Frame {
-        Frame::Hello(Hello { version: VERSION, session: self.id, next: self.window.received(), is_new })
+    pub(crate) fn hello(&self) -> Hello {
+        Hello { version: VERSION, session: self.id, next: self.window.received(), is_new: false, unpacks: false }
     }
 
-    /// Uses a connection on which the other end expects chunk `next`, until one of the two needs nothing more, or until it
+    /// Uses a connection on which the other end has greeted with `theirs`, until one of the two needs nothing more, or until it
     /// breaks. May be cancelled.
-    pub(crate) async fn run(&self, connection: impl AsyncRead + AsyncWrite + Send, next: u64) -> io::Result<()> {
-        if !self.window.has(next) {
+    pub(crate) async fn run(&self, connection: impl AsyncRead + AsyncWrite + Send, theirs: Hello) -> io::Result<()> {
+        if !self.window.has(theirs.next) {
             return Err(bad("asks for a chunk that is not there"));
         }
         let (mut input, output) = tokio::io::split(connection);
         let mut output = BufWriter::with_capacity(64 << 10, output);
         tokio::select! {
             ended = self.receive(&mut input) => ended,
-            ended = self.send(&mut output, next) => ended,
+            ended = self.send(&mut output, theirs) => ended,
         }
     }
 
@@ -70,6 +73,7 @@ impl Session {
         loop {
             match timeout(SILENCE, frame::read(input)).await.map_err(|_| silent())?? {
                 Frame::Chunk { number, bytes } => self.window.accept(number, bytes)?,
+                Frame::Packed { number, bytes } => self.window.accept(number, unpack(bytes).await?)?,
                 Frame::Seen(upto) => self.window.confirm(upto)?,
                 Frame::Done => return Ok(()),
                 Frame::Hello(_) | Frame::Unknown => return Err(bad("greets again")),
@@ -77,8 +81,8 @@ impl Session {
         }
     }
 
-    async fn send(&self, out: &mut (impl AsyncWrite + Unpin), mut next: u64) -> io::Result<()> {
-        let mut told = 0;
+    async fn send(&self, out: &mut (impl AsyncWrite + Unpin), theirs: Hello) -> io::Result<()> {
+        let (mut next, mut told) = (theirs.next, 0);
         loop {
             match self.window.due(next, told)? {
                 Due::Seen(upto) => {
@@ -86,8 +90,9 @@ impl Session {
                     frame::write(out, &Frame::Seen(upto)).await?;
                 }
                 Due::Chunk(bytes) => {
-                    self.keep_rate(out, bytes.len()).await?;
-                    frame::write(out, &Frame::Chunk { number: next, bytes }).await?;
+                    let (frame, length) = framed(next, bytes, theirs.unpacks && self.packing.is_on()).await;
+                    self.keep_rate(out, length).await?;
+                    frame::write(out, &frame).await?;
                     next += 1;
                 }
                 Due::Done => {
@@ -121,4 +126,11 @@ impl Session {
         }
         Ok(())
     }
+}
+
+/// The frame for a chunk, and the bytes of it that the rate limit counts.
+async fn framed(number: u64, chunk: Bytes, compress: bool) -> (Frame, usize) {
+    let packed = if compress { pack(chunk.clone()).await } else { None };
+    let length = packed.as_ref().unwrap_or(&chunk).len();
+    (packed.map_or(Frame::Chunk { number, bytes: chunk }, |bytes| Frame::Packed { number, bytes }), length)
 }

@@ -20,10 +20,11 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::error::Error;
-use crate::frame::{self, Frame, VERSION};
+use crate::frame::{self, Frame, Hello, VERSION};
 use crate::lend::{self, Library};
 use crate::limit::Limit;
 use crate::link::{Connection, Link};
+use crate::pack::Packing;
 use crate::pipe::{Input, Output};
 use crate::request::Request;
 use crate::scratch::Scratch;
@@ -35,8 +36,8 @@ const KEEP: Duration = Duration::from_secs(300);
 /// How long a new connection may take to greet.
 const GREETING: Duration = Duration::from_secs(20);
 
-/// A connection on which the other end expects this chunk.
-type Arrived = (Box<dyn Connection>, u64);
+/// A connection, and the greeting of the other end.
+type Arrived = (Box<dyn Connection>, Hello);
 
 type Open = BTreeMap<Uuid, mpsc::Sender<Arrived>>;
 
@@ -84,7 +85,7 @@ impl Sessions {
         };
         match session {
             // If it has just ended, the connection is dropped, and the next one learns it.
-            Some(session) => drop(session.send((connection, hello.next)).await),
+            Some(session) => drop(session.send((connection, hello)).await),
             None => {
                 let answer = async {
                     frame::write(&mut *connection, &Frame::Unknown).await?;
@@ -115,23 +116,23 @@ impl Sessions {
 
     async fn run(&self, id: Uuid, connections: mpsc::Receiver<Arrived>) {
         let (session, input, output) = Session::new(id);
-        let (limit, window) = (session.limit.clone(), session.window.clone());
+        let (limit, packing, window) = (session.limit.clone(), session.packing.clone(), session.window.clone());
         let serving = async {
             tokio::select! {
                 () = serve(session, connections, self.supervisor.shutdown().clone()) => {}
                 () = window.ended() => {}
             }
         };
-        let (sent, ()) = tokio::join!(self.send(&limit, input, output), serving);
+        let (sent, ()) = tokio::join!(self.send((&limit, &packing), input, output), serving);
         if let Err(error) = sent {
             tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
         }
     }
 
-    async fn send(&self, limit: &Limit, mut input: Input, output: Output) -> Result<(), Error> {
+    async fn send(&self, wire: (&Limit, &Packing), mut input: Input, output: Output) -> Result<(), Error> {
         let request: Request = input.message().await?;
         self.end_earlier(request.to, &output.window());
-        lend::send(&*self.library, &self.scratch, limit, &request, (input, output)).await
+        lend::send(&*self.library, &self.scratch, wire, &request, (input, output)).await
     }
 
     /// Ends the session that was to make the same volume. Its receiver was restarted and begins again, and must not wait
@@ -158,10 +159,10 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutd
                 () = shutdown.cancelled() => None,
             },
         };
-        let Some((mut connection, expected)) = arrived else { return };
+        let Some((mut connection, theirs)) = arrived else { return };
         let used = async {
-            frame::write(&mut *connection, &session.hello(false)).await?;
-            session.run(connection, expected).await
+            frame::write(&mut *connection, &Frame::Hello(session.hello())).await?;
+            session.run(connection, theirs).await
         };
         tokio::select! {
             ended = used => match ended {
@@ -189,5 +190,9 @@ impl Link for Here {
         let (near, far) = tokio::io::duplex(BUFFER);
         self.0.accept(Box::new(far));
         Ok(Box::new(near))
+    }
+
+    fn may_compress(&self) -> bool {
+        false
     }
 }

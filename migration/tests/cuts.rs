@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use basalt_migration::{Error, Scratch, Target, Way, Wish, fetch};
+use basalt_migration::{Connection, Error, Link, Scratch, Target, Way, Wish, fetch};
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, InstanceId, MemberName, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
@@ -51,7 +51,7 @@ impl Member {
         Member { store, scratch: Scratch::new(dir.path().join("scratch")), dir }
     }
 
-    async fn receive(&self, link: &Faulty, order: &Order, progress: &Progress) -> Result<Attached, Error> {
+    async fn receive(&self, link: &dyn Link, order: &Order, progress: &Progress) -> Result<Attached, Error> {
         let target = Target {
             store: &self.store,
             place: "pool far",
@@ -122,6 +122,9 @@ async fn transfer(seed: u64) {
         }
         let order = order(source, &snapshots[old..], to, refresh);
         let link = Faulty::new(&near.store, &near.scratch, &mut random);
+        if seed.is_multiple_of(4) {
+            link.compress();
+        }
         let progress = Progress::new();
         let received = tokio::select! {
             received = far.receive(&link, &order, &progress) => received.is_ok(),
@@ -206,6 +209,43 @@ async fn a_refresh_sends_only_what_differs() {
     let sent = states(&near.store, source, std::iter::empty()).await;
     assert!(sent == states(&far.store, to.id, std::iter::empty()).await);
     assert_eq!(far.notes(), 0);
+}
+
+/// The way of a receiver that does not ask for compressed chunks, as those of earlier releases.
+#[derive(Debug)]
+struct Plain<'a>(&'a Faulty);
+
+#[async_trait::async_trait]
+impl Link for Plain<'_> {
+    async fn open(&self) -> std::io::Result<Box<dyn Connection>> {
+        self.0.open().await
+    }
+
+    fn may_compress(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_volumes_take_fewer_bytes_and_less_of_their_limit() {
+    let (near, far) = (Member::new(PoolKind::Zfs).await, Member::new(PoolKind::Zfs).await);
+    let (source, to) = (id(), files(id()));
+    let root = make(&near.store, &files(source), &mut StdRng::seed_from_u64(12)).await;
+    std::fs::write(root.join("large"), vec![1; 8 << 20]).unwrap();
+    let link = Faulty::with_cuts(&near.store, &near.scratch, 2, 1500);
+    link.compress();
+    let mut slow = order(source, &[], to, false);
+    // Without compression, this would take 40 seconds.
+    slow.wish.rate = Some(200_000);
+    let progress = Progress::new();
+    tokio::time::timeout(Duration::from_secs(30), far.receive(&link, &slow, &progress)).await.unwrap().unwrap();
+    let packed = link.received();
+    assert!(packed < 200_000, "{packed}");
+    let sent = states(&near.store, source, std::iter::empty()).await;
+    assert!(sent == states(&far.store, to.id, std::iter::empty()).await);
+
+    far.receive(&Plain(&link), &order(source, &[], files(id()), false), &progress).await.unwrap();
+    assert!(link.received() - packed > 8 << 20);
 }
 
 /// Tools that copy files give them the old time.

@@ -28,7 +28,7 @@ struct Lender {
 impl Library for Lender {
     async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
         *self.replaced.lock().unwrap() = request.replaces.clone();
-        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, held: Box::new(()) })
+        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress: false, held: Box::new(()) })
     }
 }
 

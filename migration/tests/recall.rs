@@ -28,7 +28,13 @@ struct Lender {
 impl Library for Lender {
     async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
         let held = self.held.clone().lock_owned().await;
-        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, held: Box::new(held) })
+        Ok(Loan {
+            store: self.store.clone(),
+            freeze: Freeze::Always,
+            rate: None,
+            compress: false,
+            held: Box::new(held),
+        })
     }
 
     async fn recalled(&self, _: &Request) {

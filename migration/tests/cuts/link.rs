@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -18,12 +18,16 @@ use tokio::sync::Notify;
 
 /// Lends every volume of a pool.
 #[derive(Debug)]
-struct Lender(Store);
+struct Lender {
+    store: Store,
+    compress: AtomicBool,
+}
 
 #[async_trait]
 impl Library for Lender {
     async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
-        Ok(Loan { store: self.0.clone(), freeze: Freeze::Always, rate: None, held: Box::new(()) })
+        let compress = self.compress.load(Ordering::Relaxed);
+        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, held: Box::new(()) })
     }
 }
 
@@ -58,7 +62,7 @@ pub(crate) struct Faulty {
 
 impl Faulty {
     fn begin(store: &Store, scratch: &Scratch, plan: Plan) -> Self {
-        let lender = Arc::new(Lender(store.clone()));
+        let lender = Arc::new(Lender { store: store.clone(), compress: AtomicBool::new(false) });
         let supervisor = Supervisor::new(Shutdown::new());
         let sessions = Sessions::new(lender.clone(), scratch.clone(), supervisor.clone());
         let state = Mutex::new(State { plan, sessions, supervisors: vec![supervisor] });
@@ -77,6 +81,11 @@ impl Faulty {
     /// The first `cuts` connections break after `after` bytes.
     pub(crate) fn with_cuts(store: &Store, scratch: &Scratch, cuts: u64, after: usize) -> Self {
         Self::begin(store, scratch, Plan { cuts, after, ..Plan::default() })
+    }
+
+    /// Has the sender compress.
+    pub(crate) fn compress(&self) {
+        self.lender.compress.store(true, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -23,6 +23,9 @@ pub const IN_FORCE_LEVEL: u32 = 3;
 /// can be on Btrfs.
 pub const VOLUMES_LEVEL: u32 = 4;
 
+/// Feature level from which volumes can be compressed on their way between members.
+pub const COMPRESSION_LEVEL: u32 = 6;
+
 /// Feature level from which containers run while they are moved.
 pub const LIVE_LEVEL: u32 = 5;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch};
+use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::member::Health;
 use basalt_model::{ClusterState, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
@@ -103,7 +104,8 @@ impl Lender {
         drop(held);
         let freeze = if at_once { Freeze::Always } else { Freeze::Never };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
-        Ok(Loan { store, freeze, rate, held: Box::new((lent, sent, turn)) })
+        let compress = TRANSFER_COMPRESSION.of(&view.config);
+        Ok(Loan { store, freeze, rate, compress, held: Box::new((lent, sent, turn)) })
     }
 }
 

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use basalt_driver::{Drivers, State};
 use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
 use basalt_model::instance::{Instance, Kind};
+use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
@@ -125,7 +126,8 @@ impl Library for VolumeSender {
             self.stays(source).map_err(refused)?;
         }
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
-        Ok(Loan { store, freeze, rate, held: Box::new(held) })
+        let compress = TRANSFER_COMPRESSION.of(&view.config);
+        Ok(Loan { store, freeze, rate, compress, held: Box::new(held) })
     }
 
     /// Waits for the end of a move: if the new home is lost, for example, the guest may have to start here again.

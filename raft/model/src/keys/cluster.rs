@@ -9,7 +9,7 @@ use super::check::{
 };
 use super::parse::Proxy;
 use super::{Family, Key, OptionalKey, table};
-use crate::level::{LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::{COMPRESSION_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
 
 table! {
     "server", "The cluster", "Set with `basalt config set`; they apply to every member.";
@@ -29,6 +29,9 @@ table! {
         "How many members vote in the Raft group.", live;
     OFFLINE_THRESHOLD: Key<u64> = "cluster.offline_threshold", number(5, 3600), "20",
         "Seconds of silence after which a member counts as offline.", live;
+    TRANSFER_COMPRESSION: Key<bool> = "cluster.transfer_compression", BOOL, "false",
+        "Whether copies, moves and standby copies are compressed with zstd between members. For slow links.", live,
+        since(COMPRESSION_LEVEL);
     CORE_HTTPS_TRUSTED_PROXY: OptionalKey<Vec<IpAddr>> = "core.https_trusted_proxy", ADDRESSES, "none",
         "Load balancers in front of the API whose PROXY protocol headers are trusted.", live, since(MACHINES_LEVEL);
     CORE_METRICS_AUTHENTICATION: Key<bool> = "core.metrics_authentication", BOOL, "true",

@@ -1,0 +1,80 @@
+//! Compression of chunks on their way.
+//!
+//! Each chunk is compressed by itself, when it is sent. So a new connection can begin with any of them, and the windows of
+//! both ends count the bytes that they really hold.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use basalt_runtime::spawn_blocking;
+use bytes::Bytes;
+
+use crate::frame::{PAYLOAD, bad};
+
+/// The default of zstd. Higher levels take much longer and save little.
+const LEVEL: i32 = 3;
+/// Chunks with fewer bytes are messages, for which the other end waits.
+const SMALLEST: usize = 512;
+
+/// Whether an end wants to compress what it sends. Clones are the same switch.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Packing(Arc<AtomicBool>);
+
+impl Packing {
+    pub(crate) fn set(&self, is_on: bool) {
+        self.0.store(is_on, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Compresses a chunk; `None` if it is better sent as it is.
+pub(crate) async fn pack(chunk: Bytes) -> Option<Bytes> {
+    let length = chunk.len();
+    if length < SMALLEST {
+        return None;
+    }
+    let packed = spawn_blocking("compress a chunk", move || zstd::bulk::compress(&chunk, LEVEL)).await;
+    packed.ok()?.ok().filter(|packed| packed.len() < length).map(Bytes::from)
+}
+
+/// Restores a chunk. One that would be larger than a frame can be is an error.
+pub(crate) async fn unpack(packed: Bytes) -> io::Result<Bytes> {
+    let chunk = spawn_blocking("decompress a chunk", move || zstd::bulk::decompress(&packed, PAYLOAD)).await;
+    let mut chunk = chunk.map_err(io::Error::other)?.map_err(|why| bad(&format!("cannot be decompressed: {why}")))?;
+    // The window only counts its length.
+    chunk.shrink_to_fit();
+    Ok(chunk.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngCore, SeedableRng};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_what_shrinks_is_compressed() {
+        let text = Bytes::from("the same again ".repeat(10_000));
+        let packed = pack(text.clone()).await.unwrap();
+        assert!(packed.len() < text.len() / 100);
+        assert!(unpack(packed).await.unwrap() == text);
+        let mut noise = vec![0; 100_000];
+        StdRng::seed_from_u64(1).fill_bytes(&mut noise);
+        assert_eq!(pack(noise.into()).await, None);
+    }
+
+    #[tokio::test]
+    async fn no_chunk_grows_beyond_a_frame() {
+        let zeros = |length: usize| Bytes::from(zstd::bulk::compress(&vec![0; length], LEVEL).unwrap());
+        assert_eq!(unpack(zeros(PAYLOAD)).await.unwrap().len(), PAYLOAD);
+        let twice = [zeros(PAYLOAD), zeros(1)].concat();
+        for refused in [zeros(PAYLOAD + 1), twice.into(), zeros(PAYLOAD).slice(..9), Bytes::from_static(b"no zstd")] {
+            assert_eq!(unpack(refused).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        }
+    }
+}
