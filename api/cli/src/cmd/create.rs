@@ -1,23 +1,27 @@
 //! `basalt launch` and `basalt create`.
 
+mod cds;
+mod machine;
+
 use anyhow::Result;
 use basalt_client::Client;
 use clap::Args;
 
 use basalt_types::Devices;
-use basalt_types::image::PostSource;
+use basalt_types::image::{Image, PostSource};
 use basalt_types::instance::{Instance, Post, Put, Source};
 use basalt_types::operation::Operation;
 
 use super::image::{self, remote};
 use crate::context::Context;
 use crate::{edit, pairs};
+use machine::{Extras, SYSTEM};
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
     /// Image by alias or fingerprint, or REMOTE:ALIAS from another cluster or image server (`images:` is the public
     /// one)
-    #[arg(required_unless_present = "empty")]
+    #[arg(required_unless_present_any = ["empty", "iso"])]
     pub(crate) image: Option<String>,
     /// Name of the new instance [default: a generated name]
     pub(crate) name: Option<String>,
@@ -54,14 +58,35 @@ pub(crate) struct Create {
     /// Create an empty root disk; the only argument is then the name
     #[arg(long, conflicts_with = "name")]
     empty: bool,
+    /// Install a virtual machine from this ISO volume, or from this file, which is uploaded first; implies --vm and --empty
+    #[arg(long, value_name = "VOLUME|FILE", conflicts_with = "name", value_hint = clap::ValueHint::FilePath)]
+    iso: Option<String>,
+    /// Give a virtual machine what Windows needs: a TPM, disks that its setup finds, enough CPUs, memory and space, and the
+    /// ISO volume virtio-win with drivers; implies --vm [default: if the image is of Windows]
+    #[arg(long)]
+    windows: bool,
     /// Description of the instance
     #[arg(long)]
     description: Option<String>,
 }
 
-pub(crate) async fn create(context: &Context, args: Create, start: bool) -> Result<()> {
+pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> Result<()> {
+    args.empty |= args.iso.is_some();
+    args.vm |= args.iso.is_some() || args.windows;
     let client = context.client()?.at(args.target.as_deref());
-    let wanted = request(context, &client, args, start).await?;
+    let (source, image) = match args.empty {
+        true => (Source { kind: "none".to_owned(), ..Source::default() }, None),
+        false => find(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await?,
+    };
+    let system = image.filter(|_| args.vm).and_then(|mut image| image.properties.remove("os"));
+    let (iso, target, is_windows) = (args.iso.take(), args.target.take(), args.windows);
+    let mut wanted = request(&client, args, source, start).await?;
+    // Users who name the system themselves also choose its hardware.
+    let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(SYSTEM));
+    let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
+    if iso.is_some() || windows.is_some() {
+        Box::pin(machine::equip(context, &mut wanted, &Extras { iso, windows, target })).await?;
+    }
     let operation = client.create_instance(&wanted).await?;
     let name = instance_name(&operation).unwrap_or_else(|| wanted.name.clone());
     let doing = if start { format!("Launching {name}") } else { format!("Creating {name}") };
@@ -69,12 +94,8 @@ pub(crate) async fn create(context: &Context, args: Create, start: bool) -> Resu
     context.say(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 
-async fn request(context: &Context, client: &Client, args: Create, start: bool) -> Result<Post> {
-    let (name, source) = if args.empty {
-        (args.image, Source { kind: "none".to_owned(), ..Source::default() })
-    } else {
-        (args.name, source(context, client, args.image.as_deref().unwrap_or_default(), args.vm).await?)
-    };
+async fn request(client: &Client, args: Create, source: Source, start: bool) -> Result<Post> {
+    let name = if args.empty { args.image } else { args.name };
     let mut config = pairs::map(&args.config)?;
     let given: Put = edit::described(&Instance::default())?;
     // Another instance's `config show` contains its addresses and state.
@@ -136,23 +157,21 @@ async fn inherit_devices(client: &Client, profiles: Option<&[String]>, devices: 
 }
 
 pub(super) async fn source(context: &Context, client: &Client, image: &str, vm: bool) -> Result<Source> {
+    Ok(find(context, client, image, vm).await?.0)
+}
+
+/// The source that names an image, and the description of that, unless it is on an image server.
+async fn find(context: &Context, client: &Client, image: &str, vm: bool) -> Result<(Source, Option<Image>)> {
     let kind = "image".to_owned();
     let image = remote::in_current(context, image)?;
     if let Some(remote_image) = remote::find(context, image, vm).await? {
         let PostSource { mode, server, protocol, alias, fingerprint, certificate, secret, .. } = remote_image.source;
-        return Ok(Source {
-            kind,
-            mode,
-            server,
-            protocol,
-            alias,
-            fingerprint,
-            certificate,
-            secret,
-            ..Source::default()
-        });
+        let source =
+            Source { kind, mode, server, protocol, alias, fingerprint, certificate, secret, ..Source::default() };
+        return Ok((source, remote_image.image));
     }
-    Ok(Source { kind, fingerprint: image::find(client, image).await?.value.fingerprint, ..Source::default() })
+    let image = image::find(client, image).await?.value;
+    Ok((Source { kind, fingerprint: image.fingerprint.clone(), ..Source::default() }, Some(image)))
 }
 
 /// Name of the instance from the resources of an operation.

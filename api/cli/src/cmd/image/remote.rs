@@ -43,7 +43,7 @@ pub(crate) struct Copy {
 pub(crate) struct RemoteImage {
     pub(crate) source: PostSource,
     /// Description of the image; `None` for an image server.
-    image: Option<Image>,
+    pub(crate) image: Option<Image>,
 }
 
 /// Splits `remote:rest`.

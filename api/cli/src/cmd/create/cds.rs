@@ -1,0 +1,173 @@
+//! The CDs of a new virtual machine: ISO volumes, which must all be on a member that may have the machine.
+
+use std::path::Path as FilePath;
+
+use anyhow::{Context as _, Result, bail};
+use basalt_client::{Client, Path};
+
+use basalt_types::Map;
+use basalt_types::cluster::Group;
+use basalt_types::pool::Pool;
+
+use crate::context::Context;
+use crate::progress;
+
+/// The volume with the virtio drivers for Windows.
+const DRIVERS: &str = "virtio-win";
+/// The location of volumes when there is a single member.
+const NOWHERE: &str = "none";
+
+/// An ISO volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Cd {
+    pub(super) pool: String,
+    pub(super) name: String,
+    /// `None` if the cluster has only one.
+    pub(super) member: Option<String>,
+}
+
+impl Cd {
+    /// The keys of its device.
+    pub(super) fn device(&self) -> Map {
+        let keys = [("type", "disk"), ("pool", self.pool.as_str()), ("source", self.name.as_str())];
+        keys.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+}
+
+/// The ISO volumes of the project, and the members among which the new machine can be placed.
+#[derive(Debug)]
+pub(super) struct Shelf {
+    /// Those in the machine's pool first.
+    all: Vec<Cd>,
+    /// `None` is any member.
+    members: Option<Vec<String>>,
+}
+
+impl Shelf {
+    /// `pool` is that of the machine's root disk, and `target` a member or @GROUP.
+    pub(super) async fn read(client: &Client, pool: &str, target: Option<&str>) -> Result<Self> {
+        let mut all = Vec::new();
+        for Pool { name: pool, .. } in client.list::<Pool>().await? {
+            let isos = client.volumes(&pool, false).await?.into_iter().filter(|volume| volume.content_type == "iso");
+            all.extend(isos.map(|volume| {
+                let member = Some(volume.location).filter(|member| !member.is_empty() && member != NOWHERE);
+                Cd { pool: pool.clone(), name: volume.name, member }
+            }));
+        }
+        all.sort_by_key(|cd| cd.pool != pool);
+        let members = match target.and_then(|target| target.strip_prefix('@')) {
+            Some(group) => {
+                Some(client.get::<Group>(Path::of("cluster").segment("groups").segment(group)).await?.members)
+            }
+            None => target.map(|member| vec![member.to_owned()]),
+        };
+        Ok(Shelf { all, members })
+    }
+
+    fn is_usable(&self, cd: &Cd) -> bool {
+        self.members.as_ref().zip(cd.member.as_ref()).is_none_or(|(members, member)| members.contains(member))
+    }
+
+    fn usable<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Cd> {
+        self.all.iter().filter(move |cd| cd.name == name && self.is_usable(cd))
+    }
+
+    /// The drivers for Windows, on the member of the `setup` if there is one.
+    pub(super) fn drivers(&self, setup: Option<&Cd>) -> Option<&Cd> {
+        let is_beside = |cd: &&Cd| {
+            setup.and_then(|setup| setup.member.as_ref()).is_none_or(|member| cd.member.as_ref() == Some(member))
+        };
+        self.usable(DRIVERS).find(is_beside)
+    }
+
+    /// Says how a machine in this pool gets the drivers, if [`Self::drivers`] has none.
+    pub(super) fn advice(&self, pool: &str, setup: Option<&Cd>) -> String {
+        let member = setup.and_then(|setup| setup.member.as_ref()).or_else(|| self.members.as_ref()?.first());
+        let target = member.map(|member| format!(" --target {member}")).unwrap_or_default();
+        format!(
+            "Windows needs the virtio drivers for its network, and the machine's member has no ISO volume {DRIVERS}. Import \
+             it with `basalt storage volume import {pool} {DRIVERS}.iso{target}`, then attach it with `basalt config device \
+             add NAME drivers disk pool={pool} source={DRIVERS} io.bus=usb`"
+        )
+    }
+
+    /// Finds a volume; if several members have one of this name and `wants_drivers`, one that is beside those.
+    pub(super) fn find(&self, name: &str, wants_drivers: bool) -> Result<Cd> {
+        let lacks_drivers = |cd: &&Cd| wants_drivers && self.drivers(Some(cd)).is_none();
+        if let Some(found) = self.usable(name).min_by_key(lacks_drivers) {
+            return Ok(found.clone());
+        }
+        match self.all.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
+            Some(member) => bail!("the ISO volume {name} is on member {member}: choose that with --target"),
+            None => bail!("{name} is neither a file nor an ISO volume: see `basalt storage volume list POOL`"),
+        }
+    }
+
+    /// The volume that a file is to become: beside the drivers if `wants_drivers`. Without a member, the one that answers
+    /// gets it.
+    fn place(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<Cd> {
+        let name = file.file_stem().and_then(|name| name.to_str());
+        let name = name.context("the file has no name that a volume could take")?;
+        // Only its name is known, so it is not taken for the file.
+        if self.usable(name).next().is_some() {
+            bail!("there is an ISO volume {name} already: use it with --iso {name}, or delete it first");
+        }
+        let beside = self.drivers(None).filter(|_| wants_drivers).and_then(|drivers| drivers.member.as_ref());
+        let member = beside.or_else(|| self.members.as_ref()?.first()).cloned();
+        Ok(Cd { pool: pool.to_owned(), name: name.to_owned(), member })
+    }
+
+    /// Makes a volume of a file.
+    pub(super) async fn upload(
+        &self,
+        context: &Context,
+        file: &FilePath,
+        pool: &str,
+        wants_drivers: bool,
+    ) -> Result<Cd> {
+        let cd = self.place(file, pool, wants_drivers)?;
+        let client = context.client()?.at(cd.member.as_deref());
+        let (bar, feed) = progress::transfer("Sending");
+        let started = Box::pin(client.upload_iso(pool, &cd.name, file, feed)).await;
+        bar.finish_and_clear();
+        context.follow(&client, &started?, &format!("Creating {}", cd.name)).await?;
+        context.say(format!("Created storage volume {}", cd.name))?;
+        Ok(cd)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cd(name: &str, member: &str) -> Cd {
+        Cd { pool: "default".to_owned(), name: name.to_owned(), member: Some(member.to_owned()) }
+    }
+
+    fn shelf(members: &[&str]) -> Shelf {
+        let all = vec![cd("win", "n1"), cd("win", "n2"), cd(DRIVERS, "n2"), cd("old", "n3")];
+        let members = (!members.is_empty()).then(|| members.iter().map(|member| (*member).to_owned()).collect());
+        Shelf { all, members }
+    }
+
+    #[test]
+    fn all_cds_are_on_one_member() {
+        assert_eq!(shelf(&[]).find("win", false).unwrap(), cd("win", "n1"));
+        assert_eq!(shelf(&[]).find("win", true).unwrap(), cd("win", "n2"));
+        assert_eq!(shelf(&["n1"]).find("win", true).unwrap(), cd("win", "n1"));
+        assert_eq!(shelf(&["n1"]).drivers(None), None);
+        assert_eq!(shelf(&[]).drivers(Some(&cd("old", "n3"))), None);
+        assert!(shelf(&[]).advice("fast", Some(&cd("old", "n3"))).contains("import fast virtio-win.iso --target n3`"));
+        assert!(shelf(&["n1", "n2"]).find("old", false).unwrap_err().to_string().contains("on member n3"));
+        assert!(shelf(&[]).find("new", false).unwrap_err().to_string().contains("neither a file nor"));
+    }
+
+    #[test]
+    fn a_file_goes_where_the_machine_will_be() {
+        let place = |members, file: &str, windows| shelf(members).place(FilePath::new(file), "default", windows);
+        assert_eq!(place(&[], "/tmp/new.iso", true).unwrap(), cd("new", "n2"));
+        assert_eq!(place(&[], "new.iso", false).unwrap().member, None);
+        assert_eq!(place(&["n3"], "win.iso", true).unwrap(), cd("win", "n3"));
+        assert!(place(&[], "win.iso", true).unwrap_err().to_string().contains("--iso win,"));
+    }
+}
