@@ -75,7 +75,7 @@ sim: ## the simulation alone; SEED=n replays one seed
 
 bench: ## measures Basalt beside bare LXC, etcd and Incus, and prints ratios; ONLY=raft takes one part (root)
 	tests/packages.sh run build ovn bench
-	@# Where these cannot be had, moves of virtual machines are skipped.
+	@# Where these cannot be had, virtual machines are skipped.
 	tests/packages.sh vm || true
 	$(CARGO) build --release $(ALL) --bin basaltd --bin basalt --bin bench
 	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY)

@@ -11,6 +11,7 @@ pub mod front;
 pub mod incus;
 pub mod listen;
 pub mod live;
+pub mod machines;
 pub mod moves;
 pub mod northbound;
 pub mod ovsdb;
@@ -21,6 +22,7 @@ pub mod raft;
 pub mod snapshots;
 pub mod streams;
 pub mod tls;
+mod trace;
 
 use std::time::Duration;
 

@@ -11,8 +11,6 @@ mod failover;
 mod machine;
 mod ticker;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use anyhow::Result;
 
 use super::Report;
@@ -40,10 +38,4 @@ pub fn measure(report: &mut Report) -> Result<()> {
         api.act(failover::NAME, "start", false)?;
     }
     failover::tuned(report, &bed)
-}
-
-/// A time as shells and QEMU write it, such as `1798128012.643186`.
-fn moment(text: &str) -> Option<SystemTime> {
-    let micros = text.replace('.', "").parse().ok()?;
-    Some(UNIX_EPOCH + Duration::from_micros(micros))
 }

@@ -1,6 +1,6 @@
 //! `make bench`: compares Basalt with bare LXC, etcd and Incus on this machine, and prints ratios. `make bench
-//! ONLY=PART` runs one part: `engine`, `earlier`, `plug`, `raft`, `front`, `cluster`, `moves`, `live`, `streams`,
-//! `backups`, `ovsdb`, `northbound`, `snapshots` or `pools`.
+//! ONLY=PART` runs one part: `engine`, `earlier`, `plug`, `raft`, `front`, `cluster`, `moves`, `live`, `machines`,
+//! `streams`, `backups`, `ovsdb`, `northbound`, `snapshots` or `pools`.
 //!
 //! Rules: one run measures everything. The sides alternate A-B-B-A, and the one that is not measured is frozen
 //! (SIGSTOP), so that both see the same disturbances. Both have the same durability (they sync each commit to the same
@@ -13,12 +13,12 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use basalt_tests::bench::{
-    Report, backups, cluster, disk, earlier, engine, front, live, moves, northbound, ovsdb, plug, pools, raft,
-    snapshots, streams,
+    Report, backups, cluster, disk, earlier, engine, front, live, machines, moves, northbound, ovsdb, plug, pools,
+    raft, snapshots, streams,
 };
 use basalt_tests::facility;
 
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 15] = [
     "engine",
     "earlier",
     "plug",
@@ -27,6 +27,7 @@ const PARTS: [&str; 14] = [
     "cluster",
     "moves",
     "live",
+    "machines",
     "streams",
     "backups",
     "ovsdb",
@@ -79,6 +80,9 @@ fn run() -> Result<()> {
     }
     if wanted("live") {
         live::measure(&mut report)?;
+    }
+    if wanted("machines") {
+        machines::measure(&mut report)?;
     }
     if wanted("streams") {
         streams::measure(&mut report)?;

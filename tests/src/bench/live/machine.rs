@@ -11,11 +11,11 @@
 use std::fs::File;
 use std::io::Read;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::moment;
+use crate::bench::trace::{between, last};
 use crate::bench::{Report, Sample, Target};
 use crate::testbed::{Node, Testbed};
 use crate::travel;
@@ -75,18 +75,6 @@ fn pause(sent: &str, received: &str) -> Result<(Duration, Duration)> {
         own += between(last(sent, begin)?, last(sent, end)?);
     }
     Ok((between(last(sent, "(finish-migrate)")?, last(received, "(running)")?), own))
-}
-
-/// When QEMU has last traced a line with this end.
-fn last(log: &str, end: &str) -> Result<SystemTime> {
-    let line = log.lines().rev().find(|line| line.ends_with(end));
-    // PID@SECONDS:EVENT ...
-    let time = line.and_then(|line| moment(line.split_once('@')?.1.split_once(':')?.0));
-    time.with_context(|| format!("QEMU has not traced {end:?}"))
-}
-
-fn between(from: SystemTime, to: SystemTime) -> Duration {
-    to.duration_since(from).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::moment;
 use crate::api::Api;
+use crate::bench::trace::moment;
 use crate::testbed::Node;
 use crate::wait;
 
