@@ -77,7 +77,7 @@ pub(crate) fn means_no_member(view: &StateView, parameter: &str, value: &str) ->
     (parameter, value) == ("target", "none") && view.members.len() < 2
 }
 
-/// Supported API extensions, under the names used by LXD and Incus. Clients choose the features to offer from this
+/// Supported API extensions, under the names used by LXD and Incus, and our own. Clients choose the features to offer from this
 /// list, so it contains only what works.
 pub(crate) const EXTENSIONS: &[&str] = &[
     "api_filtering",
@@ -107,6 +107,7 @@ pub(crate) const EXTENSIONS: &[&str] = &[
     "console",
     "console_force",
     "console_vga_type",
+    "console_vnc_type",
     "container_backup",
     "container_backup_override_pool",
     "container_copy_project",

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use axum::body::Body;
+use basalt_model::instance::ScreenProtocol;
 use basalt_model::{Fingerprint, InstanceId, Mac, MemberName, NetworkKey, NetworkName, NodeId, Timestamp, Version};
 use basalt_tasks::port::PortError;
 use basalt_types::acl::LogEntry;
@@ -60,8 +61,8 @@ pub trait Guests: Send + Sync {
     /// Clears the stored console output.
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), PortError>;
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError>;
-    /// Returns the Unix socket on which the screen of a running guest is served with the SPICE protocol.
-    async fn screen(&self, id: InstanceId) -> Result<PathBuf, PortError>;
+    /// Returns the Unix socket on which the screen of a running guest is served in this protocol.
+    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, PortError>;
     /// Returns what the screen of a running guest shows, as a PNG image.
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, PortError>;
 }

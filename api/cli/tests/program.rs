@@ -551,6 +551,11 @@ fn a_screen_is_shown_in_the_viewer_that_is_installed() {
         let shown = text(&ended.stdout);
         assert!(ended.status.success() && shown.starts_with(&format!("{option}spice+unix:///")), "{shown}");
     }
+    std::os::unix::fs::symlink("/bin/echo", viewers.join("xtigervncviewer")).unwrap();
+    let ended = start(&["--type", "vnc"]).wait_with_output().unwrap();
+    assert!(ended.status.success() && text(&ended.stdout).starts_with('/'), "{}", text(&ended.stderr));
+    assert_eq!(running.requests().last().unwrap().2["type"], "vnc");
+    assert!(text(&running.run(&["console", "v1", "--port", "0"]).stderr).contains("--type vnc"));
     let file = running.folder.path().join("screen.png");
     assert!(running.run(&["console", "v1", "--screenshot", file.to_str().unwrap()]).status.success());
     assert_eq!(std::fs::read(file).unwrap(), b"a picture");

@@ -12,7 +12,7 @@ use basalt_types::state::State;
 use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
 use crate::path::Path;
-use crate::screen::Screen;
+use crate::screen::{Screen, ScreenProtocol};
 use crate::session::Session;
 
 /// Output and exit code of a program.
@@ -115,8 +115,8 @@ impl Client {
     }
 
     /// Attaches to the screen of a virtual machine; `force` disconnects another user.
-    pub async fn screen(&self, name: &str, force: bool) -> Result<Screen> {
-        let wanted = Console { kind: "vga".to_owned(), force, ..Console::default() };
+    pub async fn screen(&self, name: &str, protocol: ScreenProtocol, force: bool) -> Result<Screen> {
+        let wanted = Console { kind: protocol.console().to_owned(), force, ..Console::default() };
         let operation = self.start(Method::POST, path(name).segment("console"), Some(&wanted)).await?;
         Screen::attach(self.clone(), &operation).await
     }

@@ -68,7 +68,7 @@ pub use observe::{Exchange, Observer};
 pub use path::Path;
 pub use pump::Control;
 pub use response::Raw;
-pub use screen::Screen;
+pub use screen::{Screen, ScreenProtocol};
 pub use session::Session;
 pub use tls::pinned;
 pub use token::Token;

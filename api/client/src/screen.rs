@@ -1,9 +1,12 @@
 //! A session with the screen of a guest. A viewer of the SPICE protocol connects several times; each connection goes
 //! through a websocket of its own.
 
+use std::io;
+
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, UnixListener};
 
 use basalt_types::operation::Operation;
 
@@ -12,6 +15,23 @@ use crate::error::{Error, Result};
 use crate::pump;
 use crate::session::socket_path;
 use crate::transport::WebSocket;
+
+/// The protocol that a viewer speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScreenProtocol {
+    Spice,
+    Vnc,
+}
+
+impl ScreenProtocol {
+    /// The type of console in the API.
+    pub(crate) fn console(self) -> &'static str {
+        match self {
+            ScreenProtocol::Spice => "vga",
+            ScreenProtocol::Vnc => "vnc",
+        }
+    }
+}
 
 /// The screen of a guest, attached to this client. Dropping it ends the session.
 pub struct Screen {
@@ -37,6 +57,29 @@ impl Screen {
     /// Serves the screen to the viewer that connects to `listener`, until it has closed its last connection or the member
     /// ends the session.
     pub async fn serve(self, listener: &UnixListener) -> Result<()> {
+        self.serve_each(|| async { Ok(listener.accept().await?.0) }).await
+    }
+
+    /// Like [`Self::serve`], on a TCP port.
+    ///
+    /// # Errors
+    /// A connection cannot be accepted, or the member refuses it.
+    pub async fn serve_port(self, listener: &TcpListener) -> Result<()> {
+        let accept = || async {
+            let (viewer, _) = listener.accept().await?;
+            // Keys and movements of the mouse are a few bytes each.
+            viewer.set_nodelay(true)?;
+            Ok(viewer)
+        };
+        self.serve_each(accept).await
+    }
+
+    /// `accept` must be cancel-safe.
+    async fn serve_each<F, S>(self, accept: impl Fn() -> F) -> Result<()>
+    where
+        F: Future<Output = io::Result<S>>,
+        S: AsyncRead + AsyncWrite,
+    {
         let Self { client, path, control } = self;
         let (_sink, mut control) = control.split();
         let ended = pump::answer_pings(&mut control);
@@ -46,9 +89,9 @@ impl Screen {
         loop {
             tokio::select! {
                 () = &mut ended => return Ok(()),
-                accepted = listener.accept() => {
+                accepted = accept() => {
                     let accepted = accepted.map_err(|source| Error::Io { doing: "accept a viewer".to_owned(), source });
-                    open.push(connect(client.clone(), path.clone(), accepted?.0));
+                    open.push(connect(client.clone(), path.clone(), accepted?));
                 }
                 Some(closed) = open.next() => {
                     closed?;
@@ -62,9 +105,9 @@ impl Screen {
 }
 
 /// Copies one connection of a viewer until either side has closed it.
-async fn connect(client: Client, path: String, viewer: UnixStream) -> Result<()> {
+async fn connect(client: Client, path: String, viewer: impl AsyncRead + AsyncWrite) -> Result<()> {
     let (mut sink, mut source) = client.transport.websocket(&path).await?.split();
-    let (input, output) = viewer.into_split();
+    let (input, output) = tokio::io::split(viewer);
     let copied = tokio::select! {
         sent = pump::send(input, &mut sink) => sent,
         received = pump::receive(&mut source, output) => received,

@@ -382,7 +382,7 @@ async fn a_viewer_has_a_websocket_for_each_connection() {
     let (client, folder) = Server::new().serve();
     let path = folder.path().join("viewer");
     let listener = UnixListener::bind(&path).unwrap();
-    let screen = client.screen("v1", false).await.unwrap();
+    let screen = client.screen("v1", basalt_client::ScreenProtocol::Spice, false).await.unwrap();
     let viewer = async {
         let connect = || tokio::net::UnixStream::connect(&path);
         let mut open = [connect().await.unwrap(), connect().await.unwrap()];

@@ -231,7 +231,9 @@ async fn websocket(call: Call, Segment(id): Segment<String>, request: Request) -
     let (mut parts, _) = request.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
-        .map_err(|e| Error::invalid("websocket", e.body_text()))?;
+        .map_err(|e| Error::invalid("websocket", e.body_text()))?
+        // noVNC may ask for this one, and browsers give up unless the server agrees.
+        .protocols(["binary"]);
     // Redeemed only now: a request that is not a WebSocket must not use up the secret.
     let waiting = handle.attach(secret).ok_or(Error::NotTrusted)?;
     // If the operation has ended meanwhile, the client learns it from the end of the socket.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::ws::WebSocket;
 use basalt_model::InstanceId;
+use basalt_model::instance::ScreenProtocol;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,7 @@ pub(crate) enum Kind {
     /// The text console.
     Text,
     /// The screen: see [`super::screen`].
-    Screen,
+    Screen(ScreenProtocol),
 }
 
 impl Kind {
@@ -33,8 +34,9 @@ impl Kind {
     pub(crate) fn named(name: &str) -> Result<Self, Error> {
         match name {
             "" | "console" => Ok(Kind::Text),
-            "vga" => Ok(Kind::Screen),
-            other => Err(Error::invalid("type", format!("{other:?} is neither console nor vga"))),
+            "vga" => Ok(Kind::Screen(ScreenProtocol::Spice)),
+            "vnc" => Ok(Kind::Screen(ScreenProtocol::Vnc)),
+            other => Err(Error::invalid("type", format!("{other:?} is not one of console, vga, vnc"))),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Sessions with the screen of a guest. A viewer connects several times, and each connection has a websocket of its own,
-//! all with the same secret.
+//! Sessions with the screen of a guest. Each connection of a viewer has a websocket of its own, all with the same secret.
+//! One of SPICE connects several times; one of VNC only once.
 //!
 //! ```text
 //!   viewer ───── 0 ──> SPICE      the first connection, then one for the picture, one for the keyboard, ...

@@ -277,6 +277,7 @@ async fn a_viewer_connects_to_a_screen_several_times() {
     assert!(seen[0] != seen[1] && seen[0] == seen[2] && seen.iter().all(|told| told.ends_with(b"REDQ")), "{seen:?}");
     // Each kind of console has its own session.
     Running::of(client, "console", json!({"type": "console"})).await;
+    Running::of(client, "console", json!({"type": "vnc"})).await;
     let refused = client.post("/1.0/instances/c1/console", json!({"type": "vga"})).await.error(400);
     assert!(refused.contains("already connected"), "{refused}");
     drop(control);
@@ -286,7 +287,7 @@ async fn a_viewer_connects_to_a_screen_several_times() {
     assert!(matches!(closed, None | Some(Ok(Message::Close(_)) | Err(_))), "{closed:?}");
     assert_eq!(&client.get("/1.0/instances/c1/console?type=vga").await.bytes[..], b"picture");
     let refused = client.get("/1.0/instances/c1/console?type=tv").await.error(400);
-    assert_eq!(refused, "type: \"tv\" is neither console nor vga");
+    assert_eq!(refused, "type: \"tv\" is not one of console, vga, vnc");
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use async_trait::async_trait;
 use basalt_api::port::{ExecRequest, GuestIo, GuestProcess, Guests};
 use basalt_model::InstanceId;
+use basalt_model::instance::ScreenProtocol;
 use basalt_tasks::port::PortError;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -117,7 +118,7 @@ impl Guests for ProcessGuests {
     }
 
     /// The screen numbers its connections, and sends back what it gets.
-    async fn screen(&self, _id: InstanceId) -> Result<PathBuf, PortError> {
+    async fn screen(&self, _id: InstanceId, _protocol: ScreenProtocol) -> Result<PathBuf, PortError> {
         let folder = tempfile::tempdir().map_err(internal)?;
         let path = folder.path().join("screen.sock");
         let listener = UnixListener::bind(&path).map_err(internal)?;

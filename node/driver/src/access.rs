@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use basalt_model::InstanceId;
+use basalt_model::instance::ScreenProtocol;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Error;
@@ -98,13 +99,12 @@ pub trait Quiesced: Send {
 /// The screens of running guests.
 #[async_trait]
 pub trait GuestScreen: Send + Sync {
-    /// Returns the Unix socket on which the guest's screen, keyboard and mouse are served with the SPICE protocol. A viewer
-    /// connects several times.
+    /// Returns the Unix socket on which the guest's screen, keyboard and mouse are served in this protocol.
     ///
     /// # Errors
     /// [`Error::NotRunning`] when the guest is not running, [`Error::Unsupported`] when its screen is not served; the text
     /// says how to change that.
-    async fn screen(&self, id: InstanceId) -> Result<PathBuf, Error>;
+    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error>;
 
     /// Returns what the screen shows, as a PNG image.
     ///

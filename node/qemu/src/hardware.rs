@@ -35,6 +35,7 @@ use serde_json::json;
 use crate::accelerator::Accelerator;
 use crate::firmware::{self, Firmware};
 use crate::probe::Version;
+use crate::screens::{Screens, VNC_SOCKET};
 use crate::tpm;
 use crate::vsock::{self, Vsock};
 use arguments::{Arguments, escape, memory_backend, words};
@@ -71,8 +72,8 @@ pub(crate) struct Setup<'a> {
     pub(crate) vsock: &'a Vsock,
     /// Whether the kernel moves packets without QEMU (vhost-net).
     pub(crate) vhost_net: bool,
-    /// Whether QEMU serves the screen, with SPICE.
-    pub(crate) serves_screen: bool,
+    /// In which protocols QEMU serves the screen.
+    pub(crate) serves_screen: Screens,
     pub(crate) devices: &'a Devices,
     /// Whether the machine comes from another host, and waits for its memory.
     pub(crate) arrives: bool,
@@ -101,6 +102,11 @@ pub(crate) fn replaces_firmware(machine: &Machine) -> Result<bool, Error> {
 /// Whether `raw.qemu` serves the screen in its own way.
 pub(crate) fn replaces_spice(machine: &Machine) -> Result<bool, Error> {
     has_raw(machine, &["spice"])
+}
+
+/// Whether `raw.qemu` has a VNC server, or a display that may use OpenGL: QEMU does not start with that and VNC.
+pub(crate) fn replaces_vnc(machine: &Machine) -> Result<bool, Error> {
+    has_raw(machine, &["vnc", "spice", "display"])
 }
 
 /// Whether `raw.qemu` has one of these options, which may begin with one or two hyphens.
@@ -237,10 +243,13 @@ fn channels(out: &mut Arguments, setup: &Setup<'_>) {
     let (socket, log) = (file("console.sock"), file("console.log"));
     out.option("-chardev", format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on"));
     out.option("-serial", "chardev:console");
-    if setup.serves_screen {
+    if setup.serves_screen.spice {
         // This changes nothing for the guest. Encoders of video would start programs, for which the sandbox kills QEMU.
         let options = "disable-ticketing=on,streaming-video=off";
         out.option("-spice", format!("unix=on,addr={},{options}", file(SCREEN_SOCKET)));
+    }
+    if setup.serves_screen.vnc {
+        out.option("-vnc", format!("unix:{}", file(VNC_SOCKET)));
     }
 }
 

@@ -5,7 +5,7 @@
 //!   agent --> QemuDriver --setsid--> qemu-system-x86_64 -S       not ours: own session, own cgroup      see `launch`
 //!                 |  \---QMP-------> qmp.sock: state, pause, power button                               see `qmp`
 //!                 |   \--bytes-----> console.sock: the first serial port; all of it in console.log too  see `console`
-//!                 |    \-SPICE-----> screen.sock: the screen, with keyboard and mouse                   see `driver::screen`
+//!                 |    \-SPICE, VNC-> screen.sock, vnc.sock: the screen, keyboard and mouse             see `driver::screen`
 //!                 |--- STATE/qemu/<id>/   runtime.json, run.json, machine.json, sockets, logs
 //!                 |--- cgroup files: limits, usage
 //!                 '--- pidfd of the process: its end is the guest's end --> Event
@@ -33,6 +33,7 @@ mod memory;
 mod network;
 mod probe;
 mod qmp;
+mod screens;
 mod tpm;
 mod virtiofs;
 mod vsock;

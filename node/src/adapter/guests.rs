@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_api::port::{ExecRequest, GuestIo, GuestProcess, Guests};
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
+use basalt_model::instance::ScreenProtocol;
 use basalt_model::{Cluster, InstanceId};
 use basalt_tasks::port::PortError;
 
@@ -121,8 +122,8 @@ impl Guests for NodeGuests {
         Ok(plain(&String::from_utf8_lossy(&log), &own).into_bytes())
     }
 
-    async fn screen(&self, id: InstanceId) -> Result<PathBuf, PortError> {
-        self.screens(id)?.screen(id).await.map_err(error)
+    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, PortError> {
+        self.screens(id)?.screen(id, protocol).await.map_err(error)
     }
 
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, PortError> {

@@ -19,6 +19,7 @@ mod live;
 mod memory;
 mod refresh;
 mod report;
+mod screen;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ pub use live::{Live, LiveStage};
 pub use memory::Memory;
 pub use refresh::Refresh;
 pub use report::{Phase, Report};
+pub use screen::ScreenProtocol;
 pub use table::{InstanceMut, Instances};
 
 use crate::evacuation::Evacuation;

@@ -3,6 +3,7 @@
 
 mod empty;
 mod live;
+mod vnc;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -42,6 +43,7 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     }
     if bed.ours() {
         rows.row("virtual machine: screenshot", || screenshot(bed));
+        rows.row("virtual machine: VNC console", || vnc::screen(bed));
     }
     rows.row("virtual machine: limits.memory, limits.cpu while it runs", || live::limits(bed));
     rows.row("virtual machine: attach, detach disks, CDs, interfaces while it runs", || live::devices(bed));
@@ -54,6 +56,7 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: create --empty, info without an agent", || empty::info(bed));
     rows.row("virtual machine: publish", || empty::publish(bed));
     if bed.ours() {
+        rows.row("virtual machine: create --iso, --windows", || empty::installation(bed));
         rows.row("virtual machine: import from other hypervisors", || import(bed));
     }
     bed.run(&["image", "delete", "tiny"]);

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
+use basalt_client::ScreenProtocol;
 use clap::{Args, ValueEnum};
 use tokio::sync::mpsc;
 
@@ -24,6 +25,8 @@ pub(crate) enum Kind {
     Console,
     /// The screen of a virtual machine, with keyboard and mouse
     Vga,
+    /// The same screen, for a VNC viewer
+    Vnc,
 }
 
 #[derive(Debug, Args)]
@@ -36,6 +39,10 @@ pub(crate) struct Console {
     /// Show the screen of a virtual machine in a viewer, as --type vga does
     #[arg(long, conflicts_with = "kind")]
     vga: bool,
+    /// Offer the screen on this port of 127.0.0.1 instead of starting a viewer; 0 takes a free one. All users of this
+    /// computer can connect to it
+    #[arg(long, conflicts_with_all = ["screenshot", "show_log"])]
+    port: Option<u16>,
     /// Save a screenshot of a virtual machine as a PNG image
     #[arg(long, value_name = "FILE", conflicts_with = "show_log")]
     screenshot: Option<PathBuf>,
@@ -57,8 +64,20 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
         let picture = client.screenshot(&args.name).await?;
         return std::fs::write(&file, picture).with_context(|| format!("cannot write {}", file.display()));
     }
-    if args.vga || args.kind == Kind::Vga {
-        return viewer::show(&client, &args.name, args.force).await;
+    let protocol = match args.kind {
+        Kind::Console => args.vga.then_some(ScreenProtocol::Spice),
+        Kind::Vga => Some(ScreenProtocol::Spice),
+        Kind::Vnc => Some(ScreenProtocol::Vnc),
+    };
+    if let Some(protocol) = protocol {
+        let screen = client.screen(&args.name, protocol, args.force).await?;
+        return match args.port {
+            Some(port) => viewer::offer(screen, protocol, port).await,
+            None => viewer::show(screen, protocol).await,
+        };
+    }
+    if args.port.is_some() {
+        bail!("--port is for screens: add --type vnc or --type vga");
     }
     if !io::stdin().is_terminal() {
         bail!("the console needs a terminal: use `basalt exec` to run a program, or --show-log to print the log");

@@ -38,7 +38,8 @@ pub(crate) fn routes() -> Vec<Route> {
             "/{name}/console",
             Access::Projects,
             post,
-            "Attaches to a console. For `vga`, each connection of a SPICE viewer needs a websocket with the secret `0`.",
+            "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each connection of a viewer needs a \
+             websocket with the secret `0`.",
         )
         .local()
         .takes::<Console>()
@@ -58,7 +59,7 @@ async fn get(mut call: Call, Segment(name): Segment<String>, request: Request) -
     let guests = &call.api.ports.guests;
     let answer = match kind {
         Kind::Text => reply::raw(BYTES, guests.console_log(instance.id).await?),
-        Kind::Screen => reply::raw(PNG, guests.screenshot(instance.id).await?),
+        Kind::Screen(_) => reply::raw(PNG, guests.screenshot(instance.id).await?),
     };
     happened(&call, "instance-console-retrieved", &instance);
     Ok(answer)
@@ -77,9 +78,9 @@ async fn post(mut call: Call, Segment(name): Segment<String>, request: Request) 
             let taken = call.api.consoles.take(instance.id, kind, body.force)?;
             text(&call, &instance, terminal_size(body.width, body.height), taken)
         }
-        Kind::Screen => {
+        Kind::Screen(protocol) => {
             // First, so that a screen that is not served disconnects nobody.
-            let socket = call.api.ports.guests.screen(instance.id).await?;
+            let socket = call.api.ports.guests.screen(instance.id, protocol).await?;
             let taken = call.api.consoles.take(instance.id, kind, body.force)?;
             screen(&call, &instance, socket, taken)
         }

@@ -1,6 +1,6 @@
 //! The guest's screen: QEMU serves it to viewers, and takes pictures of it.
 //!
-//! The screen itself is hardware that every machine has. So a machine that was started without SPICE needs no other
+//! The screen itself is hardware that every machine has. So a machine that was started without SPICE or VNC needs no other
 //! hardware to be served, only a new start.
 
 use std::fs::File;
@@ -12,12 +12,14 @@ use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestScreen, Machine};
 use basalt_model::InstanceId;
+use basalt_model::instance::ScreenProtocol;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::{QemuDriver, qmp_error};
-use crate::hardware::{SCREEN_SOCKET, replaces_spice};
+use crate::hardware::{SCREEN_SOCKET, replaces_spice, replaces_vnc};
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, Screendump};
+use crate::screens::{Screens, VNC_SOCKET, has_keymaps};
 
 /// The first version that writes PNG images.
 const WRITES_PNG: Version = Version(7, 1, 0);
@@ -25,35 +27,50 @@ const WRITES_PNG: Version = Version(7, 1, 0);
 const MAX_PICTURE: u64 = 64 << 20;
 
 impl QemuDriver {
-    /// Whether a machine that starts now serves its screen.
-    pub(super) async fn serves_screen(&self, program: &Path, machine: &Machine) -> Result<bool, Error> {
-        // Asked at each start, as the package may come and go.
-        Ok(!replaces_spice(machine)? && probe::has_spice(&*self.host.runner, program).await)
+    /// In which protocols a machine that starts now serves its screen.
+    pub(super) async fn serves_screen(&self, program: &Path, machine: &Machine) -> Result<Screens, Error> {
+        // Asked at each start, as packages may come and go.
+        Ok(Screens {
+            spice: !replaces_spice(machine)? && self.can_serve(program, ScreenProtocol::Spice).await,
+            vnc: !replaces_vnc(machine)? && self.can_serve(program, ScreenProtocol::Vnc).await,
+        })
+    }
+
+    async fn can_serve(&self, program: &Path, protocol: ScreenProtocol) -> bool {
+        match protocol {
+            ScreenProtocol::Spice => probe::has_spice(&*self.host.runner, program).await,
+            ScreenProtocol::Vnc => has_keymaps(program),
+        }
     }
 
     /// Why a running machine does not serve its screen, and what to do.
-    async fn without_screen(&self) -> &'static str {
-        let has_spice = match probe::qemu() {
-            Some(program) => probe::has_spice(&*self.host.runner, &program).await,
-            None => false,
+    async fn without_screen(&self, protocol: ScreenProtocol) -> String {
+        let (console, package) = match protocol {
+            ScreenProtocol::Spice => ("graphical console", "qemu-system-modules-spice"),
+            ScreenProtocol::Vnc => ("VNC console", "qemu-system-data"),
         };
-        if has_spice {
-            "the machine was started without a graphical console: restart it, or use the one that raw.qemu sets up"
-        } else {
-            "QEMU on the instance's member has no graphical console: apt-get install qemu-system-modules-spice there, \
-             then restart the machine"
+        match probe::qemu() {
+            Some(program) if self.can_serve(&program, protocol).await => {
+                format!("the machine was started without a {console}: restart it, or use the one that raw.qemu sets up")
+            }
+            Some(_) | None => format!(
+                "QEMU on the instance's member has no {console}: apt-get install {package} there, then restart the machine"
+            ),
         }
     }
 }
 
 #[async_trait]
 impl GuestScreen for QemuDriver {
-    async fn screen(&self, id: InstanceId) -> Result<PathBuf, Error> {
+    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error> {
         self.running(id).await?;
-        let socket = self.folder(id).file(SCREEN_SOCKET);
+        let socket = self.folder(id).file(match protocol {
+            ScreenProtocol::Spice => SCREEN_SOCKET,
+            ScreenProtocol::Vnc => VNC_SOCKET,
+        });
         match socket.exists() {
             true => Ok(socket),
-            false => Err(Error::Unsupported(self.without_screen().await.to_owned())),
+            false => Err(Error::Unsupported(self.without_screen(protocol).await)),
         }
     }
 

@@ -31,6 +31,7 @@ use crate::launch::{Launch, log_tail, with_status_file};
 use crate::network;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
+use crate::screens::VNC_SOCKET;
 use crate::tpm::{self, Tpm};
 use crate::virtiofs::Server;
 use crate::vsock::{Backend, Vsock};
@@ -274,7 +275,7 @@ impl QemuDriver {
         }
         let record = MachineRecord { arrives: *arrives, ..machine_record(guest, devices)? };
         record.write(&folder).map_err(step(id, "write the record"))?;
-        let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET];
+        let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash"].into_iter().chain(sockets) {
             ignore_missing(std::fs::remove_file(folder.file(name)))
                 .map_err(step(id, "remove the files of the last start"))?;

@@ -82,7 +82,7 @@ fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
         firmware: None,
         vsock,
         vhost_net: true,
-        serves_screen: true,
+        serves_screen: Screens { spice: true, vnc: true },
         devices,
         arrives: false,
     }
@@ -107,7 +107,10 @@ fn text_on(
         processor,
         firmware: Some((firmware, Path::new("/pool/v1/vars"))),
         vhost_net: false,
-        serves_screen: !replaces_spice(guest.machine().unwrap()).unwrap(),
+        serves_screen: Screens {
+            spice: !replaces_spice(guest.machine().unwrap()).unwrap(),
+            vnc: !replaces_vnc(guest.machine().unwrap()).unwrap(),
+        },
         ..setup(vsock, &devices)
     };
     arguments(guest, &setup).unwrap()
@@ -158,14 +161,17 @@ fn the_screen_is_served_unless_raw_arguments_do_that() {
     let mut guest = guest();
     let served = |guest: &GuestSpec| {
         let all = text(guest, &Vsock::Absent);
-        let options = all.iter().zip(&all[1..]).filter(|(name, _)| name.ends_with("-spice"));
+        let options = all.iter().zip(&all[1..]).filter(|(name, _)| name.ends_with("-spice") || *name == "-vnc");
         options.map(|(_, value)| value.clone()).collect::<Vec<_>>()
     };
     let own = "unix=on,addr=/s/qemu/1/screen.sock,disable-ticketing=on,streaming-video=off";
-    assert_eq!(served(&guest), [own]);
+    assert_eq!(served(&guest), [own, "unix:/s/qemu/1/vnc.sock"]);
     let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
     machine.raw = Some("--spice port=5900".into());
     assert_eq!(served(&guest), ["port=5900"]);
+    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
+    machine.raw = Some("-vnc :1".into());
+    assert_eq!(served(&guest), [own, ":1"]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! A machine without a system, `v2`: nothing has to boot.
 
 use basalt_tests::wait;
+use serde_json::json;
 
 use crate::{Bed, TIMEOUT};
 
@@ -35,4 +36,44 @@ pub(super) fn publish(bed: &Bed) {
     assert_eq!(found[0]["type"], "virtual-machine", "{found}");
     bed.run(&["image", "delete", "made"]);
     bed.run(&["delete", "v2"]);
+}
+
+/// Machines that are to be installed get their CDs, and are placed where those are.
+pub(super) fn installation(bed: &Bed) {
+    let small = ["-d", "root,size=64MiB", "-c", "limits.memory=256MiB"];
+    let create = |line: &[&str]| bed.output(&[line, &small].concat());
+    let show = |name: &str| bed.json(&["query", &format!("/1.0/instances/{name}")]);
+    std::fs::write(bed.home().join("installer.iso"), vec![0; 1 << 20]).unwrap();
+    let made = create(&["create", "w1", "--iso", "installer.iso", "--windows", "--target", &bed.home]);
+    let advice = String::from_utf8_lossy(&made.stderr);
+    assert!(made.status.success() && advice.contains("import default virtio-win.iso --target"), "{advice}");
+    assert!(bed.refused(&["create", "w2", "--iso", "installer.iso"]).contains("--iso installer,"));
+
+    bed.run(&["storage", "volume", "import", "default", "installer.iso", "virtio-win", "--target", &bed.home]);
+    let made = create(&["launch", "w2", "--vm", "--empty", "--iso", "installer", "--windows"]);
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let found = show("w2");
+    assert_eq!((&found["location"], &found["status"]), (&json!(bed.home), &json!("Running")));
+    let wanted = json!({
+        "root": {"type": "disk", "path": "/", "pool": "default", "size": "64MiB", "io.bus": "nvme"},
+        "setup": {"type": "disk", "pool": "default", "source": "installer", "io.bus": "usb", "boot.priority": "0"},
+        "drivers": {"type": "disk", "pool": "default", "source": "virtio-win", "io.bus": "usb"},
+        "tpm": {"type": "tpm"},
+    });
+    assert_eq!(found["devices"], wanted);
+    bed.run(&["delete", "--force", "w2"]);
+
+    // An image tells by itself that it is of Windows.
+    bed.run(&["publish", "w1", "--alias", "windows", "os=Windows 11"]);
+    assert!(create(&["create", "windows", "w2", "--vm"]).status.success());
+    let found = show("w2");
+    assert_eq!(
+        (&found["config"]["image.os"], &found["devices"]["drivers"]),
+        (&json!("Windows 11"), &wanted["drivers"])
+    );
+    bed.run(&["delete", "w1", "w2"]);
+    bed.run(&["image", "delete", "windows"]);
+    for volume in ["installer", "virtio-win"] {
+        bed.run(&["storage", "volume", "delete", "default", volume]);
+    }
 }

@@ -1,32 +1,71 @@
-//! The screen of a guest in a SPICE viewer, which connects to a socket of this program.
+//! The screen of a guest in a SPICE or VNC viewer, which connects to a socket of this program.
 
 use std::fs::DirBuilder;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, bail};
-use basalt_client::Client;
-use tokio::net::UnixListener;
+use basalt_client::{Screen, ScreenProtocol};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::process::{Child, Command};
 
 use crate::{output, terminal};
 
-/// Viewers, the best one first, each with what its argument has before the address.
-const VIEWERS: [(&str, &str); 2] = [("remote-viewer", ""), ("spicy", "--uri=")];
+/// The viewers of one protocol.
+struct Viewers {
+    /// The best one first, each with what its argument has before the address.
+    programs: &'static [(&'static str, &'static str)],
+    /// What an address has before the path of a socket, and before a host.
+    unix: &'static str,
+    tcp: &'static str,
+    /// What to say if none is installed.
+    advice: &'static str,
+}
+
+fn viewers(protocol: ScreenProtocol) -> Viewers {
+    match protocol {
+        ScreenProtocol::Spice => Viewers {
+            programs: &[("remote-viewer", ""), ("spicy", "--uri=")],
+            unix: "spice+unix://",
+            tcp: "spice://",
+            advice: "No viewer is installed (apt-get install virt-viewer). Open this address with another SPICE viewer:",
+        },
+        ScreenProtocol::Vnc => Viewers {
+            // Other programs called `vncviewer` take no socket.
+            programs: &[("xtigervncviewer", "")],
+            unix: "",
+            tcp: "vnc://",
+            advice: "No viewer is installed (apt-get install tigervnc-viewer). Use --port, or open this socket with \
+                     another VNC viewer:",
+        },
+    }
+}
+
+/// Offers the screen on a port of this computer, until the viewer there has left, the guest stops, or another user takes
+/// over.
+pub(super) async fn offer(screen: Screen, protocol: ScreenProtocol, port: u16) -> Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
+    let listener = listener.with_context(|| format!("cannot listen on port {port}"))?;
+    output::note("Open this address with a viewer:");
+    output::line(format!("{}{}", viewers(protocol).tcp, listener.local_addr()?))?;
+    tokio::select! {
+        served = Box::pin(screen.serve_port(&listener)) => Ok(served?),
+        ended = terminal::end_is_wanted() => ended,
+    }
+}
 
 /// Shows the screen until the user closes the viewer, the guest stops, or another user takes over.
-pub(super) async fn show(client: &Client, name: &str, force: bool) -> Result<()> {
-    let screen = client.screen(name, force).await?;
+pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()> {
+    let Viewers { programs, unix, advice, .. } = viewers(protocol);
     let folder = Folder::new()?;
     let socket = folder.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
-    let address = format!("spice+unix://{}", socket.display());
-    let viewer = start(&address)?;
+    let address = format!("{unix}{}", socket.display());
+    let viewer = start(programs, &address)?;
     if viewer.is_none() {
-        output::note(
-            "No viewer is installed (apt-get install virt-viewer). Open this address with another SPICE viewer:",
-        );
+        output::note(advice);
         output::line(&address)?;
     }
     let closed = async {
@@ -46,8 +85,8 @@ pub(super) async fn show(client: &Client, name: &str, force: bool) -> Result<()>
 
 /// Starts the first viewer that is installed. It ends when it is dropped.
 #[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is no host command")]
-fn start(address: &str) -> Result<Option<(&'static str, Child)>> {
-    for (program, option) in VIEWERS {
+fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
+    for &(program, option) in programs {
         let mut command = Command::new(program);
         match command.arg(format!("{option}{address}")).stdin(Stdio::null()).kill_on_drop(true).spawn() {
             Ok(viewer) => return Ok(Some((program, viewer))),
