@@ -67,7 +67,7 @@ impl Guest {
     fn of(qemu: i32, folder: &Path) -> Result<Self> {
         let log = folder.join("console.log");
         wait::until_true("the guest has a shell", BOOT, || {
-            Ok(String::from_utf8_lossy(&std::fs::read(&log)?).contains("~ #"))
+            Ok(String::from_utf8_lossy(&std::fs::read(&log)?).contains("built-in shell"))
         })?;
         let console = UnixStream::connect(folder.join("console.sock")).context("the guest's console")?;
         console.set_read_timeout(Some(BOOT))?;
