@@ -43,6 +43,7 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     }
     rows.row("virtual machine: limits.memory, limits.cpu while it runs", || live::limits(bed));
     rows.row("virtual machine: attach, detach disks, CDs, interfaces while it runs", || live::devices(bed));
+    rows.row("virtual machine: share a folder of the member while it runs", || live::folder(bed));
     rows.row("virtual machine: pause, resume", || pause(bed));
     rows.row("virtual machine: snapshot, restore", || snapshot(bed));
     rows.row("virtual machine: snapshot --stateful, restore", || snapshot_of_memory(bed));
@@ -293,10 +294,10 @@ fn import(bed: &Bed) {
     bed.run(&["delete", "--force", "bare"]);
 
     bed.run(&["import-vm", "lab.ova", "--target", &bed.home]);
+    bed.run(&["config", "set", "lab", "agent.nic_config=true"]);
     bed.run(&["start", "lab"]);
     responds(bed, "lab");
-    let look =
-        "cat /sys/class/net/enp5s0/address; for disk in /dev/sd?; do head -c 5 $disk | grep -o hello; done; true";
+    let look = "cat /sys/class/net/eth0/address; for disk in /dev/sd?; do head -c 5 $disk | grep -o hello; done; true";
     assert_eq!(bed.line(&["exec", "lab", "--", "sh", "-c", look]), "00:50:56:00:00:01\nhello");
     bed.run(&["delete", "--force", "lab"]);
     bed.run(&["storage", "volume", "delete", "default", "lab-disk2"]);

@@ -61,7 +61,7 @@ pub(crate) struct Create {
     /// Install a virtual machine from this ISO volume, or from this file, which is uploaded first; implies --vm and --empty
     #[arg(long, value_name = "VOLUME|FILE", conflicts_with = "name", value_hint = clap::ValueHint::FilePath)]
     iso: Option<String>,
-    /// Give a virtual machine what Windows needs: a TPM, disks that its setup finds, enough CPUs, memory and space, and the
+    /// Give a virtual machine what Windows needs: a TPM, disks and interfaces that its setup finds, enough CPUs, memory and space, and the
     /// ISO volume virtio-win with drivers; implies --vm [default: if the image is of Windows]
     #[arg(long)]
     windows: bool,

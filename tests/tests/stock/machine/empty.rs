@@ -23,6 +23,11 @@ pub(super) fn info(bed: &Bed) {
         (Some(-1), Some(256 << 20)),
         "{state}"
     );
+    for line in [&["exec", "v2", "--", "true"][..], &["file", "pull", "v2/etc/hostname", "-"]] {
+        let error = bed.refused(line);
+        assert!(error.contains("VM agent isn't currently running"), "{error}");
+    }
+    assert_eq!(bed.json(&["query", "/1.0"])["environment"]["driver"], "lxc | qemu");
     let error = bed.refused(&["config", "device", "set", "v2", "root", "size=32MiB"]);
     assert!(error.contains("it has 64 MiB") && error.contains("not saved"), "{error}");
     assert_eq!(bed.line(&["config", "device", "get", "v2", "root", "size"]), "64MiB");
@@ -31,11 +36,15 @@ pub(super) fn info(bed: &Bed) {
 
 pub(super) fn publish(bed: &Bed) {
     create(bed);
-    bed.run(&["publish", "v2", "--alias", "made"]);
+    bed.run(&["start", "v2"]);
+    let error = bed.refused(&["publish", "v2"]);
+    assert!(error.contains("running"), "{error}");
+    bed.run(&["publish", "v2", "--alias", "made", "--force"]);
+    assert_eq!(bed.line(&["list", "v2", "--format", "csv", "-c", "s"]), "RUNNING");
     let found = bed.json(&["image", "list", "made", "--format", "json"]);
     assert_eq!(found[0]["type"], "virtual-machine", "{found}");
     bed.run(&["image", "delete", "made"]);
-    bed.run(&["delete", "v2"]);
+    bed.run(&["delete", "--force", "v2"]);
 }
 
 /// Machines that are to be installed get their CDs, and are placed where those are.
@@ -55,7 +64,8 @@ pub(super) fn installation(bed: &Bed) {
     let found = show("w2");
     assert_eq!((&found["location"], &found["status"]), (&json!(bed.home), &json!("Running")));
     let wanted = json!({
-        "root": {"type": "disk", "path": "/", "pool": "default", "size": "64MiB", "io.bus": "nvme"},
+        "root": {"type": "disk", "path": "/", "pool": "default", "size": "64MiB", "io.bus": "sata"},
+        "eth0": {"type": "nic", "name": "eth0", "network": "basaltbr0", "io.bus": "e1000e"},
         "setup": {"type": "disk", "pool": "default", "source": "installer", "io.bus": "usb", "boot.priority": "0"},
         "drivers": {"type": "disk", "pool": "default", "source": "virtio-win", "io.bus": "usb"},
         "tpm": {"type": "tpm"},

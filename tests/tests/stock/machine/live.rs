@@ -59,6 +59,18 @@ pub(super) fn devices(bed: &Bed) {
     succeeds(bed, "[ $(ls /sys/class/net | grep -c ^enp) = 1 ]");
 }
 
+pub(super) fn folder(bed: &Bed) {
+    ready(bed);
+    let folder = bed.home().join("shared");
+    std::fs::create_dir_all(&folder).unwrap();
+    let source = format!("source={}", folder.display());
+    bed.run(&["config", "device", "add", "v1", "files", "disk", &source, "path=/srv/files"]);
+    guest(bed, "printf hello >/srv/files/note");
+    assert_eq!(std::fs::read(folder.join("note")).unwrap(), b"hello");
+    bed.run(&["config", "device", "remove", "v1", "files"]);
+    succeeds(bed, "[ ! -e /srv/files/note ]");
+}
+
 /// Makes the volume `setup` of an ISO image. LXD's client can only use such volumes.
 fn import_iso(bed: &Bed) {
     let file = bed.home().join("setup.iso");

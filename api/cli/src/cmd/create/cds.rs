@@ -85,7 +85,7 @@ impl Shelf {
         let member = setup.and_then(|setup| setup.member.as_ref()).or_else(|| self.members.as_ref()?.first());
         let target = member.map(|member| format!(" --target {member}")).unwrap_or_default();
         format!(
-            "Windows needs the virtio drivers for its network, and the machine's member has no ISO volume {DRIVERS}. Import \
+            "Windows is faster with the virtio drivers, and the machine's member has no ISO volume {DRIVERS}. Import \
              it with `basalt storage volume import {pool} {DRIVERS}.iso{target}`, then attach it with `basalt config device \
              add NAME drivers disk pool={pool} source={DRIVERS} io.bus=usb`"
         )

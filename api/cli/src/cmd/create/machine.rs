@@ -98,12 +98,13 @@ fn suit_windows(wanted: &mut Post, inherited: &Profile, system: &str) {
         fill(&mut wanted.config, &[*limit]);
     }
     let all = devices(wanted, inherited);
-    if let Some((name, keys)) = root(&all) {
-        let root = wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone());
-        fill(root, &[("io.bus", "nvme")]);
-        // The disk of an image may be larger, and cannot shrink.
-        if wanted.source.kind == "none" {
-            fill(root, &[("size", DISK)]);
+    // The system of an image has the virtio drivers, and starts only from the bus that it was installed on.
+    if wanted.source.kind == "none" {
+        let nics = all.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
+        let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
+        for ((name, keys), more) in nics.chain(root(&all).map(|root| (root, &[("io.bus", "sata"), ("size", DISK)][..])))
+        {
+            fill(wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone()), more);
         }
     }
     if !all.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
@@ -128,7 +129,7 @@ mod tests {
     fn windows_gets_what_its_setup_asks_for() {
         let wanted = suited(json!({"source": {"type": "none"}}), &json!({}));
         assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "2", "limits.memory": "4GiB"}));
-        let root = json!({"type": "disk", "path": "/", "pool": "p", "io.bus": "nvme", "size": "64GiB"});
+        let root = json!({"type": "disk", "path": "/", "pool": "p", "io.bus": "sata", "size": "64GiB"});
         assert_eq!(json!(wanted.devices), json!({"disk": root, "tpm": {"type": "tpm"}}));
     }
 
