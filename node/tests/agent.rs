@@ -3,6 +3,8 @@
 
 #[path = "agent/bed.rs"]
 mod bed;
+#[path = "agent/carried.rs"]
+mod carried;
 #[path = "agent/custom.rs"]
 mod custom;
 #[path = "agent/guests.rs"]

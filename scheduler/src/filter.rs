@@ -7,6 +7,7 @@ use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::Load;
 use basalt_model::target::Target;
+use basalt_model::volume::Volume;
 use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName};
 
 use crate::Request;
@@ -60,6 +61,10 @@ pub enum Reason {
     NoVolume(VolumeName),
     #[error("storage volume {volume} is on member {home}")]
     VolumeElsewhere { volume: VolumeName, home: MemberName },
+    #[error("has another storage volume {volume} in pool {pool}")]
+    VolumeNamesake { volume: VolumeName, pool: PoolName },
+    #[error("cannot take storage volume {volume}: {why}")]
+    VolumePool { volume: VolumeName, why: Box<Reason> },
     #[error("network {0} does not exist")]
     NoNetwork(NetworkName),
     #[error("has {has} CPUs, {needed} needed")]
@@ -75,6 +80,7 @@ impl Reason {
     pub fn passing(&self) -> bool {
         match self {
             Reason::Silent { .. } | Reason::PoolPending(_) => true,
+            Reason::VolumePool { why, .. } => why.passing(),
             Reason::NotTarget
             | Reason::There
             | Reason::NotInGroup(_)
@@ -93,6 +99,7 @@ impl Reason {
             | Reason::Disk { .. }
             | Reason::NoVolume(_)
             | Reason::VolumeElsewhere { .. }
+            | Reason::VolumeNamesake { .. }
             | Reason::NoNetwork(_)
             | Reason::Cpus { .. }
             | Reason::NoSuchCpu { .. }
@@ -116,8 +123,8 @@ pub(crate) fn check(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> 
         return Err(Reason::Silent { secs: load.age.as_secs() });
     }
     machine(seat.member, request)?;
-    pool(view, seat, request)?;
-    volumes(view, seat.member, request)?;
+    request.pool.as_ref().map_or(Ok(()), |name| pool(view, seat, name, request.disk.unwrap_or(0)))?;
+    volumes(view, seat, request)?;
     if let Some(missing) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
         return Err(Reason::NoNetwork(missing.name.clone()));
     }
@@ -181,8 +188,7 @@ fn is_newer(machine_type: &str, qemu: &str) -> bool {
     wants.zip(version(qemu)).is_some_and(|(wants, has)| wants > has)
 }
 
-fn pool(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
-    let Some(name) = &request.pool else { return Ok(()) };
+fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> Result<(), Reason> {
     let Some(pool) = view.pools.get(name) else { return Err(Reason::NoPool(name.clone())) };
     let total = match pool.status.get(&seat.member.id) {
         Some(PoolStatus::Ready { total }) => *total,
@@ -191,7 +197,6 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), R
         }
         None => return Err(Reason::PoolPending(name.clone())),
     };
-    let needed = request.disk.unwrap_or(0);
     let promised = total.saturating_sub(seat.disk.get(name).copied().unwrap_or(0));
     let live = seat.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
     let live = live.map(|free| free.saturating_sub(seat.fresh_disk.get(name).copied().unwrap_or(0)));
@@ -202,9 +207,15 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), R
     }
 }
 
-/// Checks that the member has all volumes of the instance: it cannot use those of others.
-fn volumes(view: &ClusterState, member: &Member, request: &Request) -> Result<(), Reason> {
+/// Checks that the member has all volumes of the instance, or can take them: it cannot use those of others.
+fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
+    let member = seat.member;
     for (pool, name) in &request.volumes {
+        let mut named = view.volumes_named(pool, &request.project, name);
+        if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.home != member.id) {
+            takes(view, seat, volume)?;
+            continue;
+        }
         let homes = view.volumes_named(pool, &request.project, name).filter(|volume| volume.is_ready());
         let mut homes: Vec<NodeId> = homes.map(|volume| volume.home).collect();
         if let Some(home) = request.home.filter(|home| homes.contains(home)) {
@@ -217,6 +228,15 @@ fn volumes(view: &ClusterState, member: &Member, request: &Request) -> Result<()
         }
     }
     Ok(())
+}
+
+/// Checks that a volume can come to the member. Only its home knows how much it holds: the move itself asks for that.
+fn takes(view: &ClusterState, seat: &Seat<'_>, volume: &Volume) -> Result<(), Reason> {
+    if view.has_namesake(seat.member.id, volume) {
+        return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });
+    }
+    let refused = |why| Reason::VolumePool { volume: volume.name.clone(), why: Box::new(why) };
+    pool(view, seat, &volume.pool, 0).map_err(refused)
 }
 
 fn cpu(member: &Member, request: &Request) -> Result<(), Reason> {

@@ -154,7 +154,7 @@ pub fn departure(view: &ClusterState, instance: &Instance) -> Option<Request> {
     let runs_on = instance.spec.kind == Kind::VirtualMachine && on_its_way.live.is_some_and(|live| !live.may_restart);
     let home = view.members.get(&on_its_way.from).filter(|_| runs_on);
     let emulated = home.map(|home| home.announced.emulates);
-    Some(Request { near, not, emulated, ..Request::of(view, &planned) })
+    Some(Request { near, not, emulated, ..Request::of(view, &planned) }.carrying(&view.carried_by(instance.id)))
 }
 
 /// Returns the index of the best seat.

@@ -53,7 +53,9 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
         let usage = *usage.get(&instance.id).filter(|_| is_free(view, instance))?;
         let (home, _) = instance.placement.home()?;
         let request = Request { not: Some(home), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
-        Some(Guest { id: instance.id, home, usage, request })
+        let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
+        let can_leave = view.cannot_carry(instance, &carried, None).is_none();
+        can_leave.then(|| Guest { id: instance.id, home, usage, request: request.carrying(&carried) })
     };
     let guests: Vec<Guest> = view.instances.values().filter_map(guest).collect();
     let requests: Vec<Request> = guests.iter().map(|guest| guest.request.clone()).collect();
@@ -81,6 +83,7 @@ fn is_free(view: &ClusterState, instance: &Instance) -> bool {
         && instance.placement.moving().is_none()
         && instance.pending.evacuation.is_none()
         && view.bound_device(&instance.project, &instance.spec).is_none()
+        && view.volume_that_stops(instance, (&instance.project, &instance.spec)).is_none()
         && !stays()
 }
 

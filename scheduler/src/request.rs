@@ -8,7 +8,10 @@ use basalt_model::keys::instance;
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::restriction;
 use basalt_model::target::Target;
-use basalt_model::{ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeName};
+use basalt_model::volume::Volume;
+use basalt_model::{
+    ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeId, VolumeName,
+};
 
 use crate::layers::{Layers, Profiles};
 
@@ -30,6 +33,8 @@ pub struct Request {
     pub networks: BTreeSet<NetworkKey>,
     /// Storage volumes, each in its pool.
     pub volumes: BTreeSet<(PoolName, VolumeName)>,
+    /// Those of them that it takes to another member.
+    pub carried: BTreeSet<VolumeId>,
     /// `limits.memory`.
     pub memory: Option<Memory>,
     /// `limits.cpu`.
@@ -69,6 +74,7 @@ impl Request {
             disk,
             networks: networks.map(|name| view.meant(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
+            carried: BTreeSet::new(),
             memory: memory(instance.spec.kind, layers),
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
@@ -77,6 +83,11 @@ impl Request {
             near: None,
             not: None,
         }
+    }
+
+    /// Adds the storage volumes that the instance takes along.
+    pub(crate) fn carrying(self, volumes: &[&Volume]) -> Request {
+        Request { carried: volumes.iter().map(|volume| volume.id).collect(), ..self }
     }
 
     /// Returns the part of the name that siblings share: `web` for `web-1` and `web2`.

@@ -2,7 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
-use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, NetworkCommand, PoolCommand};
+use basalt_model::command::{
+    ClusterCommand, Init, InstanceCommand, MemberCommand, NetworkCommand, PoolCommand, VolumeCommand,
+};
 use basalt_model::evacuation::{MARK, Mode, Order, Stage, Task};
 use basalt_model::instance::{Instance, Intent, Kind, LiveStage, MovePlan, Phase, Placement, Report, StopMode};
 use basalt_model::member::{Duty, Health, Member};
@@ -11,9 +13,10 @@ use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::target::Target;
 use basalt_model::testing;
+use basalt_model::volume::{Origin, Volume};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NetworkName, NodeId, Rejected,
-    Timestamp,
+    Timestamp, VolumeId,
 };
 use basalt_scheduler::{Destinations, Guest, evacuations, forecast, forecast_return, give_up_move, next_home};
 use serde_json::{Value, json};
@@ -71,6 +74,14 @@ impl World {
         self.0.apply(&Command::Instance(place)).unwrap();
         self.homes();
         id
+    }
+
+    /// A storage volume on a member, and the devices of an instance that has it.
+    fn volume(&mut self, (pool, name): (&str, &str), node: u64) -> Value {
+        let id = VolumeId(uuid::Uuid::from_u128(self.0.volumes.len() as u128 + 1000));
+        let volume = Volume { id, home: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
+        self.ok(Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }));
+        json!({"data": {"type": "disk", "pool": pool, "source": name, "path": "/data"}})
     }
 
     /// The guest of a running instance has ended by itself, or does what was asked.
@@ -251,6 +262,40 @@ fn what_can_move_moves_and_comes_back() {
         );
         assert_eq!(world.get(name).target, Target::Member(MemberName::new("node1").unwrap()), "{name}");
     }
+}
+
+#[test]
+fn volumes_leave_and_come_back_with_their_instances() {
+    let mut world = World::new();
+    let status = [(NodeId(1), PoolStatus::Ready { total: 1 << 40 })].into();
+    world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("q") })));
+    let [data, logs, common, apart] =
+        [("p", "data"), ("p", "logs"), ("p", "common"), ("q", "apart")].map(|volume| world.volume(volume, 1));
+    world.volume(("p", "data"), 2);
+    world.add("runs", 1, true, no(), data);
+    world.add("rests", 1, false, no(), logs);
+    let shares = world.add("shares", 1, true, no(), common.clone());
+    world.add("too", 1, true, no(), common);
+    let alone = world.add("alone", 1, true, no(), apart);
+    let why =
+        |all: &[basalt_scheduler::Forecast], id| all.iter().find(|told| told.id == id).unwrap().why.clone().unwrap();
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert!(why(&told, shares).contains("storage volume common is also used by instance too"), "{told:?}");
+    assert!(why(&told, alone).contains("cannot take storage volume apart: storage pool q is not ready"), "{told:?}");
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    assert_eq!((world.at("runs"), world.at("shares"), world.at("alone")), ((3, true), (1, false), (1, false)));
+    let homes = |world: &World| -> Vec<u64> { world.0.volumes.values().map(|volume| volume.home.0).collect() };
+    assert_eq!(homes(&world), [3, world.at("rests").0, 1, 1, 2]);
+    assert_ne!(world.at("rests").0, 1);
+    // Its name has been taken meanwhile.
+    world.volume(("p", "logs"), 1);
+    let told = forecast_return(&world.0, NodeId(1));
+    assert!(why(&told, world.get("rests").id).contains("node1 has another storage volume logs"), "{told:?}");
+    world.order(1, Task::Restore);
+    world.work();
+    assert_eq!((world.at("runs"), homes(&world)[0]), ((1, true), 1));
+    assert!(world.failed("rests").unwrap().contains("node1 has another storage volume logs"));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_model::instance::{Instance, Intent, Phase, Placement, Report};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::{CARRY_LEVEL, LIVE_LEVEL};
 use basalt_model::member::{Duty, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -96,6 +96,27 @@ impl World {
         let shares: Vec<f64> = (1..=self.members).map(share).collect();
         shares.iter().copied().fold(0.0, f64::max) - shares.iter().copied().fold(f64::MAX, f64::min)
     }
+}
+
+#[test]
+fn a_guest_moves_if_its_volumes_can() {
+    let mut world = World::of(2);
+    let [first, second] = [("a", 30), ("b", 40)].map(|(name, memory)| world.add(name, 1, memory, 0.1));
+    let volume = testing::volume("default", "data");
+    let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+    world.state.volume_names.insert(key, volume.id);
+    world.state.volumes.insert(volume.id, volume);
+    let attach = |instance: &mut Instance| {
+        let device = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
+        instance.spec.devices.insert("data".into(), map(&device));
+    };
+    world.change(second, |instance| instance.target = Target::Member(MemberName::new("node1").unwrap()));
+    world.change(first, attach);
+    assert_eq!(world.plan(), []);
+    world.state.feature_level = CARRY_LEVEL;
+    assert_eq!(world.plan(), [Step { id: first, from: NodeId(1), to: NodeId(2) }]);
+    world.change(second, attach);
+    assert_eq!(world.plan(), [], "both use it");
 }
 
 #[test]

@@ -150,6 +150,8 @@ pub fn agree(bed: &Testbed, within: Duration) -> Result<()> {
 
 fn compare(bed: &Testbed) -> Result<()> {
     let instances = bed.leader()?.api().instances()?;
+    // Their folders look like those of instances. Earlier releases have none, and some clusters no such pool.
+    let volumes = bed.leader()?.api().get("/1.0/storage-pools/default/volumes/custom?recursion=1").unwrap_or_default();
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     for node in &bed.nodes {
         let census = of(node)?;
@@ -161,14 +163,16 @@ fn compare(bed: &Testbed) -> Result<()> {
         // The location of a single member's instances is "none" in the API.
         let is_here = |i: &&Value| bed.nodes.len() == 1 || i["location"] == node.name.as_str();
         let home: Vec<&Value> = instances.iter().filter(is_here).collect();
-        compare_node(node, &census, &home)?;
+        let own = volumes.as_array().into_iter().flatten().filter(is_here).count();
+        compare_node(node, &census, &home, own)?;
     }
     Ok(())
 }
 
-fn compare_node(node: &Node, census: &Census, home: &[&Value]) -> Result<()> {
+fn compare_node(node: &Node, census: &Census, home: &[&Value], own: usize) -> Result<()> {
     let name = &node.name;
-    ensure!(census.volumes.len() == home.len(), "{name}: {} volumes, {} instances", census.volumes.len(), home.len());
+    let (found, instances) = (census.volumes.len(), home.len());
+    ensure!(found == instances + own, "{name}: {found} volumes, {instances} instances and {own} storage volumes");
     let stray = |found: &BTreeSet<String>| found.difference(&census.volumes).cloned().collect::<Vec<_>>();
     ensure!(stray(&census.runtimes).is_empty(), "{name}: orphan runtime folders {:?}", stray(&census.runtimes));
     ensure!(stray(&census.cgroups).is_empty(), "{name}: orphan cgroups {:?}", stray(&census.cgroups));

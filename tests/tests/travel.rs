@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+#[path = "travel/carried.rs"]
+mod carried;
 #[path = "travel/container.rs"]
 mod container;
 #[path = "travel/counter.rs"]
@@ -31,6 +33,7 @@ mod subject;
 
 use std::time::{Duration, Instant};
 
+use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
 use basalt_tests::compat::{Cli, Client, Rows};
 use basalt_tests::testbed::{Options, Testbed};
@@ -136,6 +139,7 @@ fn all(client: Client) {
         assert_eq!((snapshots(&cli, "s5"), content(&cli, "s5")), (vec!["uno".to_owned()], "now".to_owned()));
         cli.refused(&["info", "s2"]);
     });
+    give_volume(&bed, &cli);
     rows.row("move: to another member", || {
         cli.run(&["move", "s1", "--target", node(2)]);
         assert_eq!(location(&cli, "s1"), node(2));
@@ -150,10 +154,11 @@ fn all(client: Client) {
     });
     rows.row("move: a running container", || {
         cli.run(&["start", "s1"]);
-        exec(&cli, "s1", "echo live > /root/diary");
+        exec(&cli, "s1", "echo live > /root/diary; echo live >> /data/diary");
         cli.run(&["move", "s1", "--target", node(0)]);
         assert_eq!(location(&cli, "s1"), node(0));
         assert_eq!(exec(&cli, "s1", "cat /root/diary"), "live", "it runs");
+        assert_eq!(exec(&cli, "s1", "echo $(cat /data/diary)"), "stopped live");
         cli.run(&["stop", "s1", "--force"]);
     });
     rows.row("snapshot: delete", || {
@@ -165,6 +170,21 @@ fn all(client: Client) {
     }
     census::agree(&bed, 60 * SECOND).unwrap();
     rows.done();
+}
+
+/// Gives `s1` a storage volume that is to move with it, and a snapshot `uno` that has the device, too.
+fn give_volume(bed: &Testbed, cli: &Cli) {
+    carried::attach(&bed.nodes[0], "s1", Kind::Container).unwrap();
+    cli.run(&["start", "s1"]);
+    exec(cli, "s1", "echo stopped > /data/diary; echo then > /root/diary");
+    snapshot(cli, "delete", "s1", &["uno"]);
+    snapshot(cli, "create", "s1", &["uno"]);
+    exec(cli, "s1", "echo now > /root/diary");
+    cli.run(&["stop", "s1", "--force"]);
+    cli.run(&["config", "device", "add", "s3", "data", "disk", "pool=default", "source=data", "path=/data"]);
+    let error = cli.refused(&["move", "s1", "--target", &bed.nodes[2].name]);
+    assert!(error.contains("storage volume data is also used by instance s3"), "{error}");
+    cli.run(&["config", "device", "remove", "s3", "data"]);
 }
 
 /// Refreshed copies and rebuilt instances: `r1`, and its copy `r2` on another member.

@@ -26,7 +26,8 @@ pub(crate) fn left(done: u64, total: u64, took: Duration) -> Option<String> {
     })
 }
 
-fn size(bytes: f64) -> String {
+/// Formats a number of bytes: `3.40MB`.
+pub fn size(bytes: f64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];
     let mut value = bytes;
     let mut unit = 0;

@@ -12,6 +12,9 @@
 //! **Unknown volumes.** A pool may hold volumes that the cluster does not know, as when its member was removed by force and
 //! comes back. They stay: they are data of users, and only a recovery can tell whose. Those that their users have deleted
 //! meanwhile go.
+//!
+//! **Moves.** The task of an instance fetches the volumes that it carries here. Once its move has ended, the member that is not
+//! their home removes what it has of them.
 
 mod execute;
 mod plan;
@@ -27,6 +30,8 @@ use basalt_runtime::OnExit;
 use basalt_storage::Accounting;
 use tokio::sync::watch;
 
+pub(super) use execute::new_volume;
+
 use super::Agent;
 use super::error::StepError;
 use super::instance::plan::SnapshotRequest;
@@ -39,13 +44,13 @@ pub(super) struct Volumes {
     sizes: Sizes,
     /// Volumes that the cluster does not know. `true`: the log says so, if they stay.
     unknown: Mutex<BTreeMap<VolumeId, bool>>,
-    /// Volumes that were deleted while this member was away, with their pools.
-    deleted: Mutex<BTreeMap<VolumeId, PoolName>>,
+    /// Volumes that were deleted while this member was away, or that a move has left here, with their pools.
+    leftovers: Mutex<BTreeMap<VolumeId, PoolName>>,
 }
 
 impl Volumes {
-    fn deleted(&self) -> MutexGuard<'_, BTreeMap<VolumeId, PoolName>> {
-        self.deleted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leftovers(&self) -> MutexGuard<'_, BTreeMap<VolumeId, PoolName>> {
+        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -77,6 +82,11 @@ fn snapshots(state: &ClusterState, id: VolumeId) -> Vec<SnapshotRequest> {
     let snapshots = state.snapshots_of_volume(id).map(|snapshot| (snapshot.id, &snapshot.stage));
     let backups = state.backups_of(id).map(|backup| (backup.id, &backup.stage));
     snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage)).collect()
+}
+
+/// Whether a member is to have a volume in this pool.
+fn belongs(state: &ClusterState, me: NodeId, (id, pool): (VolumeId, &PoolName)) -> bool {
+    state.volume_concerns(me, id) || state.keeps_standby(me, id, pool)
 }
 
 impl Agent {
@@ -127,6 +137,12 @@ impl Agent {
                 now.instances_with(volume).for_each(|instance| self.wake(instance.id));
             }
         }
+        let has_left =
+            |id: &&VolumeId| before.volume_concerns(self.ctx.me, **id) && !now.volume_concerns(self.ctx.me, **id);
+        for volume in before.volume_moves.keys().filter(has_left).filter_map(|id| before.volumes.get(id)) {
+            self.volumes.leftovers().insert(volume.id, volume.pool.clone());
+            self.wake_volume(volume.id);
+        }
     }
 
     /// Wakes the tasks of all volumes here that have work. `found` are those that the pools hold.
@@ -137,13 +153,11 @@ impl Agent {
                 self.wake_volume(volume.id);
             }
         }
-        let is_ours =
-            |id: VolumeId, pool: &PoolName| view.volumes.contains_key(&id) || view.keeps_standby(self.ctx.me, id, pool);
-        let strangers = found.into_iter().filter(|(id, pool)| !is_ours(*id, pool));
-        let (deleted, strangers): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        let strangers = found.into_iter().filter(|(id, pool)| !belongs(&view, self.ctx.me, (*id, pool)));
+        let (leftovers, strangers): (BTreeMap<_, _>, BTreeMap<_, _>) =
             strangers.partition(|(id, _)| view.may_remove(*id, Epoch::default()));
-        self.volumes.deleted().clone_from(&deleted);
-        deleted.into_keys().for_each(|id| self.wake_volume(id));
+        self.volumes.leftovers().clone_from(&leftovers);
+        leftovers.into_keys().for_each(|id| self.wake_volume(id));
         let mut unknown = self.volumes.unknown.lock().unwrap_or_else(PoisonError::into_inner);
         let strangers: BTreeMap<VolumeId, bool> = strangers
             .into_iter()

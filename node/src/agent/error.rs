@@ -1,6 +1,6 @@
 //! Errors of steps, sorted by how the agent reacts to them.
 
-use basalt_model::{PoolName, ProposeError};
+use basalt_model::{PoolName, ProposeError, VolumeName};
 use basalt_runtime::chain;
 
 use crate::pool::Pools;
@@ -53,7 +53,16 @@ impl StepError {
 
     /// Adds the name of the device that the error is about.
     pub(super) fn of_device(self, device: &str) -> Self {
-        let named = |why: String| format!("device {device}: {why}");
+        self.about(&format!("device {device}"))
+    }
+
+    /// Adds the name of the storage volume that the error is about.
+    pub(super) fn of_volume(self, volume: &VolumeName) -> Self {
+        self.about(&format!("storage volume {volume}"))
+    }
+
+    fn about(self, what: &str) -> Self {
+        let named = |why: String| format!("{what}: {why}");
         match self {
             StepError::NoSpace(why) => StepError::NoSpace(named(why)),
             StepError::Busy(why) => StepError::Busy(named(why)),

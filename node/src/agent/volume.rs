@@ -55,6 +55,9 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Opens the stream that the home of the volume sends; the error names the member and the reason.
     async fn open(&self, home: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
 
+    /// Asks the home of a volume how many bytes it takes there; level 6. `None` if that does not say.
+    async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64>;
+
     /// Returns the way to the sessions of a member; level 4.
     fn link(&self, home: NodeId) -> Box<dyn Link>;
 }

@@ -1,4 +1,5 @@
-//! Whole volumes between members, for those of earlier releases: one request, one stream, at the receiver's pace.
+//! Whole volumes between members, for those of earlier releases: one request, one stream, at the receiver's pace. Also how
+//! much a volume holds.
 
 use std::io;
 use std::sync::Arc;
@@ -6,12 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use basalt_migration::Link;
-use basalt_model::NodeId;
+use basalt_model::{NodeId, VolumeId};
 use basalt_runtime::chain;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -25,6 +26,8 @@ use crate::agent::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
 /// Time limit for the next chunk of a stream: the sender may have to walk a large tree first.
 const CHUNK: Duration = Duration::from_secs(120);
+/// Time limit for measuring a volume: its home may have to look at every file.
+const MEASURING: Duration = Duration::from_secs(60);
 /// Chunk size in bytes.
 const SIZE: usize = 256 << 10;
 /// Maximum length of a refusal's text, in bytes.
@@ -38,7 +41,16 @@ pub fn routes(volume_sender: Arc<VolumeSender>) -> Router {
             Err(why) => (StatusCode::CONFLICT, why.to_string()).into_response(),
         }
     }
-    Router::new().route(super::VOLUMES, post(send)).with_state(volume_sender)
+    async fn usage(State(volume_sender): State<Arc<VolumeSender>>, Path(id): Path<VolumeId>) -> Response {
+        match volume_sender.usage(id).await {
+            Ok(bytes) => Json(bytes).into_response(),
+            Err(why) => (StatusCode::CONFLICT, why.to_string()).into_response(),
+        }
+    }
+    Router::new()
+        .route(super::VOLUMES, post(send))
+        .route(&format!("{}/{{id}}/usage", super::VOLUMES), get(usage))
+        .with_state(volume_sender)
 }
 
 /// Fetches volumes from other members.
@@ -57,6 +69,10 @@ impl VolumeTransport for PeerVolumes {
             return Err(format!("member {home} does not send the volume: {}", String::from_utf8_lossy(&text)));
         }
         Ok(Box::new(StreamReader::new(Box::pin(chunks(body)))))
+    }
+
+    async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64> {
+        self.0.get_json(home, &format!("{}/{id}/usage", super::VOLUMES), MEASURING).await.ok()
     }
 
     fn link(&self, home: NodeId) -> Box<dyn Link> {

@@ -55,6 +55,11 @@ impl VolumeTransport for NoCarry {
         Err("this test has no other member".into())
     }
 
+    /// More than any pool has room for.
+    async fn usage(&self, _: NodeId, _: basalt_model::VolumeId) -> Option<u64> {
+        Some(1 << 60)
+    }
+
     fn link(&self, _: NodeId) -> Box<dyn basalt_migration::Link> {
         panic!("this test has no other member")
     }

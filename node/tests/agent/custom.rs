@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// Whether a pool has anything of the volume.
-    fn holds(&self, id: VolumeId) -> bool {
+    pub(crate) fn holds(&self, id: VolumeId) -> bool {
         volume(self.dir.path(), InstanceId(id.0))
     }
 
@@ -107,7 +107,7 @@ pub(crate) async fn soon(is_so: impl Fn() -> bool) {
     tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("it came true in time");
 }
 
-const DATA: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")];
+pub(crate) const DATA: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")];
 const DISK: &[(&str, &str)] = &[("type", "disk"), ("pool", "default"), ("source", "disk")];
 
 #[tokio::test]

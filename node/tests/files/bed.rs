@@ -49,6 +49,10 @@ impl VolumeTransport for NoCarry {
         Err("this test has no other member".into())
     }
 
+    async fn usage(&self, _: NodeId, _: basalt_model::VolumeId) -> Option<u64> {
+        None
+    }
+
     fn link(&self, _: NodeId) -> Box<dyn basalt_migration::Link> {
         panic!("this test has no other member")
     }

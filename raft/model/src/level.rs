@@ -28,3 +28,6 @@ pub const LIVE_LEVEL: u32 = 5;
 
 /// Feature level from which virtual machines can have PCI and USB devices of their member, and hardware for old systems.
 pub const HARDWARE_LEVEL: u32 = 6;
+
+/// Feature level from which an instance carries its storage volumes to another member.
+pub const CARRY_LEVEL: u32 = 6;

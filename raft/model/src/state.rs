@@ -25,9 +25,9 @@ use crate::vault::{Series, Vault};
 use crate::volume::{Volume, VolumeSnapshot};
 use crate::warning::Warning;
 use crate::{
-    AclKey, AliasKey, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, NetworkKey, NodeId,
-    PoolName, ProfileName, ProjectName, SetKey, SnapshotId, Table, TokenId, VaultName, VolumeId, VolumeName, WarningId,
-    ZoneName,
+    AclKey, AliasKey, Epoch, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, NetworkKey,
+    NodeId, PoolName, ProfileName, ProjectName, SetKey, SnapshotId, Table, TokenId, VaultName, VolumeId, VolumeName,
+    WarningId, ZoneName,
 };
 
 /// Replicated state of the cluster. Clones share structure: a snapshot for a reader costs a few pointer copies.
@@ -104,6 +104,10 @@ pub struct ClusterState {
     pub volumes: Table<VolumeId, Volume>,
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
+    /// Level 6: the instance that is to carry a volume to another member, and the epoch of that move. It stays after an abort,
+    /// so that the epoch is not given again: see [`ClusterState::carrier`].
+    #[serde(skip_serializing_if = "Table::is_empty")]
+    pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
     /// Keyed by volume first, like `snapshots`.
     pub volume_snapshots: Table<(VolumeId, SnapshotId), VolumeSnapshot>,
     /// Keyed by volume first, like `snapshots`.

@@ -9,9 +9,10 @@
 //!  user Begin --> Job { number: 3, work: Some(..) } --home--> Job { number: 3, work: None, failed }
 //! ```
 //! The user requests a change; the home member makes it, and reports it under the volume's epoch. A volume never changes
-//! its home or its pool: a move is a copy that takes the place of its source once it is ready. On disk a volume is named
-//! by its id, so a rename changes only records.
+//! its pool, and its home only with an instance: see `carry`. Any other move is a copy that takes the place of its source once
+//! it is ready. On disk a volume is named by its id, so a rename changes only records.
 
+mod carry;
 mod find;
 mod report;
 

@@ -4,6 +4,8 @@
 
 #[path = "volumes/backups.rs"]
 mod backups;
+#[path = "volumes/moves.rs"]
+mod moves;
 #[path = "volumes/vaults.rs"]
 mod vaults;
 #[path = "volumes/world.rs"]
@@ -13,7 +15,7 @@ use basalt_model::command::{
     InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand, WarningCommand,
 };
 use basalt_model::instance::{self, Instance, Intent, MovePlan, Placement};
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::{CARRY_LEVEL, VOLUMES_LEVEL};
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage as Taken};
@@ -338,6 +340,7 @@ fn a_disk_gets_no_content_that_is_larger() {
 #[test]
 fn an_instance_stays_where_its_volumes_are() {
     let mut world = World::new();
+    world.0.feature_level = CARRY_LEVEL - 1;
     world.made(volume(1, "data"));
     world.ok(world.attach("a", Some(&mount("data"))));
     let Instance { id: instance, project, name, spec, .. } = world.get("a").clone();

@@ -62,7 +62,9 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
     let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
     let (home, _) = instance.placement.home()?;
     if home != node && view.online(home) {
-        return Some(foretell(view, instance, Way::Moves(node)));
+        let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
+        let way = view.cannot_carry(instance, &carried, Some(node)).map_or(Way::Moves(node), Way::Not);
+        return Some(foretell(view, instance, way));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
     let why = match home == node {

@@ -6,12 +6,12 @@ use anyhow::{Context, Result, ensure};
 pub(super) const INIT: &str = "::respawn:/bin/sh /root/counter\n";
 
 /// The program, `/root/counter`. It goes on from the last number in its file, and writes beside each one which run of it that
-/// was: a number that was lost and written again makes another line. `saved` runs once the line is on the disk. Another file,
-/// `/root/begun`, has the time at which it was last started.
-pub(super) fn program(saved: &str, pause: &str) -> String {
+/// was: a number that was lost and written again makes another line. `first` runs before the line is written, and `saved` once
+/// it is on the disk. Another file, `/root/begun`, has the time at which it was last started.
+pub(super) fn program((first, saved): (&str, &str), pause: &str) -> String {
     format!(
         "echo > /root/begun\nrun=$(cat /proc/sys/kernel/random/uuid)\nn=$(tail -n 1 /root/count 2> /dev/null)\nn=${{n%% *}}\n\
-         while :; do\nn=$((n + 1))\necho $n $run >> /root/count\nsync /root/count\n{saved}\nsleep {pause}\ndone\n"
+         while :; do\nn=$((n + 1))\n{first}\necho $n $run >> /root/count\nsync /root/count\n{saved}\nsleep {pause}\ndone\n"
     )
 }
 

@@ -201,5 +201,5 @@ pub(super) fn sample(bed: &Testbed, kind: Kind, phases: &[Phase]) {
 #[test]
 fn containers_survive_a_fault_in_each_phase() {
     require!(facility::containers());
-    sample(&live::counting().unwrap(), Kind::Container, &Phase::of(Kind::Container));
+    sample(&live::counting(true).unwrap(), Kind::Container, &Phase::of(Kind::Container));
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use anyhow::Result;
+use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel::{cluster, home, relocate};
@@ -11,8 +12,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::SECOND;
 use crate::counter::{self, last};
+use crate::subject::Subject;
+use crate::{SECOND, carried};
 
 /// Everything that the counter has written.
 pub(super) fn counted(api: &Api) -> Result<String> {
@@ -27,7 +29,8 @@ pub(super) fn count(api: &Api) -> Result<u64> {
 /// Makes a container that counts while it runs.
 pub(super) fn make(api: &Api, name: &str, home: &Node, config: &Value) -> Result<()> {
     api.create(name, "busybox", Some(&home.name), config)?;
-    api.write_file(name, "/root/counter", counter::program("", "0.01").as_bytes())?;
+    let first = format!("if [ -d /data ]; then {}; fi", carried::write(Kind::Container));
+    api.write_file(name, "/root/counter", counter::program((&first, ""), "0.01").as_bytes())?;
     api.write_file(name, "/etc/inittab", format!("::sysinit:/etc/init.d/rcS\n{}", counter::INIT).as_bytes())
 }
 
@@ -41,14 +44,17 @@ pub(super) fn noise() -> Vec<u8> {
     noise
 }
 
-/// Three nodes, with a container `c` that counts and has 64 MiB of other files.
-pub(super) fn counting() -> Result<Testbed> {
+/// Three nodes, with a container `c` that counts and has 64 MiB of other files, and a storage volume if it `carries` one.
+pub(super) fn counting(carries: bool) -> Result<Testbed> {
     let bed = cluster()?;
     let api = bed.nodes[0].api();
     make(&api, "c", &bed.nodes[0], &Value::Null)?;
     let noise = noise();
     for number in NOISE {
         api.write_file("c", &format!("/root/noise{number}"), &noise)?;
+    }
+    if carries {
+        carried::attach(&bed.nodes[0], "c", Kind::Container)?;
     }
     api.act("c", "start", false)?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(count(&api).is_ok_and(|n| n > 0)))?;
@@ -58,7 +64,7 @@ pub(super) fn counting() -> Result<Testbed> {
 #[test]
 fn a_container_runs_while_it_is_moved() {
     require!(facility::containers());
-    let bed = counting().unwrap();
+    let bed = counting(true).unwrap();
     let api = bed.nodes[0].api();
     // More than its user allows: it stays where it is, and runs on.
     let error = relocate(&api, "c", &bed.nodes[2].name, Some(1)).unwrap_err();
@@ -93,4 +99,6 @@ fn a_container_runs_while_it_is_moved() {
     assert_eq!((home(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[1].name.clone(), "Running".into()));
     count(&api).unwrap();
     census::agree(&bed, 60 * SECOND).unwrap();
+    let subject = Subject::find(&bed, Kind::Container).unwrap();
+    subject.is_whole(&bed.nodes[1], &counted(&api).unwrap()).unwrap();
 }

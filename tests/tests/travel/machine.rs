@@ -27,7 +27,7 @@ pub(super) fn counting() -> Result<Testbed> {
     let node = &bed.nodes[0];
     launch_machine(&bed, "v1", node, &[])?;
     wait_for_agent(node, "v1")?;
-    let program = counter::program(&format!("echo {SAVED}$n $run > /dev/ttyS0"), "0.1");
+    let program = counter::program(("", &format!("echo {SAVED}$n $run > /dev/ttyS0")), "0.1");
     node.basalt(&["exec", "v1", "--", "sh", "-c", INSTALL, &program, counter::INIT])?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(last(&counted(node)?)? > 0))?;
     Ok(bed)

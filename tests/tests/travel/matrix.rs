@@ -29,7 +29,7 @@ fn all(kind: Kind, victim: Victim) {
         return;
     }
     let bed = match kind {
-        Kind::Container => live::counting().unwrap(),
+        Kind::Container => live::counting(false).unwrap(),
         Kind::VirtualMachine => machine::counting().unwrap(),
     };
     let threshold = json!({"config": {"cluster.offline_threshold": THRESHOLD}});

@@ -70,7 +70,7 @@ impl<'a> Outcome<'a> {
         last(&written)?;
         let lost = saved.iter().find(|line| !written.lines().any(|written| written == *line));
         ensure!(lost.is_none(), "{lost:?} was saved, and is lost after {:?}", self.told);
-        self.subject.is_whole(self.home())?;
+        self.subject.is_whole(self.home(), &written)?;
         let first = saved.first().context("it has saved nothing meanwhile")?;
         let keeps_memory = self.subject.kind == Kind::VirtualMachine && !self.was_killed();
         let is_same = first.split(' ').nth(1) == run(&written);

@@ -39,7 +39,7 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     let seed: u64 = seed.unwrap_or_else(|| StdRng::from_os_rng().random());
     println!("HOST_SEED={seed} replays this run");
     let mut random = StdRng::seed_from_u64(seed);
-    let bed = counting().unwrap();
+    let bed = counting(false).unwrap();
     let (first, api) = (&bed.nodes[0], bed.nodes[0].api().timeout(180 * SECOND));
     configure(&api, &json!({"replication.targets": "1", "replication.interval": "1s"}));
     let (keeper, file) = wait::until("there is a copy", 60 * SECOND, || copy(&bed)).unwrap();

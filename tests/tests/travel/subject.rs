@@ -13,7 +13,7 @@ use basalt_tests::travel::{BOOT, home};
 use basalt_tests::{census, wait};
 
 use crate::counter::last;
-use crate::{live, machine};
+use crate::{carried, live, machine};
 
 /// How much of a file is read to find its last line.
 const TAIL: u64 = 4096;
@@ -29,13 +29,17 @@ pub(super) struct Subject<'a> {
     pub(super) id: String,
     /// What each of a container's other files contains.
     noise: Option<Vec<u8>>,
+    /// Whether it has a storage volume: see [`carried`].
+    carries: bool,
 }
 
 impl<'a> Subject<'a> {
     /// Finds the instance in its cluster, where it runs.
     pub(super) fn find(bed: &'a Testbed, kind: Kind) -> Result<Self> {
         let id = bed.nodes.iter().find_map(|node| census::guests(node).into_keys().next());
-        Ok(Subject { bed, kind, id: id.context("no guest runs")?, noise: (kind == Kind::Container).then(live::noise) })
+        let noise = (kind == Kind::Container).then(live::noise);
+        let carries = bed.leader()?.api().instances()?.iter().any(|found| found["devices"]["data"].is_object());
+        Ok(Subject { bed, kind, id: id.context("no guest runs")?, noise, carries })
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -125,8 +129,11 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// Checks the files that it does not change.
-    pub(super) fn is_whole(&self, home: &Node) -> Result<()> {
+    /// Checks the files that it does not change, and that its storage volume has what it has `written`.
+    pub(super) fn is_whole(&self, home: &Node, written: &str) -> Result<()> {
+        if self.carries {
+            carried::check(home, (&self.id, self.kind), written)?;
+        }
         let Some(noise) = &self.noise else { return Ok(()) };
         for number in live::NOISE {
             let file = self.volume(home).join(format!("rootfs/root/noise{number}"));

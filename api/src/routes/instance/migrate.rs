@@ -100,7 +100,9 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
         Some(device) => Guest::Stops(format!("device {device} is of its member alone")),
         None if view.feature_level < LIVE_LEVEL => stops("not all members are upgraded yet"),
-        None if instance.can_move_live() => Guest::RunsOn,
+        None if instance.can_move_live() => {
+            view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
+        }
         None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
         None => stops("it is about to start or stop"),
     }

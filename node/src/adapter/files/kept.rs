@@ -18,7 +18,7 @@ pub(super) fn keeps(cluster: &dyn Cluster, tree: Tree) -> Result<(), PortError> 
     let view = cluster.view();
     let volume = view.volumes.get(&id).filter(|volume| volume.is_ready());
     let volume = volume.ok_or_else(|| PortError::NotFound("Storage volume".into()))?;
-    match view.volume_busy(volume) {
+    match view.volume_fixed(volume) {
         Some(why) => Err(PortError::Conflict(format!("storage volume {} {why}", volume.name))),
         None => Ok(()),
     }

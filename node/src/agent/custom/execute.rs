@@ -9,6 +9,7 @@ use basalt_model::volume::{Content, CopyOf, Origin, Report, Stage, Volume, Work}
 use basalt_model::{ClusterState, PoolName, SnapshotId, StateView, VolumeId, snapshot};
 use basalt_storage::{Accounting, Initial, NewVolume, Point, Progress, Selection, Store};
 
+use super::belongs;
 use super::plan::HostStep;
 use super::users::{at_rest, running};
 use crate::agent::error::StepError;
@@ -87,7 +88,8 @@ async fn ensure(ctx: &Context, view: &StateView, volume: &Volume, store: &Store)
     }
 }
 
-fn new_volume(store: &Store, volume: &Volume) -> NewVolume {
+/// Returns how a volume is made in its pool.
+pub(in crate::agent) fn new_volume(store: &Store, volume: &Volume) -> NewVolume {
     let config = &volume.config;
     let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
     let (size, block_size) = (possible(store, volume, volume.size()), ZFS_BLOCKSIZE.of(config));
@@ -196,14 +198,15 @@ async fn destroy(ctx: &Context, volume: &Volume, store: &Store) -> Result<(), St
     Ok(store.volumes.destroy(volume.id).await?)
 }
 
-/// Removes a volume that the cluster does not know any more, if a quorum confirms that it was deleted.
-pub(super) async fn remove_deleted(ctx: &Context, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
+/// Removes a volume that does not belong here, if a quorum confirms that: it was deleted, or a move has left it.
+pub(super) async fn remove_leftover(ctx: &Context, pool: &PoolName, id: VolumeId) -> Result<(), StepError> {
     let store = ctx.pools.get(pool)?;
     let _held = ctx.pools.lock(id).write().await;
     let Some(found) = store.volumes.find(id).await? else { return Ok(()) };
     let fresh = state(ctx).await?;
-    let is_ours = fresh.volumes.contains_key(&id) || fresh.keeps_standby(ctx.me, id, pool);
-    if is_ours || !fresh.may_remove(id, found.epoch) {
+    // No move leaves a copy with the present epoch: somebody may have brought the disk of the home here.
+    let is_present = fresh.volumes.get(&id).is_some_and(|volume| volume.epoch == found.epoch);
+    if is_present || belongs(&fresh, ctx.me, (id, pool)) || !fresh.may_remove(id, found.epoch) {
         return Ok(());
     }
     tracing::info!(volume = %id, %pool, "removing a volume that does not belong here any more");

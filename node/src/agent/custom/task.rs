@@ -73,13 +73,14 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     stays.map_or(Pass::Again, Pass::Later)
 }
 
-/// Removes a volume that was deleted while this member was away.
+/// Removes a volume that was deleted while this member was away, or that a move has left here.
 async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
-    let pool = agent.volumes.deleted().get(&id).cloned();
+    let pool = agent.volumes.leftovers().get(&id).cloned();
     let Some(pool) = pool else { return Pass::Gone };
-    match execute::remove_deleted(&agent.ctx, &pool, id).await {
+    match execute::remove_leftover(&agent.ctx, &pool, id).await {
         Ok(()) => {
-            agent.volumes.deleted().remove(&id);
+            agent.volumes.leftovers().remove(&id);
+            agent.volumes.sizes.forget(id);
             Pass::Gone
         }
         Err(why) => Pass::Later(why),

@@ -1,6 +1,6 @@
 //! New home of an instance that is being moved: fetches the volume and commits the move. Only then is it the home. The
 //! volume of a running guest is copied again and again, until the rest is so small that the guest can be stopped for it, or
-//! paused: see `machine`.
+//! paused: see `machine`. Its storage volumes come in the same steps: see `volumes`.
 //!
 //! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
 //! epoch is the requested one, and gets what it may lack; any other is made again. If the volume cannot be fetched, the
@@ -8,6 +8,7 @@
 
 mod machine;
 mod successor;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +21,7 @@ use basalt_model::{ClusterState, Command, Epoch, InstanceId, PoolName, ProposeEr
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_tasks::port::transfer::Rounds;
 
+use self::volumes::Carried;
 use super::rounds::Copying;
 use super::{aside, execute};
 use crate::agent::device;
@@ -107,25 +109,13 @@ async fn land(agent: &Arc<Agent>, view: &StateView, instance: &Instance, moving:
         // What follows would remove it as a leftover.
         return Err("its root volume is in this storage pool already".into());
     }
-    let has = match store.volumes.find(instance.id.into()).await? {
-        // Of a guest that has run since, it may lack the last changes.
-        Some(found) if found.complete && found.epoch == moving.target_epoch => view.feature_level >= LIVE_LEVEL,
-        // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
-        Some(found) if found.epoch > moving.target_epoch => {
-            return Err("this member has a newer copy of its root volume, and keeps that".into());
-        }
-        // Left by an earlier attempt or an earlier stay: the valid volume is at the current home.
-        Some(_) => {
-            aside::set(ctx, view, instance).await?;
-            store.volumes.destroy(instance.id.into()).await?;
-            false
-        }
-        None => false,
-    };
-    if !has && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
+    let has = has_root(ctx, view, (instance, moving), &store).await?;
+    let mut carried = Carried::find(agent, view, (instance, moving)).await?;
+    if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
         // The guest would be down for all that time.
         return Err("this member was restarted, and would have to copy everything again".into());
     }
+    carried.check_room().await?;
     tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
     let source = Source {
         node: moving.from,
@@ -150,7 +140,9 @@ async fn land(agent: &Arc<Agent>, view: &StateView, instance: &Instance, moving:
             // The engine knows what changes on the disk of a machine, and need not look for it like another round here.
             let is_helped = keeps_memory && ctx.machines.rounds(moving.from, instance.id).await.is_some();
             let budget = live.budget_ms.filter(|_| !keeps_memory).map(Duration::from_millis);
-            let rounds = arrival.rounds(Source { runs: true, ..source.clone() }, (budget, is_helped), has).await?;
+            let rounds = arrival
+                .rounds(Source { runs: true, ..source.clone() }, (budget, is_helped), (has, &mut carried))
+                .await?;
             if keeps_memory && arrival.stage() == Some(LiveStage::Copying) {
                 machine::take_over(agent, (instance, moving), arrival.paused_and_over(rounds)).await?;
                 let settled = async {
@@ -169,7 +161,31 @@ async fn land(agent: &Arc<Agent>, view: &StateView, instance: &Instance, moving:
         }
         Some(_) | None => has,
     };
-    arrival.complete(&source, has).await
+    arrival.complete(&source, (has, &mut carried)).await
+}
+
+/// Whether this member has the root volume from this move already. Any other one is removed.
+async fn has_root(
+    ctx: &Context,
+    view: &StateView,
+    (instance, moving): (&Instance, &Move),
+    store: &Store,
+) -> Result<bool, StepError> {
+    match store.volumes.find(instance.id.into()).await? {
+        // Of a guest that has run since, it may lack the last changes.
+        Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(view.feature_level >= LIVE_LEVEL),
+        // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
+        Some(found) if found.epoch > moving.target_epoch => {
+            Err("this member has a newer copy of its root volume, and keeps that".into())
+        }
+        // Left by an earlier attempt or an earlier stay: the valid volume is at the current home.
+        Some(_) => {
+            aside::set(ctx, view, instance).await?;
+            store.volumes.destroy(instance.id.into()).await?;
+            Ok(false)
+        }
+        None => Ok(false),
+    }
 }
 
 /// Whether the guest can go on here with what it has in memory. All others are stopped and started again.
@@ -206,11 +222,15 @@ impl Arrival<'_> {
         InstanceId(self.to.id.0)
     }
 
-    /// Fetches the volume, or what it lacks if this member `has` it.
-    async fn fetch(&self, source: &Source, has: bool) -> Result<(), StepError> {
+    /// Fetches the volume, or what it lacks if this member `has` it, and those that are `carried`.
+    async fn fetch(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
         let (ctx, progress) = (&self.agent.ctx, Progress::new());
+        let all = async {
+            volume::bring(ctx, source, (self.store, self.pool), self.to, has, &progress).await?;
+            carried.fetch(source.runs).await
+        };
         tokio::select! {
-            brought = volume::bring(ctx, source, (self.store, self.pool), self.to, has, &progress) => brought.map(drop),
+            brought = all => brought,
             // The old home is lost, for example. A transfer alone would wait for it for minutes.
             () = over(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
         }
@@ -221,12 +241,12 @@ impl Arrival<'_> {
         &self,
         source: Source,
         (budget, once): (Option<Duration>, bool),
-        mut has: bool,
+        (mut has, carried): (bool, &mut Carried<'_>),
     ) -> Result<u64, StepError> {
         let mut copying = Copying::begin(&self.agent.ctx, self.to.id, budget);
         loop {
             let begun = Instant::now();
-            self.fetch(&source, has).await?;
+            self.fetch(&source, (has, &mut *carried)).await?;
             has = true;
             if copying.is_enough(begun.elapsed())? || once {
                 return Ok(copying.count());
@@ -244,7 +264,7 @@ impl Arrival<'_> {
     }
 
     /// Fetches what is left once the guest is down.
-    async fn complete(&self, source: &Source, has: bool) -> Result<(), StepError> {
+    async fn complete(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
         let (downtimes, id) = (&self.agent.downtimes, self.id());
         if self.moving.live.is_some() {
             self.ready().await?;
@@ -254,7 +274,7 @@ impl Arrival<'_> {
                 None => downtimes.forget(id),
             }
         }
-        self.fetch(source, has).await?;
+        self.fetch(source, (has, carried)).await?;
         downtimes.copied(id);
         Ok(())
     }

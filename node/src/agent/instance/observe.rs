@@ -32,10 +32,12 @@ pub(in crate::agent) async fn everything_here(ctx: &Context) -> Traces {
     for (name, store) in ctx.pools.open() {
         match store.volumes.list().await {
             Ok(found) => {
+                let view = ctx.cluster.view();
                 for volume in found {
                     match volume.owner {
-                        Owner::Instance(id) => traces.instances.extend([id]),
-                        Owner::Custom => traces.volumes.extend([(volume.id, name.clone())]),
+                        // What a move has left of a volume may have no stamp, and look like a root volume.
+                        Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => traces.instances.extend([id]),
+                        Owner::Instance(_) | Owner::Custom => traces.volumes.extend([(volume.id, name.clone())]),
                     }
                 }
             }

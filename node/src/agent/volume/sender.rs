@@ -140,9 +140,8 @@ impl Library for VolumeSender {
                 Err(_) => tokio::time::sleep(AGAIN).await,
             }
         };
-        let id = InstanceId(request.source.0);
         let goes_on = |view: &ClusterState| {
-            let moving = view.instances.get(&id).and_then(|instance| instance.placement.moving());
+            let moving = mover(view, request.source).and_then(|instance| instance.placement.moving());
             moving.is_some_and(|moving| request.target_epoch.is_none_or(|epoch| moving.target_epoch == epoch))
         };
         while goes_on(&view) {
@@ -175,6 +174,15 @@ impl VolumeSender {
         Ok(stream)
     }
 
+    /// Returns how many bytes a volume of this host takes.
+    ///
+    /// # Errors
+    /// It is not here, or its pool cannot tell.
+    pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
+        let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
+        Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
+    }
+
     /// Locks a volume of this host that another server copies, as it is now or was at `point`. Returns its epoch and its
     /// pool, too.
     pub(crate) async fn lend_out(
@@ -205,7 +213,7 @@ impl VolumeSender {
     /// new home. The caller has locked the volume, so that a move sees those who were earlier.
     pub(crate) fn stays(&self, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        match view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some()) {
+        match mover(&view, id) {
             Some(Instance { name, .. }) => {
                 Err(StepError::Busy(format!("instance {name} is being moved: try again afterwards")))
             }
@@ -247,7 +255,7 @@ impl VolumeSender {
     pub(in crate::agent) async fn hold(&self, ask: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = ask.target_epoch {
             let held = self.pools.lock(ask.source).write().await;
-            self.down_for_good(InstanceId(ask.source.0), epoch).await?;
+            self.down_for_good(ask.source, epoch).await?;
             return Ok(held);
         }
         let view = self.cluster.view();
@@ -281,13 +289,14 @@ impl VolumeSender {
     }
 
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
-    async fn down_for_good(&self, id: InstanceId, target: Epoch) -> Result<(), StepError> {
+    async fn down_for_good(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let source = view.instances.get(&id).ok_or("the instance no longer exists")?;
+        let source = view.carrier(id).or_else(|| view.instances.get(&InstanceId(id.0)));
+        let source = source.ok_or("the instance no longer exists, or is not being moved")?;
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
         }
-        match self.runs(id).await? {
+        match self.runs(source.id).await? {
             true => Err(StepError::Refused(format!("instance {} is running", source.name))),
             false => Ok(()),
         }
@@ -301,6 +310,12 @@ impl VolumeSender {
         }
         Ok(false)
     }
+}
+
+/// Returns the instance that is being moved with this volume, as its root volume or another one.
+fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
+    let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
+    root.or_else(|| view.carrier(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.

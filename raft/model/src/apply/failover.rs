@@ -120,7 +120,7 @@ fn can_begin_with_copy(state: &ClusterState, found: &Instance, to: NodeId) -> Ou
     if !found.made() {
         return Err(Rejected::Busy(format!("instance {name} has no root file system yet")));
     }
-    volumes_are_there(state, found, &plan(state, found, to), to)
+    volumes_are_there(state, found, (&plan(state, found, to), &[]), to)
 }
 
 /// Nothing changes but the member, if its user has chosen one. One that was evacuated may come back to its own.

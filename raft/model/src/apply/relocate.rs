@@ -4,17 +4,19 @@
 //! The only commit point is `CommitMove`, which the new home proposes once it holds a complete volume under the move's
 //! own epoch. Until then the old home remains the home; afterwards it sees that it no longer is, and removes its data.
 //! An aborted move leaves the old home unchanged; anything that the new home created is stamped with an epoch that is
-//! never used again.
+//! never used again. All of this also holds for the storage volumes that the instance carries.
 
 use super::evacuation::remark;
 use super::instance::{alive, find};
 use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
+use super::volume::carry;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placement, Report};
 use crate::level::LIVE_LEVEL;
 use crate::member::Duty;
 use crate::snapshot::Stage;
-use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp};
+use crate::volume::Volume;
+use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp, VolumeId};
 
 /// Starts a move that the user requested. If there is no volume to transfer (same member, same pool), the move
 /// completes immediately.
@@ -39,7 +41,17 @@ pub(super) fn begin(
         open_member(state, to)?;
     }
     fits(state, &found, plan)?;
-    to.map_or(Ok(()), |to| volumes_are_there(state, &found, plan, to))?;
+    let carried =
+        if to == Some(node) { Vec::new() } else { state.volumes_to_carry(&found, (&plan.project, &plan.spec)) };
+    match to {
+        Some(to) => volumes_are_there(state, &found, (plan, &carried), to)?,
+        None => carry::check(state, &found, &carried, None)?,
+    }
+    carry::can_leave(state, &carried)?;
+    // One epoch for all, which none of them has had.
+    let target_epoch =
+        carried.iter().map(|volume| state.latest_epoch_of(volume)).fold(found.latest_epoch(), Ord::max).next();
+    let carried: Vec<VolumeId> = carried.iter().map(|volume| volume.id).collect();
     // Below level 5, even a move that fails changes where the instance belongs.
     if is_evacuated(&found) && state.feature_level < LIVE_LEVEL {
         find(state, id)?.pending.evacuation = None;
@@ -50,7 +62,9 @@ pub(super) fn begin(
         become_planned(state, &found, plan)?;
         return Ok(());
     }
-    let target_epoch = found.latest_epoch().next();
+    for volume in carried {
+        state.volume_moves.insert(volume, (id, target_epoch));
+    }
     let mut instance = find(state, id)?;
     instance.pending.highest_epoch = target_epoch;
     instance.pending.move_failed = None;
@@ -101,13 +115,22 @@ fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
     check_spec(state, &plan.project, &plan.spec)
 }
 
-/// Checks that the instance will have its storage volumes on its new home, and not others of their names.
-pub(super) fn volumes_are_there(state: &ClusterState, found: &Instance, plan: &MovePlan, node: NodeId) -> Outcome {
+/// Checks that the instance will have its storage volumes on its new home, once those that are `carried` have arrived, and not
+/// others of their names.
+pub(super) fn volumes_are_there(
+    state: &ClusterState,
+    found: &Instance,
+    (plan, carried): (&MovePlan, &[&Volume]),
+    node: NodeId,
+) -> Outcome {
+    carry::check(state, found, carried, Some(node))?;
+    let mut after = state.clone();
+    carry::arrive(&mut after, carried, (node, Epoch::default()));
     let (project, spec) = (plan.project.clone(), plan.spec.clone());
     let placement = Placement::On { node, epoch: Epoch::default() };
     let planned = Instance { project, spec, placement, ..found.clone() };
-    super::volume::keeps(state, found, &planned)?;
-    super::volume::usable(state, &planned, false)
+    super::volume::keeps(&after, found, &planned)?;
+    super::volume::usable(&after, &planned, false)
 }
 
 /// Whether the instance is evacuated, and no order moves it now.
@@ -161,7 +184,8 @@ pub(super) fn assign(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if on_its_way.live.is_some() && node == on_its_way.from {
         return abort(state, id, target_epoch, "it is on that member already");
     }
-    volumes_are_there(state, &found, &on_its_way.plan, node)?;
+    let carried = if node == on_its_way.from { Vec::new() } else { state.carried_by(id) };
+    volumes_are_there(state, &found, (&on_its_way.plan, &carried), node)?;
     on_its_way.to = Some(node);
     find(state, id)?.placement = Placement::Moving(Box::new(on_its_way));
     Ok(())
@@ -220,10 +244,13 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if on_its_way.stage().is_some_and(|stage| !stage.is_last()) {
         return Err(Rejected::Stale(format!("instance {} still runs at its old home", found.name)));
     }
-    let verdict = volumes_are_there(state, &found, &on_its_way.plan, node);
+    let carried: Vec<Volume> = state.carried_by(id).into_iter().cloned().collect();
+    let carried: Vec<&Volume> = carried.iter().collect();
+    let verdict = volumes_are_there(state, &found, (&on_its_way.plan, &carried), node);
     if let Err(why) = verdict.and_then(|()| become_planned(state, &found, &on_its_way.plan)) {
         return abort(state, id, target_epoch, &why.to_string());
     }
+    carry::arrive(state, &carried, (node, target_epoch));
     let mut instance = find(state, id)?;
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.restore = None;

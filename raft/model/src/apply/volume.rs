@@ -1,5 +1,6 @@
 //! Storage volumes.
 
+pub(super) mod carry;
 mod copy;
 mod job;
 mod report;
@@ -101,6 +102,7 @@ impl Change for VolumeCommand {
         }
         snapshot::check(state, broken);
         user::check(state, broken);
+        carry::broken(state, broken);
     }
 }
 
@@ -113,12 +115,12 @@ fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut Volume, Rejected>
     state.volumes.get_mut(&id).ok_or_else(|| not_found("storage volume", id))
 }
 
-/// Returns the volume, unless it is not there, or its content is about to change.
+/// Returns the volume, unless it is not there, or its content is about to change or to move away.
 pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<Volume, Rejected> {
     let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?;
     let busy = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
     match &volume.stage {
-        Stage::Ready => match state.volume_busy(volume) {
+        Stage::Ready => match state.volume_fixed(volume) {
             Some(why) => busy(why),
             None => Ok(volume.clone()),
         },
@@ -178,7 +180,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
 }
 
 fn free_name(state: &ClusterState, volume: &Volume) -> Outcome {
-    match state.volume_names.contains_key(&key(volume)) {
+    match state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.home, volume) {
         true => Err(exists("storage volume", &volume.name)),
         false => Ok(()),
     }
@@ -273,6 +275,7 @@ fn doom(state: &mut ClusterState, id: VolumeId) {
 pub(super) fn remove(state: &mut ClusterState, id: VolumeId) {
     doom(state, id);
     state.volumes.remove(&id);
+    state.volume_moves.remove(&id);
     super::backup::remove(state, id);
     let snapshots: Vec<_> = state.snapshots_of_volume(id).map(|s| s.id).collect();
     for snapshot in snapshots {

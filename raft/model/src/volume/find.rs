@@ -74,7 +74,7 @@ impl ClusterState {
     pub fn may_remove(&self, id: VolumeId, epoch: Epoch) -> bool {
         let instance = InstanceId(id.0);
         let latest = self.instances.get(&instance).map(Instance::latest_epoch);
-        if let Some(latest) = latest.or_else(|| self.volumes.get(&id).map(|volume| volume.epoch)) {
+        if let Some(latest) = latest.or_else(|| self.volumes.get(&id).map(|volume| self.latest_epoch_of(volume))) {
             return epoch <= latest;
         }
         let is_deleted = self.tombstones.contains_key(&instance)

@@ -49,7 +49,7 @@ async fn tree(call: &mut Call, place: &Place, request: Request) -> Result<Result
         return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
     }
     let reads = matches!(call.method, Method::GET | Method::HEAD) && !request.headers().contains_key(UPGRADE);
-    match call.view.volume_busy(&volume).filter(|_| !reads) {
+    match call.view.volume_fixed(&volume).filter(|_| !reads) {
         // What is written now would be lost.
         Some(why) => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
         None => Ok(Ok((volume, request))),

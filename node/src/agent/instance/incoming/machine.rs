@@ -49,6 +49,10 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
 
 /// Asks the old home what the machine looks like, and checks whether it can go on here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
+    let plan = &moving.plan;
+    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
+        return Err(StepError::Refused(why));
+    }
     let description = ctx.machines.describe(moving.from, departure(instance, moving)).await?;
     migratable(ctx, instance)?.check(&description).await?;
     Ok(description)

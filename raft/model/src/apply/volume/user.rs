@@ -71,6 +71,10 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             if let Some(why) = state.volume_busy(volume).filter(|_| runs) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
+            if let Some(carrier) = state.carrier(volume.id).filter(|carrier| carrier.id != instance.id) {
+                let (volume, carrier) = (&volume.name, &carrier.name);
+                return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {carrier}")));
+            }
             may_share(state, volume, Some(instance))?;
         }
     }
@@ -81,7 +85,7 @@ fn called(state: &ClusterState, node: NodeId) -> &str {
     state.members.get(&node).map_or("another member", |member| member.name.as_str())
 }
 
-/// Refuses a move that would take a volume from the instance. On its new member, one of the same name is another one.
+/// Refuses a move that would leave a volume of the instance behind. On its new member, one of the same name is another one.
 pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
     let Some(((from, _), (to, _))) = old.placement.home().zip(new.placement.home()) else { return Ok(()) };
     let had = state.volume_disks(&old.project, &old.spec);

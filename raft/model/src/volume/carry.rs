@@ -1,0 +1,107 @@
+//! Storage volumes that an instance carries to another member.
+//!
+//! They are chosen when its move begins, keep their ids, and get their new home and the epoch of the move with its commit.
+//! Until then they stay as they are, except for what the guest writes.
+
+use super::Volume;
+use crate::device::VolumeDisk;
+use crate::instance::{Instance, Spec};
+use crate::level::CARRY_LEVEL;
+use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
+
+impl ClusterState {
+    /// Returns the volumes that an instance would take to another member, where it is to have this project and spec: those
+    /// that it has now, and keeps.
+    pub fn volumes_to_carry(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
+        let Some((home, _)) = instance.placement.home() else { return Vec::new() };
+        // Most clusters have none, and the scheduler asks for every instance.
+        if self.feature_level < CARRY_LEVEL || self.volumes.is_empty() {
+            return Vec::new();
+        }
+        let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&Volume> {
+            let disks = self.volume_disks(project, spec);
+            disks.iter().filter_map(|(_, disk)| self.volume_on(home, project, disk)).collect()
+        };
+        let (mut kept, had) = (volumes(project, spec), volumes(&instance.project, &instance.spec));
+        kept.retain(|volume| had.iter().any(|held| held.id == volume.id));
+        // Several devices may show parts of one volume.
+        kept.sort_by_key(|volume| volume.id);
+        kept.dedup_by_key(|volume| volume.id);
+        kept
+    }
+
+    /// Says why an instance cannot take these volumes to the member `to`, or to any if that is `None`.
+    pub fn cannot_carry(&self, instance: &Instance, volumes: &[&Volume], to: Option<NodeId>) -> Option<String> {
+        volumes.iter().find_map(|volume| {
+            let name = &volume.name;
+            if let Some(other) = self.instances_with(volume).find(|user| user.id != instance.id) {
+                let other = &other.name;
+                return Some(format!(
+                    "storage volume {name} is also used by instance {other}: detach it from one of them"
+                ));
+            }
+            let member = &self.members.get(&to.filter(|to| self.has_namesake(*to, volume))?)?.name;
+            Some(format!("{member} has another storage volume {name} in pool {}: rename one of them", volume.pool))
+        })
+    }
+
+    /// Whether another volume has the name of this one on a member, or is on its way there.
+    pub fn has_namesake(&self, node: NodeId, volume: &Volume) -> bool {
+        let Volume { pool, project, name, .. } = volume;
+        let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
+        let arriving = self.arriving(node, (pool, project, name)).map(|other| other.id);
+        there.into_iter().chain(arriving).any(|id| id != volume.id)
+    }
+
+    /// Returns the instance that is taking a volume to another member.
+    pub fn carrier(&self, id: VolumeId) -> Option<&Instance> {
+        let (instance, epoch) = self.volume_moves.get(&id)?;
+        let instance = self.instances.get(instance)?;
+        let moving = instance.placement.moving()?;
+        (moving.target_epoch == *epoch && moving.to != Some(moving.from)).then_some(instance)
+    }
+
+    /// Returns the volumes that an instance is taking to another member.
+    pub fn carried_by(&self, id: InstanceId) -> Vec<&Volume> {
+        let is_carried = |volume: &&VolumeId| self.carrier(**volume).is_some_and(|carrier| carrier.id == id);
+        self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
+    }
+
+    /// Whether a volume is at home on a member, or on its way there.
+    pub fn volume_concerns(&self, node: NodeId, id: VolumeId) -> bool {
+        self.volumes.get(&id).is_some_and(|volume| volume.home == node) || self.is_arriving(node, id)
+    }
+
+    /// Like [`ClusterState::volume_on`], but also finds a volume that is on its way to the member.
+    pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&Volume> {
+        let arriving = || self.arriving(node, (&disk.pool, &self.volume_project(project), &disk.volume));
+        self.volume_on(node, project, disk).or_else(arriving)
+    }
+
+    /// Says why nobody but a guest may change a volume now.
+    pub fn volume_fixed(&self, volume: &Volume) -> Option<&'static str> {
+        self.volume_busy(volume).or_else(|| self.carrier(volume.id).map(|_| "is being moved with its instance"))
+    }
+
+    /// Says why a running virtual machine cannot keep its memory in a move that gives it this project and spec.
+    pub fn volume_that_stops(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Option<String> {
+        let is_machine = instance.spec.kind == crate::instance::Kind::VirtualMachine;
+        let volume = *self.volumes_to_carry(instance, (project, spec)).first().filter(|_| is_machine)?;
+        Some(format!("a running virtual machine cannot take storage volume {} along", volume.name))
+    }
+
+    /// Returns the highest epoch that a volume has had, or that a move was to give it.
+    pub(crate) fn latest_epoch_of(&self, volume: &Volume) -> Epoch {
+        self.volume_moves.get(&volume.id).map_or(volume.epoch, |(_, epoch)| volume.epoch.max(*epoch))
+    }
+
+    fn is_arriving(&self, node: NodeId, id: VolumeId) -> bool {
+        self.carrier(id).is_some_and(|carrier| carrier.placement.moving_to(node).is_some())
+    }
+
+    fn arriving(&self, node: NodeId, named: (&PoolName, &ProjectName, &VolumeName)) -> Option<&Volume> {
+        let arriving = self.volume_moves.keys().filter(|id| self.is_arriving(node, **id));
+        let mut volumes = arriving.filter_map(|id| self.volumes.get(id));
+        volumes.find(|volume| (&volume.pool, &volume.project, &volume.name) == named)
+    }
+}

@@ -1,0 +1,59 @@
+//! A storage volume that moves with an instance that counts. The counter writes each line to it first, into the sector of that
+//! number: so the volume has to have every line of the root disk.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use basalt_model::instance::Kind;
+use basalt_tests::census;
+use basalt_tests::testbed::Node;
+
+const SECTOR: usize = 512;
+
+/// Makes the volume `data` with a snapshot, and gives it to an instance of this member.
+pub(super) fn attach(home: &Node, name: &str, kind: Kind) -> Result<()> {
+    let (options, path): (&[&str], &[&str]) = match kind {
+        Kind::Container => (&[], &["path=/data"]),
+        Kind::VirtualMachine => (&["--type", "block", "size=32MiB"], &[]),
+    };
+    home.basalt(&[&["storage", "volume", "create", "default", "data"], options].concat())?;
+    home.basalt(&["storage", "volume", "snapshot", "create", "default", "data", "empty"])?;
+    home.basalt(&[&["config", "device", "add", name, "data", "disk", "pool=default", "source=data"], path].concat())?;
+    Ok(())
+}
+
+/// The command with which the counter writes a line to the volume.
+pub(super) fn write(kind: Kind) -> String {
+    let file = match kind {
+        Kind::Container => "/data/count",
+        Kind::VirtualMachine => "/dev/disk-of-data",
+    };
+    format!("echo $n $run | dd of={file} bs={SECTOR} seek=$n conv=sync,notrunc,fsync 2> /dev/null || exit")
+}
+
+/// The file with these lines on a member; `None` if the instance with this id has no such volume.
+fn file(home: &Node, id: &str, kind: Kind) -> Result<Option<PathBuf>> {
+    let name = match kind {
+        Kind::Container => "rootfs/count",
+        Kind::VirtualMachine => "root.img",
+    };
+    let others = census::of(home)?.volumes.into_iter().filter(|volume| volume != id);
+    let files = others.map(|volume| home.dir.join("storage-pools/default/instances").join(volume).join(name));
+    // A machine also has an ISO image.
+    Ok(files.filter(|file| file.exists()).max_by_key(|file| file.metadata().map_or(0, |found| found.len())))
+}
+
+/// Checks that the volume is at the home of its instance, with its snapshot, and has everything that the counter has `written`
+/// to the root disk. It is read on the host: a guest may remember what is not on its disk.
+pub(super) fn check(home: &Node, (id, kind): (&str, Kind), written: &str) -> Result<()> {
+    let found = home.api().get("/1.0/storage-pools/default/volumes/custom/data")?;
+    ensure!(found["location"] == home.name.as_str(), "the volume is not on {}: {found}", home.name);
+    let sectors = std::fs::read(file(home, id, kind)?.with_context(|| format!("{} lacks the volume", home.name))?)?;
+    for (line, sector) in written.split_inclusive('\n').zip(1..) {
+        let has = sectors.get(sector * SECTOR..).is_some_and(|rest| rest.starts_with(line.as_bytes()));
+        ensure!(has, "the volume lacks {line:?}");
+    }
+    // Only a snapshot that has come along can be copied.
+    home.basalt(&["storage", "volume", "copy", "default/data/empty", "default/then"])?;
+    home.basalt(&["storage", "volume", "delete", "default", "then"]).map(drop)
+}
