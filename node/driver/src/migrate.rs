@@ -4,10 +4,10 @@
 //!   old home                                  new home
 //!   hardware  -- text ---------------------->  check_hardware   also of a guest that is stopped
 //!   describe  -- text ---------------------->  check
-//!   track, then its disk is copied
+//!   track, then each disk is copied
 //!                                              expect   makes the guest, which does not run
 //!   send      == Lines =====================>  receive
-//!     copy_changes    of the disk, again and again while the guest runs
+//!     copy_changes    of the disks, again and again while the guest runs
 //!     begin_memory    beside that
 //!     paused          little is left -------->  keep_packets
 //!     copy_changes    the last ones
@@ -24,14 +24,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::InstanceId;
 
-use crate::{ByteStream, Error, GuestSpec};
+use crate::{ByteStream, Disk, Error, GuestSpec};
 
 /// Connections between the engines of both homes.
 pub struct Lines {
     /// Carries the memory.
     pub memory: Box<dyn ByteStream>,
-    /// Carries what has changed on the disk since it was copied.
+    /// Carries what has changed on the root disk since it was copied.
     pub disk: Box<dyn ByteStream>,
+    /// The same for each other disk that the guest writes to, with the name of its device. Both homes have the same order.
+    pub volumes: Vec<(String, Box<dyn ByteStream>)>,
 }
 
 impl Debug for Lines {
@@ -68,13 +70,17 @@ pub trait Migratable: Send + Sync {
     /// Checks whether this host can run a guest that another one has described.
     async fn check(&self, description: &str) -> Result<(), Error>;
 
-    /// Remembers from now on what changes on the guest's disk. Call this before each copy of it.
-    async fn track(&self, id: InstanceId) -> Result<(), Error>;
+    /// Remembers from now on what changes on the guest's root disk, or on another one: a `volume`. Call this before each copy of
+    /// it.
+    ///
+    /// # Errors
+    /// The guest does not have that disk in this way: a change of its devices has not reached it yet.
+    async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error>;
 
-    /// Makes a guest that was described by its old home. It has a copy of its disk, does not run, and waits for its memory.
+    /// Makes a guest that was described by its old home. It has copies of its disks, does not run, and waits for its memory.
     async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
 
-    /// Receives the memory of such a guest, and the rest of its disk. The guest stays paused.
+    /// Receives the memory of such a guest, and the rest of its disks. The guest stays paused.
     async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error>;
 
     /// From now on, packets that logical networks send here wait until the guest goes on. Call this once the guest is paused at
@@ -95,7 +101,7 @@ pub trait Migratable: Send + Sync {
 /// A guest that is being sent. After an error, or if this is dropped, [`Migratable::stay`] lets it go on here.
 #[async_trait]
 pub trait Sending: Send + Sync + Debug {
-    /// Copies what has changed on the disk since it was copied, at most `rate` bytes per second. The guest may run: what it
+    /// Copies what has changed on the disks since they were copied, at most `rate` bytes per second. The guest may run: what it
     /// writes meanwhile is left for the next call. So is what was not copied because a call has failed or was dropped.
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error>;
 

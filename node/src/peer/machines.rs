@@ -129,7 +129,7 @@ impl MachineTransport for PeerMachines {
     }
 
     async fn open(&self, home: NodeId, departure: Departure, line: Line) -> io::Result<Box<dyn ByteStream>> {
-        let path = format!("{}/{}", path(departure), line.as_str());
+        let path = format!("{}/{}", path(departure), line.name());
         Ok(Box::new(upgrade::open(&self.0, home, &path, PROTOCOL).await?))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_driver::fake::FakeDriver;
 use basalt_driver::{
-    ByteStream, Error, Event, GuestAccess, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Lines, Links,
+    ByteStream, Disk, Error, Event, GuestAccess, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Lines, Links,
     Migratable, Probe, Quiesced, Sending, Stateful, Usage,
 };
 use basalt_model::InstanceId;
@@ -173,7 +173,7 @@ impl Migratable for Machines {
         Ok(())
     }
 
-    async fn track(&self, _: InstanceId) -> Result<(), Error> {
+    async fn track(&self, _: InstanceId, _: Option<&Disk>) -> Result<(), Error> {
         Ok(())
     }
 
@@ -194,7 +194,8 @@ impl Migratable for Machines {
     }
 
     /// Where a pause has its limit, the disk changes too much for that.
-    async fn send(&self, _: InstanceId, _: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
+    async fn send(&self, _: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
+        self.steps.lock().unwrap().extend(lines.volumes.iter().map(|_| "volume"));
         let copy = pause.map_or(Duration::ZERO, |pause| pause + Duration::from_millis(300));
         Ok(Box::new(Leaving { steps: self.steps.clone(), copy }))
     }

@@ -9,6 +9,7 @@ use basalt_migration::{Library, Request};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::volume::{Content, Volume};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, StateView, Timestamp, VolumeId, testing};
 use basalt_node::agent::Agent;
 use basalt_node::agent::instance::machine::{Departure, Line};
@@ -157,6 +158,30 @@ async fn the_disk_of_a_machine_is_copied_before_and_beside_its_memory() {
     assert!(before.len() > 2 && !beside.is_empty(), "{steps:?}");
     assert!(before.iter().chain(beside).all(|step| *step == "disk"), "{steps:?}");
     assert_eq!(after, ["disk", "rest"]);
+}
+
+#[tokio::test]
+async fn a_machine_is_sent_once_each_disk_that_it_writes_to_is_connected() {
+    let node = Node::without_agent(FEATURE_LEVEL);
+    let agent = node.start_agent();
+    node.join();
+    let mut machine = testing::instance("v1");
+    machine.spec.kind = Kind::VirtualMachine;
+    for (name, readonly) in [("data", "false"), ("fixed", "true")] {
+        let config = testing::map(&[("size", "1MiB")]);
+        node.made(Volume { content: Content::Block, config, ..testing::volume("default", name) }, Vec::new()).await;
+        let device = [("type", "disk"), ("pool", "default"), ("source", name), ("readonly", readonly)];
+        machine.spec.devices.insert(name.into(), testing::map(&device));
+    }
+    let id = machine.id;
+    node.propose(InstanceCommand::Create(Box::new(machine)));
+    node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
+    node.leave(id, None).await;
+    connect(&agent, id);
+    let line = Line::named(&Line::Volume(0).name()).unwrap();
+    agent.depart(Departure { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
+    node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
+    assert_eq!(node.steps.lock().unwrap()[..2], ["volume", "disk"]);
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ pub(super) fn attach(home: &Node, name: &str, kind: Kind) -> Result<()> {
 pub(super) fn write(kind: Kind) -> String {
     let file = match kind {
         Kind::Container => "/data/count",
-        Kind::VirtualMachine => "/dev/disk-of-data",
+        Kind::VirtualMachine => "/dev/sdb",
     };
     format!("echo $n $run | dd of={file} bs={SECTOR} seek=$n conv=sync,notrunc,fsync 2> /dev/null || exit")
 }

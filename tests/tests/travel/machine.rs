@@ -1,6 +1,6 @@
 //! Virtual machines that are moved while they run.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use basalt_model::instance::Kind;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::travel::{BOOT, home, launch_machine, relocate, wait_for_agent};
@@ -8,8 +8,9 @@ use basalt_tests::{facility, require, wait};
 
 use crate::SECOND;
 use crate::counter::{self, last, run};
-use crate::kill;
 use crate::phase::Phase;
+use crate::subject::Subject;
+use crate::{carried, kill};
 
 /// What the counter writes to the console before each line that is on the disk.
 pub(super) const SAVED: &str = "saved ";
@@ -21,22 +22,38 @@ pub(super) fn counted(node: &Node) -> Result<String> {
     node.basalt(&["exec", "v1", "--", "cat", "/root/count"])
 }
 
-/// Three nodes, with a virtual machine `v1` that counts.
-pub(super) fn counting() -> Result<Testbed> {
+/// Three nodes, with a virtual machine `v1` that counts. If it `carries` storage volumes, these are a disk and a CD.
+pub(super) fn counting(carries: bool) -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
     let node = &bed.nodes[0];
     launch_machine(&bed, "v1", node, &[])?;
     wait_for_agent(node, "v1")?;
-    let program = counter::program(("", &format!("echo {SAVED}$n $run > /dev/ttyS0")), "0.1");
+    let mut first = String::new();
+    if carries {
+        give_volumes(&bed, node)?;
+        first = carried::write(Kind::VirtualMachine);
+    }
+    let program = counter::program((&first, &format!("echo {SAVED}$n $run > /dev/ttyS0")), "0.1");
     node.basalt(&["exec", "v1", "--", "sh", "-c", INSTALL, &program, counter::INIT])?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(last(&counted(node)?)? > 0))?;
     Ok(bed)
 }
 
+fn give_volumes(bed: &Testbed, node: &Node) -> Result<()> {
+    carried::attach(node, "v1", Kind::VirtualMachine)?;
+    let file = bed.dir().join("setup.iso");
+    std::fs::write(&file, [&b"hello"[..], &[0; (64 << 10) - 5]].concat())?;
+    node.basalt(&["storage", "volume", "import", "default", file.to_str().context("a plain path")?, "setup"])?;
+    node.basalt(&["config", "device", "add", "v1", "cd", "disk", "pool=default", "source=setup"])?;
+    let has_both =
+        || node.basalt(&["exec", "v1", "--", "sh", "-c", "[ -b /dev/sdb ] && [ -b /dev/sr0 ]"]).map(|_| true);
+    wait::until_true("the guest has its volumes", 30 * SECOND, has_both)
+}
+
 #[test]
 fn a_machine_keeps_its_memory() {
     require!(facility::moving_machines());
-    let bed = counting().unwrap();
+    let bed = counting(true).unwrap();
     let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
     let (api, before) = (first.api(), counted(first).unwrap());
     let moved = relocate(&api, "v1", &second.name, None).unwrap();
@@ -48,6 +65,8 @@ fn a_machine_keeps_its_memory() {
     let after = wait::until("the agent of v1 responds", BOOT, || counted(second).map(Some)).unwrap();
     assert_eq!(run(&after), run(&before), "the counter has started anew");
     wait::until_true("the counter goes on", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
+    assert_eq!(second.basalt(&["exec", "v1", "--", "head", "-c", "5", "/dev/sr0"]).unwrap().trim(), "hello");
+    Subject::find(&bed, Kind::VirtualMachine).unwrap().is_whole(second, &counted(second).unwrap()).unwrap();
     // Here, as another machine would take long to boot.
     kill::sample(&bed, Kind::VirtualMachine, &[Phase::Memory, Phase::Paused, Phase::Sent]);
 }

@@ -30,7 +30,7 @@ fn all(kind: Kind, victim: Victim) {
     }
     let bed = match kind {
         Kind::Container => live::counting(false).unwrap(),
-        Kind::VirtualMachine => machine::counting().unwrap(),
+        Kind::VirtualMachine => machine::counting(false).unwrap(),
     };
     let threshold = json!({"config": {"cluster.offline_threshold": THRESHOLD}});
     bed.nodes[0].api().run("PATCH", "/1.0", &threshold).unwrap();

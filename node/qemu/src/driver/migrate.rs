@@ -3,11 +3,12 @@
 //! ```text
 //!   old home                                            new home
 //!     bitmap `changes` on the root disk                   -incoming defer, -S
-//!     copies what has changed, round by round == disk =>  NBD server on its root disk: see `changes`
+//!     copies what has changed, round by round == disk =>  NBD server on its disks: see `changes`
 //!     migrate, pause-before-switchover   == memory ====>  migrate-incoming
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
 //! ```
+//! Each other disk that the machine writes to has a bitmap and a line of its own.
 
 mod changes;
 mod obstacles;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_driver::host::step;
-use basalt_driver::{ByteStream, Error, GuestSpec, Lines, Migratable, Sending};
+use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Lines, Migratable, Sending};
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, spawn};
 use serde::de::DeserializeOwned;
@@ -35,7 +36,7 @@ use super::discover::MachineRecord;
 use super::limits::{count_processors, has_grown};
 use super::recorded::READ;
 use super::{QemuDriver, qmp_error};
-use crate::hardware::{Devices, Processor, Recorded, guest_name};
+use crate::hardware::{Device, Devices, Drive, Processor, Recorded, guest_name};
 use crate::probe::{self, Version};
 use crate::qmp::{
     AnnounceSelf, BlockDirtyBitmapAdd, BlockDirtyBitmapRemove, Cont, Migration, QomGet, QueryKvm, QueryMigrate,
@@ -44,19 +45,24 @@ use crate::qmp::{
 use crate::vsock::{self, Vsock};
 use obstacles::{Growth, unfit};
 
-/// The bitmap of what has changed on the root disk since it was copied.
+/// The bitmap of what has changed on a disk since it was copied.
 const CHANGES: &str = "changes";
 /// How often QEMU is asked how far it is while the machine is paused, and while it runs.
 const SOON: Duration = Duration::from_millis(2);
 const LOOK: Duration = Duration::from_millis(10);
 /// Sent on the line of the disk once the old home uses it.
 const READY: u8 = 1;
-/// Socket for what has changed on the disk.
+/// Socket for what has changed on a disk.
 const DISK_SOCKET: &str = "disk.sock";
+/// The device that is the root disk.
+const ROOT: &str = "root";
 
 /// What carries the vsock of a machine, in its description.
 const KERNEL: &str = "kernel";
 const PROGRAM: &str = "program";
+
+/// A device, and the connection for what changes on its disk.
+type DiskLine = (String, Box<dyn ByteStream>);
 
 /// What another host must know of a running machine.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -76,6 +82,24 @@ fn kind(vsock: &Vsock) -> &'static str {
         Vsock::Program(_) => PROGRAM,
         Vsock::Absent => "none",
     }
+}
+
+/// The disks of a machine, and its CDs.
+fn drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
+    devices.and_then(Devices::root).into_iter().chain(other_drives(devices))
+}
+
+/// The same without its root disk.
+fn other_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
+    devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|held| match &held.device {
+        Device::Drive(drive) if drive.name != ROOT => Some(drive),
+        Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => None,
+    })
+}
+
+/// Returns the line for the memory, and those for the disks with the names of their devices, the root disk first.
+fn split(lines: Lines) -> (Box<dyn ByteStream>, Vec<DiskLine>) {
+    (lines.memory, std::iter::once((ROOT.to_owned(), lines.disk)).chain(lines.volumes).collect())
 }
 
 /// Copies bytes in both directions until both ends are closed.
@@ -134,6 +158,22 @@ impl QemuDriver {
             record.write(&self.folder(id)).map_err(step(id, "write the record"))?;
         }
         Ok(())
+    }
+
+    /// Checks that a machine has a disk as its new home will make it. Otherwise, what it writes would be lost, or get onto
+    /// another disk.
+    fn check_disk(&self, id: InstanceId, disk: &Disk) -> Result<(), Error> {
+        let devices = self.host.machine_record(id)?.devices;
+        let is_it =
+            |drive: &Drive| drive.name == disk.device && drive.path == disk.source && drive.readonly == disk.readonly;
+        // One that an earlier release has started is restarted for its move.
+        match devices.is_none() || other_drives(devices.as_ref()).any(is_it) {
+            true => Ok(()),
+            false => Err(Error::Unsupported(format!(
+                "device {} was added or changed, and the machine does not have it like that: restart it first",
+                disk.device
+            ))),
+        }
     }
 
     /// Describes a machine as it would be with the processor of this host.
@@ -223,13 +263,17 @@ impl Migratable for QemuDriver {
         self.check_board(&program, &recorded.board).await
     }
 
-    async fn track(&self, id: InstanceId) -> Result<(), Error> {
+    async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
         match self.running(id).await {
             // Nothing changes any more.
             Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
             running => running?,
         };
-        let node = guest_name("root");
+        volume.map_or(Ok(()), |disk| self.check_disk(id, disk))?;
+        if volume.is_some_and(|disk| disk.readonly) {
+            return Ok(());
+        }
+        let node = guest_name(volume.map_or(ROOT, |disk| &disk.device));
         let tracked = async {
             let mut qmp = self.qmp(id).await?;
             qmp.remove(&BlockDirtyBitmapRemove { node: node.clone(), name: CHANGES }).await?;

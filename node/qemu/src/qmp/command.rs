@@ -93,11 +93,11 @@ commands! {
     /// Does all of this, or nothing, between two writes of the guest.
     Transaction { actions: Value } = "transaction" -> Done;
     /// At most `speed` bytes per second; 0 is no limit.
-    BlockJobSetSpeed { device: &'static str, speed: u64 } = "block-job-set-speed" -> Done;
+    BlockJobSetSpeed { device: String, speed: u64 } = "block-job-set-speed" -> Done;
     QueryJobs {} = "query-jobs" -> Vec<Job>;
-    JobCancel { id: &'static str } = "job-cancel" -> Done;
+    JobCancel { id: String } = "job-cancel" -> Done;
     /// Forgets a job that has ended.
-    JobDismiss { id: &'static str } = "job-dismiss" -> Done;
+    JobDismiss { id: String } = "job-dismiss" -> Done;
     /// Serves disks on a socket.
     NbdServerStart { addr: Value } = "nbd-server-start" -> Done;
     NbdServerStop {} = "nbd-server-stop" -> Done;

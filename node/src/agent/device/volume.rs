@@ -31,7 +31,8 @@ pub(in crate::agent) struct Files {
     pub(in crate::agent) root: Root,
 }
 
-/// Returns the volumes among the devices of an instance on member `node`, each with the device's name.
+/// Returns the volumes among the devices of an instance on member `node`, each with the device's name. A machine that
+/// is moved while it runs needs them at its new home before they are at home there.
 pub(in crate::agent) fn all<'a>(
     state: &'a ClusterState,
     node: NodeId,
@@ -42,7 +43,7 @@ pub(in crate::agent) fn all<'a>(
         return Vec::new();
     }
     let found = |(name, disk): (String, VolumeDisk)| {
-        let volume = state.volume_on(node, &instance.project, &disk)?;
+        let volume = state.volume_for(node, &instance.project, &disk)?;
         Some((name, disk, volume))
     };
     state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(found).collect()
@@ -85,7 +86,7 @@ async fn attach(
     (device, wanted): (&str, &VolumeDisk),
 ) -> Result<(Disk, Option<Files>), StepError> {
     let name = &wanted.volume;
-    let here = view.volume_on(ctx.me, &instance.project, wanted).filter(|volume| volume.is_ready());
+    let here = view.volume_for(ctx.me, &instance.project, wanted).filter(|volume| volume.is_ready());
     let volume = here.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
     if let Some(why) = view.volume_busy(volume) {
         return Err(StepError::Busy(format!("storage volume {name} {why}")));

@@ -1,10 +1,10 @@
 //! Old home of a running virtual machine that is being moved: sends it, and tells the cluster how far that is.
 //!
 //! ```text
-//!   Copying   the machine runs; its new home has copied its disk, and connects
-//!             what has changed on the disk is copied, round by round, until little is left
+//!   Copying   the machine runs; its new home has copied its disks, and connects
+//!             what has changed on the disks is copied, round by round, until little is left
 //!             the memory is sent, and the rounds go on beside that
-//!   Paused    the last changes of the disk, then the rest of the memory
+//!   Paused    the last changes of the disks, then the rest of the memory
 //!   Sent      the machine stays paused, whatever happens here: its new home may let it go on
 //! ```
 //! **Failure.** Only this module says that a machine was sent, so until then it may go on here. An agent that was restarted
@@ -24,7 +24,7 @@ use basalt_runtime::OnExit;
 use tokio::time::timeout;
 
 use super::incoming::over;
-use super::machine::{Departure, Line};
+use super::machine::{Departure, Line, written_volumes};
 use super::rounds::Copying;
 use super::spec;
 use crate::agent::error::StepError;
@@ -42,16 +42,23 @@ const BREAK: Duration = Duration::from_millis(200);
 /// Attempts to let a machine go on. Its engine may be busy, and nobody else would resume it.
 const ATTEMPTS: usize = 5;
 
-type Waiting = BTreeMap<Departure, (Line, Box<dyn ByteStream>)>;
+type Connected = BTreeMap<Line, Box<dyn ByteStream>>;
 
-/// Connections of machines that still lack the other one.
+/// Connections of machines that still lack others.
 #[derive(Default)]
-pub(in crate::agent) struct Departures(Mutex<Waiting>);
+pub(in crate::agent) struct Departures(Mutex<BTreeMap<Departure, Connected>>);
 
 impl std::fmt::Debug for Departures {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str("Departures")
     }
+}
+
+/// Returns the connections of a machine that writes to these `volumes`. `None` if its new home has made others.
+fn lines(mut connected: Connected, volumes: Vec<String>) -> Option<Lines> {
+    let (memory, disk) = (connected.remove(&Line::Memory)?, connected.remove(&Line::Disk)?);
+    let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
+    Some(Lines { memory, disk, volumes: volumes.into_iter().enumerate().map(line).collect::<Option<_>>()? })
 }
 
 /// Finds a machine of this member that is being moved while it runs.
@@ -92,25 +99,27 @@ impl Agent {
         Ok(engine.hardware(&disk.state, version.as_deref()).await?)
     }
 
-    /// Takes a connection of the new home's engine. The machine is sent once both are there.
+    /// Takes a connection of the new home's engine. The machine is sent once all are there.
     pub fn depart(self: &Arc<Self>, departure: Departure, line: Line, stream: Box<dyn ByteStream>) {
-        let (first, other) = {
+        let lines = {
             let mut waiting = self.departures.0.lock().unwrap_or_else(PoisonError::into_inner);
-            // Those of moves that have ended lack the other one for good.
+            // Those of moves that have ended lack the others for good.
             let view = self.ctx.cluster.view();
             waiting.retain(|held, _| *held == departure || leaving(&view, &self.ctx, *held).is_ok());
-            match waiting.remove(&departure) {
-                Some((first, other)) if first != line => (first, other),
-                Some(_) | None => {
-                    waiting.insert(departure, (line, stream));
-                    return;
-                }
+            let found = leaving(&view, &self.ctx, departure);
+            let volumes =
+                found.map(|(instance, moving)| written_volumes(&view, &instance, &moving)).unwrap_or_default();
+            let connected = waiting.entry(departure).or_default();
+            connected.insert(line, stream);
+            if connected.len() < 2 + volumes.len() {
+                return;
             }
+            waiting.remove(&departure).and_then(|connected| lines(connected, volumes))
         };
-        let (memory, disk) = if first == Line::Memory { (other, stream) } else { (stream, other) };
+        let Some(lines) = lines else { return };
         let agent = Arc::clone(self);
         self.ctx.supervisor.spawn("send machine", OnExit::Log, async move {
-            agent.send(departure, Lines { memory, disk }).await;
+            agent.send(departure, lines).await;
         });
     }
 

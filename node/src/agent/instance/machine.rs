@@ -4,7 +4,7 @@
 //!   new home: incoming::machine                    old home: departure
 //!     hardware ---------------------------------->  what the machine needs at each start, also if it is stopped
 //!     describe ---------------------------------->  the machine as it is
-//!     copies the disk, makes the machine, which waits
+//!     copies the disks, makes the machine, which waits
 //!     one connection for each Line -------------->  sends the machine, and tells the cluster how far it is
 //!     rounds ------------------------------------>  how often it has copied what changes on the disk meanwhile
 //! ```
@@ -13,9 +13,12 @@ use std::io;
 
 use async_trait::async_trait;
 use basalt_driver::ByteStream;
-use basalt_model::{Epoch, InstanceId, NodeId};
+use basalt_model::instance::{Instance, Move};
+use basalt_model::volume::Content;
+use basalt_model::{ClusterState, Epoch, InstanceId, NodeId};
 use basalt_tasks::port::transfer::Rounds;
 
+use crate::agent::device::volume;
 use crate::agent::error::StepError;
 
 /// A move of a machine from the old home's side: the instance, and the epoch of its new home.
@@ -26,25 +29,39 @@ pub struct Departure {
 }
 
 /// What a connection between the two engines is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
     Memory,
+    /// The root disk.
     Disk,
+    /// Level 6: one of the storage volumes that the machine writes to, counted in the order of their devices.
+    Volume(usize),
 }
 
 impl Line {
     /// The name in addresses.
-    pub fn as_str(self) -> &'static str {
+    pub fn name(self) -> String {
         match self {
-            Line::Memory => "memory",
-            Line::Disk => "disk",
+            Line::Memory => "memory".to_owned(),
+            Line::Disk => "disk".to_owned(),
+            Line::Volume(number) => format!("volume{number}"),
         }
     }
 
     /// Returns the line with this name.
     pub fn named(name: &str) -> Option<Self> {
-        [Line::Memory, Line::Disk].into_iter().find(|line| line.as_str() == name)
+        let volume = name.strip_prefix("volume").and_then(|number| number.parse().ok()).map(Line::Volume);
+        [Line::Memory, Line::Disk].into_iter().chain(volume).find(|line| line.name() == name)
     }
+}
+
+/// Returns the devices of a machine that each need a [`Line::Volume`]. They do not change during its move.
+pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
+    let all = volume::all(view, moving.from, instance).into_iter();
+    let written = all.filter(|(_, disk, volume)| {
+        volume.content == Content::Block && !disk.readonly && view.carrier(volume.id).is_some()
+    });
+    written.map(|(device, ..)| device).collect()
 }
 
 /// Transport for machines of other members.

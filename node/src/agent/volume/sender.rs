@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_driver::{Drivers, State};
+use basalt_driver::{Disk, Drivers, State};
 use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::pool::transfer_rate;
@@ -12,10 +12,11 @@ use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{OnExit, Supervisor, chain};
-use basalt_storage::{Progress, Store};
+use basalt_storage::{Attached, Progress, Store};
 use tokio::io::DuplexStream;
 
 use super::VolumeRequest;
+use crate::agent::device::volume::all;
 use crate::agent::error::StepError;
 use crate::agent::standby::Lender;
 use crate::pool::{Pools, VolumeGuard};
@@ -109,7 +110,7 @@ impl Library for VolumeSender {
             tokio::time::sleep(AGAIN).await;
         }
         if is_round(request) {
-            self.track(InstanceId(source.0)).await.map_err(refused)?;
+            self.track(&store, source).await.map_err(refused)?;
         }
         let (held, freeze) = match self.hold(&ask, false).await {
             // Of a disk that a machine writes to, a snapshot can be sent.
@@ -199,14 +200,21 @@ impl VolumeSender {
         Ok((epoch, store, held))
     }
 
-    /// Remembers from now on what a running machine changes on its disk, which is copied next for its move.
-    async fn track(&self, id: InstanceId) -> Result<(), StepError> {
+    /// Remembers from now on what a running machine changes on a disk, which is copied next for its move.
+    async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let engine = view.instances.get(&id).map(|instance| instance.spec.engine());
-        match engine.and_then(|engine| self.drivers.get(&engine)?.migratable()) {
-            Some(driver) => Ok(driver.track(id).await?),
-            None => Ok(()),
+        let Some(instance) = mover(&view, id) else { return Ok(()) };
+        let engine = self.drivers.get(&instance.spec.engine()).and_then(|driver| driver.migratable());
+        let Some(engine) = engine else { return Ok(()) };
+        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
+        // A machine with a volume of files is stopped for the last changes.
+        let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
+        for (device, wanted, _) in all(&view, volume.home, instance).into_iter().filter(|(.., found)| found.id == id) {
+            let readonly = wanted.readonly || volume.content == Content::Iso;
+            let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
+            engine.track(instance.id, Some(&disk)).await?;
         }
+        Ok(())
     }
 
     /// Refuses a volume whose instance is being moved: until whoever reads it has finished, the guest could not start at its

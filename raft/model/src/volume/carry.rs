@@ -3,9 +3,9 @@
 //! They are chosen when its move begins, keep their ids, and get their new home and the epoch of the move with its commit.
 //! Until then they stay as they are, except for what the guest writes.
 
-use super::Volume;
+use super::{Content, Volume};
 use crate::device::VolumeDisk;
-use crate::instance::{Instance, Spec};
+use crate::instance::{Instance, Kind, Spec};
 use crate::level::CARRY_LEVEL;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
@@ -85,9 +85,17 @@ impl ClusterState {
 
     /// Says why a running virtual machine cannot keep its memory in a move that gives it this project and spec.
     pub fn volume_that_stops(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Option<String> {
-        let is_machine = instance.spec.kind == crate::instance::Kind::VirtualMachine;
-        let volume = *self.volumes_to_carry(instance, (project, spec)).first().filter(|_| is_machine)?;
-        Some(format!("a running virtual machine cannot take storage volume {} along", volume.name))
+        let (home, _) = instance.placement.home().filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
+        let (carried, planned) = (self.volumes_to_carry(instance, (project, spec)), self.volume_disks(project, spec));
+        self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
+            let volume = self.volume_on(home, &instance.project, &device.1)?;
+            let name = &volume.name;
+            if volume.content == Content::Files {
+                return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
+            }
+            let is_same = carried.contains(&volume) && planned.contains(device);
+            (!is_same).then(|| format!("it would not keep storage volume {name} as it has it now"))
+        })
     }
 
     /// Returns the highest epoch that a volume has had, or that a move was to give it.

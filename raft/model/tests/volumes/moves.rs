@@ -1,11 +1,11 @@
 //! Volumes that move to another member with their instance.
 
 use basalt_model::command::{InstanceCommand, MemberCommand, VolumeCommand};
-use basalt_model::instance::{Instance, MovePlan};
+use basalt_model::instance::{Instance, Kind, MovePlan};
 use basalt_model::level::CARRY_LEVEL;
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
-use basalt_model::volume::{Report, Volume, Work};
+use basalt_model::volume::{Content, Report, Volume, Work};
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp};
 
 use crate::world::{
@@ -140,6 +140,23 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
     assert!(world.0.carried_by(id).is_empty());
     world.commit("a");
     assert_eq!(world.home(1), (A, Epoch(1)));
+}
+
+#[test]
+fn a_running_machine_keeps_its_disks_and_no_files() {
+    let mut world = World::attached();
+    world.made(Volume { content: Content::Block, ..volume(2, "disk") });
+    let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, (&instance.project, &spec));
+    let mut machine = world.get("a").clone();
+    assert_eq!(stops(&machine, machine.spec.clone()), None, "a container starts anew");
+    machine.spec.kind = Kind::VirtualMachine;
+    assert!(stops(&machine, machine.spec.clone()).unwrap().contains("storage volume data holds files"));
+    let disk = |source| map(&[("type", "disk"), ("pool", "p"), ("source", source)]);
+    machine.spec.devices.insert("data".into(), disk("disk"));
+    assert_eq!(stops(&machine, machine.spec.clone()), None);
+    let mut planned = machine.spec.clone();
+    planned.devices.insert("data".into(), disk("other"));
+    assert!(stops(&machine, planned).unwrap().contains("would not keep storage volume disk"));
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! Copies what a machine changes on its root disk, while it runs and for the last time while it is paused.
+//! Copies what a machine changes on a disk, while it runs and for the last time while it is paused.
 //!
 //! ```text
-//!   root node, which the machine uses        bitmap `changes`: all writes since the last copy
+//!   first node, which the machine uses       bitmap `changes`: all writes since the last copy
 //!      | in one step
 //!      v
 //!   second node of the same disk             bitmap `changes`: what this copy takes == blockdev-backup ==> new home
 //! ```
-//! The second node is only read. A copy of the root node would take each block before the machine may write to it: its writes
+//! The second node is only read. A copy of the first one would take each block before the machine may write to it: its writes
 //! would wait for the new home, and fail if the connection is lost. So a copy may hold half of a write, but that write is in the
 //! next one.
 //!
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::Medium;
 use serde_json::{Value, json};
 
-use super::{CHANGES, LOOK, SOON};
+use super::{CHANGES, LOOK, ROOT, SOON};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::hardware::{Drive, guest_name};
 use crate::qmp::{
@@ -26,24 +26,44 @@ use crate::qmp::{
     QmpError, QueryJobs, Transaction,
 };
 
-/// The disk at the new home, and the job that copies to it.
+/// The root disk at the new home, and the job that copies to it.
 const THERE: &str = "new-home";
 /// The second node of the root disk.
 const HERE: &str = "old-home";
 
-/// The root disk as it is read for its copies.
-pub(super) fn second(root: &Drive) -> Drive {
-    Drive { readonly: true, medium: Medium::Shared, ..root.clone() }
+/// A disk as it is read for its copies.
+pub(super) fn second(drive: &Drive) -> Drive {
+    Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
 
-/// A machine whose disk is copied.
+/// A disk of a machine that is copied.
 #[derive(Debug)]
 pub(super) struct Changes {
     /// QEMU's control socket.
     pub(super) socket: PathBuf,
+    /// Name in the instance's configuration. The new home offers the disk under it.
+    pub(super) device: String,
 }
 
 impl Changes {
+    /// The disk at the new home, and the job that copies to it.
+    fn there(&self) -> String {
+        self.named(THERE, "there-")
+    }
+
+    /// The second node of the disk.
+    fn here(&self) -> String {
+        self.named(HERE, "here-")
+    }
+
+    /// The `prefix` takes the place of that of the first node, whose name may be as long as QEMU allows.
+    fn named(&self, of_root: &str, prefix: &str) -> String {
+        match self.device == ROOT {
+            true => of_root.to_owned(),
+            false => guest_name(&self.device).replacen(&guest_name(""), prefix, 1),
+        }
+    }
+
     async fn qmp(&self) -> Result<Qmp, QmpError> {
         Qmp::connect(&self.socket, CONNECT_TIMEOUT).await
     }
@@ -52,33 +72,33 @@ impl Changes {
     /// opening it has returned.
     pub(super) async fn connect(&self, server: &Path, (disk, file): (&Drive, &File)) -> Result<(), QmpError> {
         let mut qmp = self.qmp().await?;
-        forget(&mut qmp).await?;
+        self.forget(&mut qmp).await?;
         let server = json!({ "type": "unix", "path": server });
-        let node = json!({ "driver": "nbd", "node-name": THERE, "server": server, "export": "root" });
+        let node = json!({ "driver": "nbd", "node-name": self.there(), "server": server, "export": self.device });
         qmp.run(&BlockdevAdd { node }).await?;
         let named = |filename: &str| {
             let mut node = disk.node(filename);
-            node["node-name"] = HERE.into();
+            node["node-name"] = self.here().into();
             node
         };
         qmp.add_disk(file, named).await?;
-        qmp.run(&BlockDirtyBitmapAdd { node: HERE.into(), name: CHANGES }).await.map(drop)
+        qmp.run(&BlockDirtyBitmapAdd { node: self.here(), name: CHANGES }).await.map(drop)
     }
 
     /// Copies once what has changed, at most `rate` bytes per second. The inner error is that of the copy.
     pub(super) async fn copy(&self, rate: Option<u64>) -> Result<Result<(), String>, QmpError> {
         let mut job = json!({
-            "job-id": THERE, "device": HERE, "target": THERE, "sync": "bitmap", "bitmap": CHANGES,
+            "job-id": self.there(), "device": self.here(), "target": self.there(), "sync": "bitmap", "bitmap": CHANGES,
             "bitmap-mode": "on-success", "auto-dismiss": false,
         });
         if let Some(rate) = rate {
             job["speed"] = rate.into();
         }
         let mut qmp = self.qmp().await?;
-        if find(&mut qmp).await?.is_some() {
+        if self.find(&mut qmp).await?.is_some() {
             // Nobody waits for that copy any more. The machine may be paused by now, and must not wait for its former speed.
             let speed = rate.unwrap_or(0);
-            match qmp.run(&BlockJobSetSpeed { device: THERE, speed }).await {
+            match qmp.run(&BlockJobSetSpeed { device: self.there(), speed }).await {
                 // It has just ended.
                 Ok(_) | Err(QmpError::Refused { .. }) => {}
                 Err(error) => return Err(error),
@@ -87,7 +107,7 @@ impl Changes {
             self.ended().await?;
             qmp = self.qmp().await?;
         }
-        qmp.run(&Transaction { actions: take() }).await?;
+        qmp.run(&Transaction { actions: self.take() }).await?;
         qmp.run(&BlockdevBackup { job }).await?;
         // QEMU serves nobody else until then.
         drop(qmp);
@@ -102,9 +122,9 @@ impl Changes {
         let mut pause = SOON;
         loop {
             let mut qmp = self.qmp().await?;
-            let Some(job) = find(&mut qmp).await? else { return Ok(None) };
+            let Some(job) = self.find(&mut qmp).await? else { return Ok(None) };
             if job.status == "concluded" {
-                qmp.run(&JobDismiss { id: THERE }).await?;
+                qmp.run(&JobDismiss { id: self.there() }).await?;
                 return Ok(Some(job));
             }
             drop(qmp);
@@ -112,46 +132,46 @@ impl Changes {
             pause = (pause * 2).min(LOOK);
         }
     }
-}
 
-/// Moves the changes of the root disk to the bitmap of the next copy.
-fn take() -> Value {
-    let changed = json!({ "node": guest_name("root"), "name": CHANGES });
-    json!([
-        {
-            "type": "block-dirty-bitmap-merge",
-            "data": { "node": HERE, "target": CHANGES, "bitmaps": [changed] },
-        },
-        { "type": "block-dirty-bitmap-clear", "data": changed },
-    ])
-}
+    /// Moves the changes of the disk to the bitmap of the next copy.
+    fn take(&self) -> Value {
+        let changed = json!({ "node": guest_name(&self.device), "name": CHANGES });
+        json!([
+            {
+                "type": "block-dirty-bitmap-merge",
+                "data": { "node": self.here(), "target": CHANGES, "bitmaps": [changed] },
+            },
+            { "type": "block-dirty-bitmap-clear", "data": changed },
+        ])
+    }
 
-async fn find(qmp: &mut Qmp) -> Result<Option<Job>, QmpError> {
-    Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == THERE))
-}
+    async fn find(&self, qmp: &mut Qmp) -> Result<Option<Job>, QmpError> {
+        Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == self.there()))
+    }
 
-/// Ends the copy that is being made, if there is one, and disconnects QEMU from the new home.
-pub(super) async fn forget(qmp: &mut Qmp) -> Result<(), QmpError> {
-    while let Some(job) = find(qmp).await? {
-        let ended = match job.status.as_str() {
-            "concluded" => qmp.run(&JobDismiss { id: THERE }).await,
-            _ => qmp.run(&JobCancel { id: THERE }).await,
-        };
-        match ended {
-            // It changes its state by itself.
-            Ok(_) | Err(QmpError::Refused { .. }) => tokio::time::sleep(SOON).await,
-            Err(error) => return Err(error),
+    /// Ends the copy that is being made, if there is one, and disconnects QEMU from the new home.
+    pub(super) async fn forget(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
+        while let Some(job) = self.find(qmp).await? {
+            let ended = match job.status.as_str() {
+                "concluded" => qmp.run(&JobDismiss { id: self.there() }).await,
+                _ => qmp.run(&JobCancel { id: self.there() }).await,
+            };
+            match ended {
+                // It changes its state by itself.
+                Ok(_) | Err(QmpError::Refused { .. }) => tokio::time::sleep(SOON).await,
+                Err(error) => return Err(error),
+            }
         }
+        self.disconnect(qmp).await
     }
-    disconnect(qmp).await
-}
 
-/// Disconnects QEMU from the new home, whose disk is then written to the last byte.
-pub(super) async fn disconnect(qmp: &mut Qmp) -> Result<(), QmpError> {
-    for node in [THERE, HERE] {
-        qmp.remove(&BlockdevDel { node_name: node.into() }).await?;
+    /// Disconnects QEMU from the new home, whose disk is then written to the last byte.
+    pub(super) async fn disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
+        for node_name in [self.there(), self.here()] {
+            qmp.remove(&BlockdevDel { node_name }).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 #[cfg(test)]

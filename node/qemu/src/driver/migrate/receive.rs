@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use basalt_driver::host::record::ignore_missing;
 use basalt_driver::host::step;
-use basalt_driver::{ByteStream, Error, GuestSpec, Lines};
+use basalt_driver::{Error, GuestSpec, Lines};
 use basalt_model::InstanceId;
 use basalt_runtime::{chain, spawn, spawn_blocking};
 use serde_json::json;
@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::{DISK_SOCKET, Description, LOOK, READY, SOON, pair, pump, went_on};
+use super::{DISK_SOCKET, Description, DiskLine, LOOK, READY, SOON, drives, pair, pump, split, went_on};
 use crate::driver::start::command_error;
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Interface, guest_name};
@@ -33,17 +33,22 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often the host writes to its disk what has come.
 const SYNC: Duration = Duration::from_secs(2);
 
-/// Connects the disk once the old home uses it.
-async fn connect_disk(path: PathBuf, mut line: Box<dyn ByteStream>) {
-    if !matches!(line.read_u8().await, Ok(READY)) {
-        return;
+/// Connects each disk once the old home uses it, which it does in this order.
+async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
+    let mut pumps = Vec::new();
+    for (device, mut line) in lines {
+        if !matches!(line.read_u8().await, Ok(READY)) {
+            return;
+        }
+        match UnixStream::connect(&path).await {
+            Ok(disk) => pumps.push(pump("disk of a machine", disk, line)),
+            Err(error) => tracing::warn!(device, %error, "cannot connect a disk of a machine that arrives"),
+        }
     }
-    let connected = UnixStream::connect(&path).await;
     // At once: this ends with the move of the memory.
     let _ = std::fs::remove_file(path);
-    match connected {
-        Ok(disk) => drop(pump("disk of a machine", disk, line).join().await),
-        Err(error) => tracing::warn!(%error, "cannot connect the disk of a machine that arrives"),
+    for pump in pumps {
+        drop(pump.join().await);
     }
 }
 
@@ -101,20 +106,23 @@ impl QemuDriver {
         };
         let listener = listen().map_err(step(id, "connect its disk"))?;
         let (theirs, ours) = pair().map_err(step(id, "connect its memory"))?;
+        let (line, disks) = split(lines);
+        let devices: Vec<&String> = disks.iter().map(|(device, _)| device).collect();
         let begun = async {
             let mut qmp = self.qmp(id).await?;
             qmp.run_with(&Getfd { fdname: "disk" }, Some(&listener)).await?;
             qmp.run(&NbdServerStart { addr: json!({ "type": "fd", "data": { "str": "disk" } }) }).await?;
-            let export = json!({
-                "type": "nbd", "id": "root", "node-name": guest_name("root"), "name": "root", "writable": true,
-            });
-            qmp.run(&BlockExportAdd { export }).await?;
+            for device in devices {
+                let node = guest_name(device);
+                let export = json!({ "type": "nbd", "id": node, "node-name": node, "name": device, "writable": true });
+                qmp.run(&BlockExportAdd { export }).await?;
+            }
             begin(&mut qmp, &theirs).await
         };
         begun.await.map_err(qmp_error(id, "begin to receive it"))?;
         drop((theirs, listener));
-        let memory = pump("memory of a machine", ours, lines.memory);
-        let _disk = spawn("disk of a machine", connect_disk(path, lines.disk));
+        let memory = pump("memory of a machine", ours, line);
+        let _disks = spawn("disks of a machine", connect_disks(path, disks));
         loop {
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
@@ -168,12 +176,13 @@ impl QemuDriver {
         Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
-    /// Waits until the root disk is on the host's disk: its old home deletes its own soon.
+    /// Waits until the disks that it writes to are on the host's disk: its old home deletes its own soon.
     async fn written(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.machine_record(id)?.devices;
-        let root = devices.as_ref().and_then(Devices::root).map(|root| root.path.clone());
-        let Some(root) = root else { return Ok(()) };
-        let synced = spawn_blocking("sync a disk", move || File::open(root)?.sync_all()).await;
+        let paths: Vec<PathBuf> =
+            drives(devices.as_ref()).filter(|drive| !drive.readonly).map(|drive| drive.path.clone()).collect();
+        let sync = move || paths.iter().try_for_each(|path| File::open(path)?.sync_all());
+        let synced = spawn_blocking("sync disks", sync).await;
         synced.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, "write its disk"))
     }
 }

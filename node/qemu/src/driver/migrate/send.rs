@@ -18,9 +18,9 @@ use tokio::net::UnixListener;
 
 use super::changes::{self, Changes};
 use super::slowdown::Slowdown;
-use super::{CHANGES, DISK_SOCKET, LOOK, READY, SOON, pair, pump, went_on};
+use super::{CHANGES, DISK_SOCKET, LOOK, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
-use crate::hardware::{Devices, guest_name, user};
+use crate::hardware::{guest_name, user};
 use crate::qmp::{
     BlockDirtyBitmapRemove, ChardevRemove, Cont, Getfd, Migrate, MigrateCancel, MigrateContinue,
     MigrateSetCapabilities, MigrateSetParameters, Migration, Qmp, QmpError, QueryMigrate, QueryStatus, RunState,
@@ -43,14 +43,15 @@ const RATE: u64 = 16 << 30;
 struct Outgoing {
     host: Arc<Host>,
     id: InstanceId,
-    changes: Changes,
+    /// One for each disk.
+    changes: Vec<Changes>,
     /// QEMU's end of the line for the memory, until QEMU has it. The new home waits for the end of the line, which comes once
     /// nobody holds this any more.
     memory: Mutex<Option<File>>,
     /// How long it may be paused for the rest of its memory, if its user has said so, in milliseconds.
     chosen: Option<u64>,
     /// End with this.
-    _pumps: [Task<()>; 2],
+    _pumps: Vec<Task<()>>,
 }
 
 impl QemuDriver {
@@ -61,19 +62,28 @@ impl QemuDriver {
         pause: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error> {
         self.running(id).await?;
-        let connect = "connect its disk";
         let devices = self.host.machine_record(id)?.devices;
-        let root = devices.as_ref().and_then(Devices::root).map(changes::second);
-        let root = root.ok_or_else(|| Error::Unsupported("the machine's root disk is not known".into()))?;
-        let file = root.open().map_err(step(id, connect))?;
-        let disk = self.serve_disk(id, lines.disk).map_err(step(id, connect))?;
+        let (line, disks) = split(lines);
         let (memory, ours) = pair().map_err(step(id, "connect its memory"))?;
-        let pumps = [disk, pump("memory of a machine", ours, lines.memory)];
-        let changes = Changes { socket: self.folder(id).file("qmp.sock") };
-        let connected = changes.connect(&self.folder(id).file(DISK_SOCKET), (&root, &file)).await;
-        connected.map_err(qmp_error(id, connect))?;
+        let (mut pumps, mut changes) = (vec![pump("memory of a machine", ours, line)], Vec::new());
+        // One after the other: each has the socket until QEMU is connected.
+        for (device, line) in disks {
+            let connect = "connect its disk";
+            let disk = drives(devices.as_ref()).find(|drive| drive.name == device).map(changes::second);
+            let disk = disk.ok_or_else(|| Error::Unsupported(format!("the machine's disk {device} is not known")))?;
+            let file = disk.open().map_err(step(id, connect))?;
+            pumps.push(self.serve_disk(id, line).map_err(step(id, connect))?);
+            let copied = self.changes(id, device);
+            let connected = copied.connect(&self.folder(id).file(DISK_SOCKET), (&disk, &file)).await;
+            connected.map_err(qmp_error(id, connect))?;
+            changes.push(copied);
+        }
         let (host, chosen, memory) = (Arc::clone(&self.host), pause.map(milliseconds), Mutex::new(Some(memory)));
         Ok(Box::new(Outgoing { host, id, changes, memory, chosen, _pumps: pumps }))
+    }
+
+    fn changes(&self, id: InstanceId, device: String) -> Changes {
+        Changes { socket: self.folder(id).file("qmp.sock"), device }
     }
 
     /// Connects the socket on which QEMU finds the disk at the new home.
@@ -97,14 +107,22 @@ impl QemuDriver {
     /// Lets the machine run on here, and removes what its move has left.
     pub(super) async fn stay_guest(&self, id: InstanceId) -> Result<(), Error> {
         let process = self.running(id).await?;
+        let devices = self.host.machine_record(id).ok().and_then(|record| record.devices);
+        let others = other_drives(devices.as_ref()).filter(|drive| !drive.readonly);
+        let disks: Vec<&str> = others.map(|drive| drive.name.as_str()).chain([ROOT]).collect();
         let stayed = async {
             let mut qmp = self.qmp(id).await?;
-            changes::forget(&mut qmp).await?;
+            for device in &disks {
+                self.changes(id, (*device).to_owned()).forget(&mut qmp).await?;
+            }
             cancel(&mut qmp).await?;
             if qmp.run(&QueryStatus {}).await?.status != RunState::Running {
                 qmp.run(&Cont {}).await?;
             }
-            qmp.remove(&BlockDirtyBitmapRemove { node: guest_name("root"), name: CHANGES }).await
+            for device in &disks {
+                qmp.remove(&BlockDirtyBitmapRemove { node: guest_name(device), name: CHANGES }).await?;
+            }
+            Ok(())
         };
         stayed.await.map_err(qmp_error(id, "resume"))?;
         // Its vsock device was taken out for the move, even if that has failed before anything was sent.
@@ -174,8 +192,11 @@ impl Outgoing {
 impl Sending for Outgoing {
     async fn copy_changes(&self, rate: Option<u64>) -> Result<(), Error> {
         let (id, doing) = (self.id, "send the changes of its disk");
-        let copied = self.changes.copy(rate).await.map_err(qmp_error(id, doing))?;
-        copied.map_err(|detail| Error::Step { id, doing, detail, source: None })
+        for disk in &self.changes {
+            let copied = disk.copy(rate).await.map_err(qmp_error(id, doing))?;
+            copied.map_err(|detail| Error::Step { id, doing, detail, source: None })?;
+        }
+        Ok(())
     }
 
     async fn begin_memory(&self) -> Result<(), Error> {
@@ -218,7 +239,9 @@ impl Sending for Outgoing {
         let (id, doing) = (self.id, "send the rest of its memory");
         let sent = async {
             let mut qmp = self.qmp().await?;
-            changes::disconnect(&mut qmp).await?;
+            for disk in &self.changes {
+                disk.disconnect(&mut qmp).await?;
+            }
             qmp.run(&MigrateContinue { state: "pre-switchover" }).await?;
             loop {
                 match went_on(qmp.run(&QueryMigrate {}).await?, "completed") {

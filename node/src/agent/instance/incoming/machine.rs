@@ -9,7 +9,7 @@ use basalt_model::{InstanceId, NodeId};
 
 use crate::agent::error::StepError;
 use crate::agent::instance::desired::desired;
-use crate::agent::instance::machine::{Departure, Line};
+use crate::agent::instance::machine::{Departure, Line, written_volumes};
 use crate::agent::instance::spec::{self, Purpose};
 use crate::agent::{Agent, Context};
 
@@ -104,7 +104,11 @@ pub(super) async fn take_over(
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.machines.open(moving.from, departure(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to its old home: {error}"));
-    let lines = Lines { memory: open(Line::Memory).await.map_err(gone)?, disk: open(Line::Disk).await.map_err(gone)? };
+    let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
+    let mut lines = Lines { memory, disk, volumes: Vec::new() };
+    for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
+        lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
+    }
     tokio::select! {
         received = engine.receive(instance.id, lines) => Ok(received?),
         () = over => Err(StepError::Overtaken),

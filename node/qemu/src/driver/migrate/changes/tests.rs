@@ -148,7 +148,7 @@ fn blocks(numbers: &[u32]) -> Blocks {
 #[tokio::test]
 async fn what_is_written_during_a_copy_is_in_the_next_one() {
     let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock") };
+    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1, 2]), writes: blocks(&[2, 3]), ..Fake::default() });
     let work = async {
         changes.copy(Some(7)).await.unwrap().unwrap();
@@ -166,7 +166,7 @@ async fn what_is_written_during_a_copy_is_in_the_next_one() {
 #[tokio::test]
 async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock") };
+    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1]), fails: Some("no route"), ..Fake::default() });
     let work = async {
         assert_eq!(changes.copy(None).await.unwrap(), Err("no route".to_owned()));
@@ -189,7 +189,7 @@ async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
 #[tokio::test]
 async fn nothing_of_a_move_stays_in_qemu() {
     let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock") };
+    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
     let path = folder.path().join("root.img");
     std::fs::write(&path, "").unwrap();
     let (name, medium, limits, io) = ("root".into(), Medium::Disk, DiskLimits::default(), DiskIo::default());
@@ -208,9 +208,18 @@ async fn nothing_of_a_move_stays_in_qemu() {
             assert_eq!((&node["read-only"], &node["file"]["locking"]), (&json!(true), &json!("off")));
             (fake.job, fake.hangs) = (Some("running"), true);
         }
-        forget(&mut changes.qmp().await.unwrap()).await.unwrap();
+        changes.forget(&mut changes.qmp().await.unwrap()).await.unwrap();
         let fake = fake.lock().unwrap();
         assert_eq!((fake.nodes.len(), fake.job), (0, None));
     };
     served(&changes.socket, &fake, work).await;
+}
+
+#[test]
+fn each_disk_has_names_of_its_own_that_qemu_accepts() {
+    let devices = [ROOT, "data", "home", &"long".repeat(10), &"x".repeat(25)];
+    let disks = devices.map(|device| Changes { socket: PathBuf::new(), device: device.to_owned() });
+    let names = disks.iter().flat_map(|disk| [disk.there(), disk.here(), guest_name(&disk.device)]);
+    let names: BTreeSet<String> = names.collect();
+    assert!(names.len() == 15 && names.iter().all(|name| name.len() < 32), "{names:?}");
 }
