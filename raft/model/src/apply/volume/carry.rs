@@ -12,7 +12,13 @@ pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> 
     for Volume { id, name, .. } in volumes {
         available(state, *id)?;
         copy::not_a_source(state, *id, None).map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
-        if state.snapshots_of_volume(*id).any(|snapshot| snapshot.stage == Stage::Wanted) {
+        let backups = state.backups_of(*id).map(|backup| &backup.stage);
+        if state
+            .snapshots_of_volume(*id)
+            .map(|snapshot| &snapshot.stage)
+            .chain(backups)
+            .any(|stage| *stage == Stage::Wanted)
+        {
             return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
         }
     }
