@@ -29,8 +29,8 @@ fn all(kind: Kind, victim: Victim) {
         return;
     }
     let bed = match kind {
-        Kind::Container => live::counting().unwrap(),
-        Kind::VirtualMachine => machine::counting().unwrap(),
+        Kind::Container => live::counting(false).unwrap(),
+        Kind::VirtualMachine => machine::counting(false).unwrap(),
     };
     let threshold = json!({"config": {"cluster.offline_threshold": THRESHOLD}});
     bed.nodes[0].api().run("PATCH", "/1.0", &threshold).unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_driver::{Drivers, State};
+use basalt_driver::{Disk, Drivers, State};
 use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
@@ -13,10 +13,11 @@ use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::{OnExit, Supervisor, chain};
-use basalt_storage::{Progress, Store};
+use basalt_storage::{Attached, Progress, Store};
 use tokio::io::DuplexStream;
 
 use super::VolumeRequest;
+use crate::agent::device::volume::all;
 use crate::agent::error::StepError;
 use crate::agent::standby::Lender;
 use crate::pool::{Pools, VolumeGuard};
@@ -110,7 +111,7 @@ impl Library for VolumeSender {
             tokio::time::sleep(AGAIN).await;
         }
         if is_round(request) {
-            self.track(InstanceId(source.0)).await.map_err(refused)?;
+            self.track(&store, source).await.map_err(refused)?;
         }
         let (held, freeze) = match self.hold(&ask, false).await {
             // Of a disk that a machine writes to, a snapshot can be sent.
@@ -142,9 +143,8 @@ impl Library for VolumeSender {
                 Err(_) => tokio::time::sleep(AGAIN).await,
             }
         };
-        let id = InstanceId(request.source.0);
         let goes_on = |view: &ClusterState| {
-            let moving = view.instances.get(&id).and_then(|instance| instance.placement.moving());
+            let moving = mover(view, request.source).and_then(|instance| instance.placement.moving());
             moving.is_some_and(|moving| request.target_epoch.is_none_or(|epoch| moving.target_epoch == epoch))
         };
         while goes_on(&view) {
@@ -177,6 +177,15 @@ impl VolumeSender {
         Ok(stream)
     }
 
+    /// Returns how many bytes a volume of this host takes.
+    ///
+    /// # Errors
+    /// It is not here, or its pool cannot tell.
+    pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
+        let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
+        Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
+    }
+
     /// Locks a volume of this host that another server copies, as it is now or was at `point`. Returns its epoch and its
     /// pool, too.
     pub(crate) async fn lend_out(
@@ -193,21 +202,28 @@ impl VolumeSender {
         Ok((epoch, store, held))
     }
 
-    /// Remembers from now on what a running machine changes on its disk, which is copied next for its move.
-    async fn track(&self, id: InstanceId) -> Result<(), StepError> {
+    /// Remembers from now on what a running machine changes on a disk, which is copied next for its move.
+    async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let engine = view.instances.get(&id).map(|instance| instance.spec.engine());
-        match engine.and_then(|engine| self.drivers.get(&engine)?.migratable()) {
-            Some(driver) => Ok(driver.track(id).await?),
-            None => Ok(()),
+        let Some(instance) = mover(&view, id) else { return Ok(()) };
+        let engine = self.drivers.get(&instance.spec.engine()).and_then(|driver| driver.migratable());
+        let Some(engine) = engine else { return Ok(()) };
+        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
+        // A machine with a volume of files is stopped for the last changes.
+        let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
+        for (device, wanted, _) in all(&view, volume.home, instance).into_iter().filter(|(.., found)| found.id == id) {
+            let readonly = wanted.readonly || volume.content == Content::Iso;
+            let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
+            engine.track(instance.id, Some(&disk)).await?;
         }
+        Ok(())
     }
 
     /// Refuses a volume whose instance is being moved: until whoever reads it has finished, the guest could not start at its
     /// new home. The caller has locked the volume, so that a move sees those who were earlier.
     pub(crate) fn stays(&self, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
-        match view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some()) {
+        match mover(&view, id) {
             Some(Instance { name, .. }) => {
                 Err(StepError::Busy(format!("instance {name} is being moved: try again afterwards")))
             }
@@ -249,7 +265,7 @@ impl VolumeSender {
     pub(in crate::agent) async fn hold(&self, ask: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = ask.target_epoch {
             let held = self.pools.lock(ask.source).write().await;
-            self.down_for_good(InstanceId(ask.source.0), epoch).await?;
+            self.down_for_good(ask.source, epoch).await?;
             return Ok(held);
         }
         let view = self.cluster.view();
@@ -283,13 +299,14 @@ impl VolumeSender {
     }
 
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
-    async fn down_for_good(&self, id: InstanceId, target: Epoch) -> Result<(), StepError> {
+    async fn down_for_good(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let source = view.instances.get(&id).ok_or("the instance no longer exists")?;
+        let source = view.carrier(id).or_else(|| view.instances.get(&InstanceId(id.0)));
+        let source = source.ok_or("the instance no longer exists, or is not being moved")?;
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
         }
-        match self.runs(id).await? {
+        match self.runs(source.id).await? {
             true => Err(StepError::Refused(format!("instance {} is running", source.name))),
             false => Ok(()),
         }
@@ -303,6 +320,12 @@ impl VolumeSender {
         }
         Ok(false)
     }
+}
+
+/// Returns the instance that is being moved with this volume, as its root volume or another one.
+fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
+    let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
+    root.or_else(|| view.carrier(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.

@@ -9,7 +9,7 @@ use basalt_model::{InstanceId, NodeId};
 
 use crate::agent::error::StepError;
 use crate::agent::instance::desired::desired;
-use crate::agent::instance::machine::{Departure, Line};
+use crate::agent::instance::machine::{Departure, Line, written_volumes};
 use crate::agent::instance::spec::{self, Purpose};
 use crate::agent::{Agent, Context};
 
@@ -49,6 +49,10 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
 
 /// Asks the old home what the machine looks like, and checks whether it can go on here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
+    let plan = &moving.plan;
+    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
+        return Err(StepError::Refused(why));
+    }
     let description = ctx.machines.describe(moving.from, departure(instance, moving)).await?;
     migratable(ctx, instance)?.check(&description).await?;
     Ok(description)
@@ -100,7 +104,11 @@ pub(super) async fn take_over(
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.machines.open(moving.from, departure(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to its old home: {error}"));
-    let lines = Lines { memory: open(Line::Memory).await.map_err(gone)?, disk: open(Line::Disk).await.map_err(gone)? };
+    let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
+    let mut lines = Lines { memory, disk, volumes: Vec::new() };
+    for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
+        lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
+    }
     tokio::select! {
         received = engine.receive(instance.id, lines) => Ok(received?),
         () = over => Err(StepError::Overtaken),
