@@ -12,7 +12,6 @@ use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel::{BOOT, home};
 use basalt_tests::{census, wait};
 
-use crate::counter::last;
 use crate::{carried, live, machine};
 
 /// How much of a file is read to find its last line.

@@ -93,7 +93,7 @@ fn drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 fn other_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|held| match &held.device {
         Device::Drive(drive) if drive.name != ROOT => Some(drive),
-        Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) => None,
+        Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
     })
 }
 
