@@ -1,10 +1,11 @@
 //! Virtual machines that are moved while they run.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::travel::{BOOT, home, launch_machine, relocate, wait_for_agent};
-use basalt_tests::{facility, require, wait};
+use basalt_tests::{facility, image, require, wait};
+use serde_json::json;
 
 use crate::SECOND;
 use crate::counter::{self, last, run};
@@ -54,6 +55,23 @@ fn give_volumes(bed: &Testbed, node: &Node) -> Result<()> {
     wait::until_true("the guest has its volumes", 30 * SECOND, has_both)
 }
 
+/// Empties the member of the machine, which also gets a container, and brings both back.
+fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
+    let file = bed.dir().join("busybox.tar.gz");
+    image::busybox(&file)?;
+    member.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "busybox"])?;
+    member.basalt(&["launch", "busybox", "c", "--target", &member.name])?;
+    let (api, path) = (bed.nodes[0].api().timeout(BOOT), format!("/1.0/cluster/members/{}/state", member.name));
+    for (action, is_there) in [("evacuate", false), ("restore", true)] {
+        api.run("POST", &path, &json!({"action": action}))?;
+        for name in ["c", "v1"] {
+            let found = (home(&api, name)? == member.name, api.status(name)?);
+            ensure!(found == (is_there, "Running".to_owned()), "{name} after {action}: {found:?}");
+        }
+    }
+    member.basalt(&["delete", "--force", "c"]).map(drop)
+}
+
 #[test]
 fn a_machine_keeps_its_memory() {
     require!(facility::moving_machines());
@@ -69,6 +87,8 @@ fn a_machine_keeps_its_memory() {
     let after = counted(second).unwrap();
     assert_eq!(run(&after), run(&before), "the counter has started anew");
     wait::until_true("the counter goes on", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
+    evacuate_and_restore(&bed, second).unwrap();
+    assert_eq!(run(&counted(second).unwrap()), run(&before), "the counter has started anew");
     assert_eq!(second.basalt(&["exec", "v1", "--", "head", "-c", "5", "/dev/sr0"]).unwrap().trim(), "hello");
     Subject::find(&bed, Kind::VirtualMachine).unwrap().is_whole(second, &counted(second).unwrap()).unwrap();
     // Here, as another machine would take long to boot.
