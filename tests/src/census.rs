@@ -163,7 +163,8 @@ fn compare(bed: &Testbed) -> Result<()> {
         // The location of a single member's instances is "none" in the API.
         let is_here = |i: &&Value| bed.nodes.len() == 1 || i["location"] == node.name.as_str();
         let home: Vec<&Value> = instances.iter().filter(is_here).collect();
-        let own = volumes.as_array().into_iter().flatten().filter(is_here).count();
+        let is_snapshot = |volume: &Value| volume["name"].as_str().is_some_and(|name| name.contains('/'));
+        let own = volumes.as_array().into_iter().flatten().filter(is_here).filter(|found| !is_snapshot(found)).count();
         compare_node(node, &census, &home, own)?;
     }
     Ok(())

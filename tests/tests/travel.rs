@@ -37,6 +37,7 @@ use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
 use basalt_tests::compat::{Cli, Client, Rows};
 use basalt_tests::testbed::{Options, Testbed};
+use basalt_tests::travel::{home, relocate};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -376,11 +377,45 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
         api.run("PUT", "/1.0/instances/a", &json!({"restore": format!("s{round}")})).unwrap();
         assert_eq!(read(&api, "a").unwrap(), format!("round {round}"));
     }
+    carry_and_kill(&bed, &mut random);
     api.delete("a").unwrap();
+    bed.nodes[0].basalt(&["storage", "volume", "delete", "default", "data"]).unwrap();
     census::agree(&bed, 60 * SECOND).unwrap();
     for node in &bed.nodes {
         assert_eq!(census::of(node).unwrap(), census::Census::default(), "nothing is left on {}", node.name);
     }
+}
+
+/// Moves `a` with a storage volume: stopped, with an agent that is killed, and then while it runs.
+fn carry_and_kill(bed: &Testbed, random: &mut StdRng) {
+    let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let from = bed.node(&home(&api, "a").unwrap()).unwrap();
+    let to = bed.nodes.iter().find(|node| node.name != from.name).unwrap();
+    let note =
+        |text: &str| first.basalt(&["exec", "a", "--", "sh", "-c", &format!("echo {text} >> /data/diary")]).unwrap();
+    carried::attach(from, "a", Kind::Container).unwrap();
+    api.act("a", "start", false).unwrap();
+    note("stopped");
+    api.act("a", "stop", true).unwrap();
+    let step = Step {
+        name: "move",
+        request: &|api| api.run("POST", &format!("/1.0/instances/a?target={}", to.name), &json!({"migration": true})),
+        done: &|api| Ok(home(api, "a")? == to.name),
+    };
+    let victim = if random.random() { from } else { to };
+    run_and_kill(bed, victim, &step, Duration::from_micros(random.random_range(0..500_000)));
+    complete(&api, &step);
+    census::agree(bed, 60 * SECOND).unwrap();
+    api.act("a", "start", false).unwrap();
+    note("running");
+    relocate(&api, "a", &from.name, None).unwrap();
+    let diary = || first.basalt(&["exec", "a", "--", "sh", "-c", "echo $(cat /data/diary 2> /dev/null)"]).unwrap();
+    assert_eq!(diary().trim(), "stopped running");
+    api.act("a", "stop", true).unwrap();
+    first.basalt(&["storage", "volume", "snapshot", "restore", "default", "data", "empty"]).unwrap();
+    api.act("a", "start", false).unwrap();
+    assert_eq!(diary().trim(), "");
+    api.act("a", "stop", true).unwrap();
 }
 
 fn run_and_kill(bed: &Testbed, victim: &basalt_tests::testbed::Node, step: &Step<'_>, moment: Duration) {
