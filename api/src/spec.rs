@@ -199,7 +199,11 @@ fn place(device: Device) -> Option<(&'static str, String)> {
     match device {
         Device::Nic(nic) => nic.name.map(|name| (keys::nic::NAME.name(), name)),
         Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
-        Device::Volume(disk) => disk.path.map(|path| (keys::disk::PATH.name(), path.trim_end_matches('/').to_owned())),
+        Device::Volume(disk) => Some(match disk.path {
+            Some(path) => (keys::disk::PATH.name(), path.trim_end_matches('/').to_owned()),
+            // A machine would take them for two disks.
+            None => (keys::disk::SOURCE.name(), format!("{}/{}", disk.pool, disk.volume)),
+        }),
         Device::Unix(file) => Some((keys::unix::PATH.name(), file.path)),
         Device::Root(_) => Some((keys::disk::PATH.name(), "/".to_owned())),
         Device::Tpm => Some((keys::tpm::TYPE.name(), "tpm".to_owned())),
@@ -336,6 +340,9 @@ mod tests {
         let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         let refused = devices(&state, two(file, mount("/mnt")), &none).unwrap_err();
         assert!(refused.to_string().starts_with("devices.b.path: "), "{refused}");
+        let volume = map(&[("type", "disk"), ("pool", "p"), ("source", "data")]);
+        let refused = devices(&state, two(volume.clone(), volume), &none).unwrap_err();
+        assert_eq!(refused.to_string(), "devices.b.source: \"p/data\" is taken by device a");
         // The new device is at fault, wherever it is in the list.
         let present = Devices::from([("b".to_owned(), mount("/mnt"))]);
         let refused = devices(&state, two(mount("/mnt/"), mount("/mnt")), &present).unwrap_err();

@@ -62,7 +62,7 @@ fn machines_run_on_kvm_and_take_hardware() {
 const HARDWARE: &str = "
     -object memory-backend-ram,id=low,size=3G -numa node,memdev=low,cpus=0
     -object memory-backend-ram,id=high,size=3G -numa node,memdev=high,cpus=1
-    -device pcie-root-port,id=slot,chassis=1,addr=10 -device nvme,bus=slot,drive=pci,serial=pci
+    -device pcie-root-port,id=bay,chassis=1,addr=10 -device nvme,bus=bay,drive=pci,serial=pci
     -device bochs-display,addr=11.0,multifunction=on,romfile= -device intel-hda,addr=11.1
     -device qemu-xhci,addr=12 -device usb-storage,drive=usb,serial=stick";
 

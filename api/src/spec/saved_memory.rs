@@ -62,13 +62,13 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     if DiskIo::of(properties).bus == DiskBus::Nvme || NicBus::of(properties) == NicBus::Usb {
         return Some("choose another io.bus");
     }
-    let (folder, disk) = ("have no folders that others see", "set readonly=true");
+    let (folder, disk) = ("remove the folder", "set readonly=true");
     match device::parse(properties).ok()? {
         Device::Tpm => Some("have no TPM"),
         Device::Passthrough(_) => Some("have no hardware of the member"),
         // Those of profiles are for containers.
         Device::Mount(_) => is_own.then_some(folder),
-        Device::Drive(drive) => (!drive.readonly).then_some(disk),
+        Device::Drive(drive) => (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk),
         Device::Volume(volume) => {
             let found = state.volumes_named(&volume.pool, project, &volume.volume).next();
             match found.map(|volume| volume.content) {
@@ -116,13 +116,14 @@ mod tests {
         assert!(check(&refused, Some(&refused)).is_ok(), "it was there before");
         let readonly = [DISK, &[("readonly", "true")]].concat();
         assert!(check(&machine(&wanted, &readonly), None).is_ok());
+        assert!(check(&machine(&wanted, &[("type", "disk"), ("source", "/srv/a.ISO")]), None).is_ok());
         let nvme = [&readonly[..], &[("io.bus", "nvme")]].concat();
         for (device, remedy) in [
             (&nvme[..], "another io.bus"),
             (&[("type", "nic"), ("io.bus", "usb")], "another io.bus"),
             (&[("type", "tpm")], "no TPM"),
             (&[("type", "gpu")], "no hardware of the member"),
-            (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "no folders that others see"),
+            (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "remove the folder"),
         ] {
             let why = check(&machine(&wanted, device), None).unwrap_err().to_string();
             assert!(why.ends_with(remedy), "{why}");

@@ -12,6 +12,10 @@ fn folder() -> Value {
     json!({"type": "disk", "source": "/srv", "path": "/srv"})
 }
 
+fn device_file() -> Value {
+    json!({"type": "unix-char", "source": "/dev/null"})
+}
+
 fn drive() -> Value {
     json!({"type": "disk", "source": "/dev/sdb"})
 }
@@ -24,23 +28,38 @@ fn wanted(name: &str, kind: &str, devices: Value) -> Value {
 async fn each_engine_refuses_what_it_cannot_do() {
     let world = World::of(1).await;
     let client = world.client();
-    for (name, kind, good, bad) in
-        [("c1", "container", folder(), drive()), ("v1", "virtual-machine", drive(), folder())]
+    for (name, kind, good, (bad, key)) in
+        [("c1", "container", folder(), (drive(), "path")), ("v1", "virtual-machine", drive(), (device_file(), "type"))]
     {
         let url = format!("/1.0/instances/{name}");
         let refused = client.post("/1.0/instances", wanted(name, kind, json!({"data": bad}))).await.error(400);
-        assert!(refused.contains("devices.data.path"), "{refused}");
+        assert!(refused.contains(&format!("devices.data.{key}")), "{refused}");
         client.done(client.post("/1.0/instances", wanted(name, kind, json!({"data": good}))).await).await;
 
+        let field = format!("devices.more.{key}");
         let with_bad = json!({"devices": {"more": bad}});
-        assert!(client.patch(&url, with_bad.clone()).await.error(400).contains("devices.more.path"));
-        assert!(client.put(&url, with_bad).await.error(400).contains("devices.more.path"));
+        assert!(client.patch(&url, with_bad.clone()).await.error(400).contains(&field));
+        assert!(client.put(&url, with_bad).await.error(400).contains(&field));
         let copy = json!({"name": "copy", "source": {"type": "copy", "source": name}, "devices": {"more": bad}});
-        assert!(client.post("/1.0/instances", copy).await.error(400).contains("devices.more.path"));
+        assert!(client.post("/1.0/instances", copy).await.error(400).contains(&field));
         let url = format!("{url}?target=node1");
         let moved = json!({"name": name, "migration": true, "devices": {"more": bad}});
-        assert!(client.post(&url, moved).await.error(400).contains("devices.more.path"));
+        assert!(client.post(&url, moved).await.error(400).contains(&field));
     }
+}
+
+/// The root user of a machine is that of its member there.
+#[tokio::test]
+async fn machines_of_restricted_projects_get_folders_only_with_low_level_access() {
+    let world = World::of(1).await;
+    let client = world.client();
+    let config = json!({"restricted": "true", "restricted.devices.disk": "allow", "features.profiles": "false"});
+    client.post("/1.0/projects", json!({"name": "p", "config": config})).await;
+    let (url, machine) = ("/1.0/instances?project=p", wanted("v1", "virtual-machine", json!({"data": folder()})));
+    let refused = client.post(url, machine.clone()).await.error(400);
+    assert!(refused.contains("devices.data.path: restricted.containers.lowlevel"), "{refused}");
+    client.patch("/1.0/projects/p", json!({"config": {"restricted.containers.lowlevel": "allow"}})).await.ok();
+    client.done(client.post(url, machine).await).await;
 }
 
 #[tokio::test]
@@ -66,15 +85,15 @@ async fn what_is_stored_stays_until_it_is_changed() {
     client.done(client.post("/1.0/instances", wanted("v1", "virtual-machine", json!({}))).await).await;
     let stored = world.state().instances.values().next().unwrap().clone();
     let mut spec = stored.spec;
-    let device = serde_json::from_value(folder()).unwrap();
+    let device = serde_json::from_value(device_file()).unwrap();
     spec.devices.insert("data".into(), device);
     world
         .propose(Command::Instance(InstanceCommand::UpdateSpec { id: stored.id, expect: None, spec: Box::new(spec) }))
         .await;
 
     client.patch("/1.0/instances/v1", json!({"description": "mine"})).await.ok();
-    let other = json!({"devices": {"data": {"type": "disk", "source": "/srv", "path": "/other"}}});
-    assert!(client.patch("/1.0/instances/v1", other).await.error(400).contains("devices.data.path"));
+    let other = json!({"devices": {"data": {"type": "unix-char", "source": "/dev/zero"}}});
+    assert!(client.patch("/1.0/instances/v1", other).await.error(400).contains("devices.data.type"));
     client.done(client.put("/1.0/instances/v1/state", json!({"action": "start"})).await).await;
     client.done(client.put("/1.0/instances/v1", json!({"devices": {}})).await).await;
 }

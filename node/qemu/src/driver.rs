@@ -23,6 +23,7 @@ mod usage;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -95,6 +96,8 @@ pub struct QemuDriver {
     accelerator: OnceCell<Accelerator>,
     /// Machine types that QEMU had when it was last asked.
     boards: Mutex<BTreeSet<String>>,
+    /// Whether QEMU had SPICE when it was last asked, and no start has failed since.
+    has_spice: AtomicBool,
     watcher: Watcher,
     listeners: Listeners,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
@@ -127,6 +130,7 @@ impl QemuDriver {
             version: OnceCell::new(),
             accelerator: OnceCell::new(),
             boards: Mutex::default(),
+            has_spice: AtomicBool::new(false),
             watcher: Watcher::new(supervisor, sender),
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),

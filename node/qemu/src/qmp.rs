@@ -54,6 +54,10 @@ pub(crate) enum QmpError {
     Timeout { command: &'static str, after: Duration },
     #[error("the guest did not release it in time: it may be booting, or be paused")]
     InUse,
+    #[error(
+        "the guest did not release its vsock device in time: it may be booting, be paused, or lack drivers for PCI hot-plug"
+    )]
+    KeepsVsock,
 }
 
 impl QmpError {

@@ -13,7 +13,7 @@ release=$(. /etc/os-release && echo "$VERSION_CODENAME")
 kind=$2
 case $kind in
     zfs) kernel=cloud-amd64 packages=zfsutils-linux,btrfs-progs,xfsprogs,squashfs-tools ;;
-    hypervisor) kernel=amd64 packages=qemu-system-x86,ovmf,lxd-agent,lxc,dnsmasq-base,nftables,genisoimage ;;
+    hypervisor) kernel=amd64 packages=qemu-system-x86,ovmf,lxd-agent,lxc,dnsmasq-base,nftables,netbase,genisoimage ;;
 esac
 package=$(apt-cache depends "linux-image-$kernel" | sed -n 's/.*Depends: *//p' | sed -n 1p)
 [ -n "$package" ] || { echo "apt knows no kernel: run apt-get update" >&2; exit 1; }

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Runs as root in an emulated machine with KVM, /dev/vhost-vsock and an IOMMU, whose devices are listed in ../deep.rs.
 set -euo pipefail
-export PATH=/job:$PATH
+export PATH=/job:$PATH TERM=dumb
 NVME=0000:01:00.0 CARD=0000:00:11.0 SOUND=0000:00:11.1
 
 step() { echo "== $(date +%T) $*"; }
@@ -36,8 +36,11 @@ start_agent() {
 
 step "a member with KVM"
 modprobe -a kvm_amd vhost_vsock vhost_net tun
+# Its own test of KVM goes by the clock, which an emulated machine cannot keep up with.
+mkdir -p /run/basalt
+echo "{\"boot\": \"$(cat /proc/sys/kernel/random/boot_id)\", \"works\": true, \"at\": 0}" >/run/basalt/kvm.json
 start_agent
-basalt init --auto
+basalt init --auto --name node --address 127.0.0.1:8443
 basalt image import /job/tiny.tar.gz --alias tiny
 basalt create v2 --empty --vm -c limits.memory=128MiB -c security.csm=true -c security.secureboot=false -d root,size=8MiB
 
@@ -54,7 +57,8 @@ refused "no NUMA node 2" basalt start v2
 basalt config set v2 limits.cpu.nodes=balanced
 
 step "a machine starts with a graphics card and a USB disk"
-basalt create tiny v1 --vm -c security.secureboot=false -c limits.cpu.nodes=0
+# By BIOS: the emulator around this machine crashes when UEFI runs in a guest of it.
+basalt create tiny v1 --vm -c security.csm=true -c security.secureboot=false -c limits.cpu.nodes=0
 basalt config device add v1 card gpu vendorid=1234
 basalt config device add v1 stick usb vendorid=46f4 productid=0001
 basalt start v1

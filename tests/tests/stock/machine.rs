@@ -281,6 +281,10 @@ fn import(bed: &Bed) {
     };
     std::fs::write(bed.home().join("lab.ovf"), OVF).unwrap();
     shell(PACK);
+    shell("head -c 2M rootfs.img >half.qcow2");
+    let error = bed.refused(&["import-vm", "half.qcow2", "--firmware", "bios"]);
+    assert!(error.contains("damaged or cut off"), "{error}");
+
     // With the hardware of an old system.
     let old = ["--firmware", "bios", "--bus", "sata"];
     bed.run(&[&["import-vm", "rootfs.img", "--name", "bare", "--target", &bed.home], &old[..]].concat());

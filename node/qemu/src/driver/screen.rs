@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use basalt_driver::host::step;
@@ -29,7 +30,6 @@ const MAX_PICTURE: u64 = 64 << 20;
 impl QemuDriver {
     /// In which protocols a machine that starts now serves its screen.
     pub(super) async fn serves_screen(&self, program: &Path, machine: &Machine) -> Result<Screens, Error> {
-        // Asked at each start, as packages may come and go.
         Ok(Screens {
             spice: !replaces_spice(machine)? && self.can_serve(program, ScreenProtocol::Spice).await,
             vnc: !replaces_vnc(machine)? && self.can_serve(program, ScreenProtocol::Vnc).await,
@@ -38,7 +38,13 @@ impl QemuDriver {
 
     async fn can_serve(&self, program: &Path, protocol: ScreenProtocol) -> bool {
         match protocol {
-            ScreenProtocol::Spice => probe::has_spice(&*self.host.runner, program).await,
+            // Asking costs as much as starting a machine. Its package may be installed at any time.
+            ScreenProtocol::Spice if self.has_spice.load(Ordering::Relaxed) => true,
+            ScreenProtocol::Spice => {
+                let has_spice = probe::has_spice(&*self.host.runner, program).await;
+                self.has_spice.store(has_spice, Ordering::Relaxed);
+                has_spice
+            }
             ScreenProtocol::Vnc => has_keymaps(program),
         }
     }

@@ -9,6 +9,7 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use basalt_driver::host::cgroup::settings;
@@ -198,6 +199,8 @@ impl QemuDriver {
         let process = match launched.await {
             Ok(process) => process,
             Err(error) => {
+                // Its package may have been removed.
+                self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
                 folder.write_run(last).map_err(step(id, "write the record"))?;
                 return Err(error);

@@ -21,6 +21,8 @@ use crate::agent::cd;
 const MAX_NAME: usize = 25;
 /// The same for disks that are not on SCSI: their serial numbers have at most 20 characters.
 const MAX_SHORT_NAME: usize = 14;
+/// Endings of images that are not raw.
+const FOREIGN: [&str; 4] = ["qcow2", "vdi", "vhdx", "vmdk"];
 /// Name of the root disk.
 pub(super) const ROOT: &str = "root";
 
@@ -60,8 +62,14 @@ impl Drive {
         if device == ROOT {
             return Err(Error::Unsupported(format!("device {device}: only the root disk can have this name")));
         }
-        let is_iso = disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
-        let medium = if revision > 0 && is_iso { Medium::Cd } else { disk.medium };
+        let ends_in = |wanted: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted));
+        // By its name: a guest can make the content of a raw image look like anything.
+        if let Some(format) = FOREIGN.into_iter().find(|format| ends_in(format)) {
+            let why =
+                format!("the machine would see the {format} file itself: convert it with `qemu-img convert -O raw`");
+            return Err(Error::Unsupported(format!("device {device}: {why}")));
+        }
+        let medium = if revision > 0 && ends_in("iso") { Medium::Cd } else { disk.medium };
         let drive = Drive::of(device, &disk.source, disk.readonly || medium == Medium::Cd)
             .map_err(|error| Error::Host(format!("device {device}: {}: {error}", disk.source.display())))?;
         Ok(Drive { medium, ..drive })

@@ -305,6 +305,8 @@ fn volumes_are_disks_cds_and_folders() {
     // By default, no second machine can write to a disk by mistake.
     assert!(disk.node("/x")["file"].get("locking").is_none() && shared.node("/x")["file"]["locking"] == "off");
     assert!(disk.is_same(&shared) && !disk.is_same(&cd));
+    let packed = Disk { device: "data".into(), source: "/srv/a.QCOW2".into(), ..Disk::default() };
+    assert!(Drive::of_disk(&packed, 1).unwrap_err().to_string().contains("qemu-img convert"));
 
     let [name, path] = ["data", "/srv"].map(str::to_owned);
     let folder = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });

@@ -76,7 +76,6 @@ pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::device::{parse, validate};
     use crate::instance::Engine;
     use crate::level::HARDWARE_LEVEL;

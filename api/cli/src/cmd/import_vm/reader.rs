@@ -73,7 +73,11 @@ impl Reader {
                 () = tokio::time::sleep(POLL) => {}
             }
         };
-        let size = greet(&mut socket).await.map_err(|error| broken(&image, &error))?;
+        let Ok(size) = greet(&mut socket).await else {
+            // It listens before it opens the disk.
+            drop(socket);
+            bail!(failure(&mut program, &image).await);
+        };
         Ok(Self { image, size, socket, _program: program, _folder: folder })
     }
 
@@ -94,6 +98,7 @@ impl Reader {
 
     /// Finds the parts of the disk that hold data.
     pub(super) async fn runs(&mut self) -> Result<Runs> {
+        check(&self.image).await?;
         let mut program = start("qemu-img", &self.image, |command| {
             command.args(["map", "--output=json"]).stdout(Stdio::piped());
         })?;
@@ -162,6 +167,23 @@ impl Reader {
             tell(done, all);
         }
         Ok(out.write_all(&ready).await?)
+    }
+}
+
+/// Refuses a disk whose tables are damaged. What a file that was cut off lacks would read as zeros.
+async fn check(image: &Image) -> Result<()> {
+    let mut program = start("qemu-img", image, |command| {
+        command.args(["check", "-q"]).stdout(Stdio::null());
+    })?;
+    // A line for each damaged block would fill the pipe.
+    let mut said = program.stderr.take().context("qemu-img has no output")?;
+    tokio::io::copy(&mut said, &mut tokio::io::sink()).await?;
+    match program.wait().await?.code() {
+        // Sound, only wasting space, or of a format without tables: see qemu-img(1).
+        Some(0 | 3 | 63) => Ok(()),
+        _ => {
+            bail!("{} is damaged or cut off: copy it again, or see what `qemu-img check` says", image.path().display())
+        }
     }
 }
 

@@ -146,7 +146,10 @@ pub(super) async fn begin(
 ) -> Result<(), QmpError> {
     // A device that a program serves cannot be sent.
     if vsock::has_program(folder) {
-        qmp.unplug("vsock", RELEASE_TIMEOUT).await?;
+        match qmp.unplug("vsock", RELEASE_TIMEOUT).await {
+            Err(QmpError::InUse) => return Err(QmpError::KeepsVsock),
+            released => released?,
+        }
         qmp.remove(&ChardevRemove { id: "vsock".into() }).await?;
     }
     // Those of an earlier attempt stay on otherwise.
