@@ -178,8 +178,7 @@ impl QemuDriver {
         last: Option<Started>,
     ) -> Result<(), Error> {
         let (id, folder, vsock) = (guest.id, self.folder(guest.id), Vsock::of_host());
-        let nodes = self.choose_nodes(guest)?;
-        let command = self.command(guest, hardware, &vsock, &nodes).await?;
+        let (command, nodes) = self.command(guest, hardware, &vsock).await?;
         let record = MachineRecord { arrives: hardware.arrives, nodes, ..machine_record(guest, &hardware.devices)? };
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
         folder.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
@@ -226,14 +225,13 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// QEMU's command line. If the host lacks something, fails here, before anything is changed.
+    /// QEMU's command line, and the NUMA nodes in it. If the host lacks something, fails here, before anything is changed.
     async fn command(
         &self,
         guest: &GuestSpec,
         hardware: &Hardware,
         vsock: &Vsock,
-        nodes: &[u32],
-    ) -> Result<Vec<String>, Error> {
+    ) -> Result<(Vec<String>, Vec<u32>), Error> {
         let (id, machine) = (guest.id, guest.machine()?);
         let folder = self.folder(id);
         let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
@@ -254,6 +252,7 @@ impl QemuDriver {
         if machine.huge_pages {
             probe::check_huge_pages(hardware::memory(guest)).map_err(Error::Host)?;
         }
+        let nodes = self.choose_nodes(guest)?;
         share::prepare(&*self.host.runner, guest).await?;
         let processor = self.processor_options(&program, &hardware.recorded).await?;
         let setup = Setup {
@@ -267,12 +266,12 @@ impl QemuDriver {
             vhost_net: Path::new(network::VHOST).exists(),
             serves_screen: self.serves_screen(&program, machine).await?,
             devices: &hardware.devices,
-            nodes,
+            nodes: &nodes,
             arrives: hardware.arrives,
         };
         let mut command = vec![program.to_string_lossy().into_owned()];
         command.extend(hardware::arguments(guest, &setup)?);
-        Ok(command)
+        Ok((command, nodes))
     }
 
     /// Performs all steps from the control group to a machine that could run.

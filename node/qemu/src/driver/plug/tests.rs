@@ -184,7 +184,7 @@ async fn devices_come_and_go() {
     let listed = bed.listed();
     assert_eq!(names_of(&listed), set(&["dev-incus_data", "dev-incus_root", "dev-nic4", "dev-nic5"]));
     assert_eq!(fake.lock().unwrap().devices, names_of(&listed));
-    let made = "ip tuntap add dev no-eth1 mode tap user 77";
+    let made = "ip tuntap add dev no-eth1 mode tap user 1879048269";
     assert!(bed.runner.argvs().iter().any(|argv| argv.join(" ") == made), "{:?}", bed.runner.argvs());
 
     let devices = Devices { plugged: listed, ..devices };
