@@ -35,6 +35,7 @@ use serde_json::json;
 
 use crate::accelerator::Accelerator;
 use crate::firmware::{self, Firmware};
+use crate::passthrough::Owner;
 use crate::probe::Version;
 use crate::screens::{Screens, VNC_SOCKET};
 use crate::tpm;
@@ -87,6 +88,13 @@ pub(crate) fn user(id: InstanceId) -> u32 {
     // Ids begin with the time, so bytes from there would be alike for neighbours.
     let [.., a, b, c, d] = id.0.into_bytes();
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
+}
+
+/// A guest that is to have these devices, as the owner of those that it takes from the host.
+pub(crate) fn owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Owner {
+    let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
+    let functions = functions.map(|function| function.address).collect();
+    Owner { id: guest.id, name: guest.hostname.clone(), user: user(guest.id), functions }
 }
 
 /// The guest's memory at its start, in bytes.

@@ -16,13 +16,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use basalt_driver::GuestSpec;
 use basalt_model::InstanceId;
 use basalt_model::device::Passthrough;
 use basalt_model::hardware::PciAddress;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 
-use crate::hardware::{self, Device};
 use claim::Claims;
 pub(crate) use pci::PciDevice;
 pub(crate) use usb::UsbDevice;
@@ -36,49 +34,43 @@ pub(crate) struct Owner {
     pub(crate) id: InstanceId,
     /// For those who want the same device.
     pub(crate) name: String,
+    /// The user that its QEMU runs as.
+    pub(crate) user: u32,
     /// All PCI functions that it is to have: those of one IOMMU group leave the host together.
     pub(crate) functions: BTreeSet<PciAddress>,
 }
 
-impl Owner {
-    /// A guest that is to have these devices.
-    pub(crate) fn of<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Self {
-        let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
-        let functions = functions.map(|function| function.address).collect();
-        Owner { id: guest.id, name: guest.hostname.clone(), functions }
-    }
-
-    fn user(&self) -> u32 {
-        hardware::user(self.id)
-    }
+/// Hardware that the host has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum HostDevice {
+    Pci(PciDevice),
+    Usb(UsbDevice),
 }
 
 /// Finds the hardware for the device `name`. `None` if it is not there, and the machine can do without it.
-pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<Device>, String> {
+pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<HostDevice>, String> {
     let sysfs = Path::new(SYSFS);
     Ok(match wanted {
-        Passthrough::Pci(address) => Some(Device::Pci(PciDevice::at(sysfs, name, *address)?)),
-        Passthrough::Gpu(filter) => Some(Device::Pci(PciDevice::card(sysfs, name, filter)?)),
-        Passthrough::Usb(filter) => UsbDevice::find(sysfs, name, filter)?.map(Device::Usb),
+        Passthrough::Pci(address) => Some(HostDevice::Pci(PciDevice::at(sysfs, name, *address)?)),
+        Passthrough::Gpu(filter) => Some(HostDevice::Pci(PciDevice::card(sysfs, name, filter)?)),
+        Passthrough::Usb(filter) => UsbDevice::find(sysfs, name, filter)?.map(HostDevice::Usb),
     })
 }
 
-/// Takes a device from the host. Idempotent, and does nothing for devices that QEMU makes up. After a failure, a part of it
-/// may have been taken: see [`give_back`].
-pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: &Device) -> Result<(), String> {
+/// Takes a device from the host. Idempotent. After a failure, a part of it may have been taken: see [`give_back`].
+pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: HostDevice) -> Result<(), String> {
     let (owner, sysfs) = (owner.clone(), Path::new(SYSFS));
-    let taken = match device.clone() {
-        Device::Pci(device) => {
+    let taken = match device {
+        HostDevice::Pci(device) => {
             // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
                 tracing::debug!(%error, "cannot load the driver for PCI devices of machines");
             }
             spawn_blocking("qemu passthrough", move || device.take(sysfs, &Claims::of_host(), &owner)).await
         }
-        Device::Usb(device) => {
+        HostDevice::Usb(device) => {
             spawn_blocking("qemu passthrough", move || device.take(&Claims::of_host(), &owner)).await
         }
-        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => return Ok(()),
     };
     taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
 }
@@ -91,9 +83,9 @@ pub(crate) async fn allow_locking(runner: &dyn CommandRunner, pid: u32) -> Resul
 
 /// Gives the host back what a machine has taken, except for what the devices need that it `keeps`. QEMU must have closed
 /// the rest. Idempotent.
-pub(crate) async fn give_back<'a>(id: InstanceId, keeps: impl IntoIterator<Item = &'a Device>) -> io::Result<()> {
+pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Result<()> {
     let claims = Claims::of_host();
-    let kept: BTreeSet<String> = keeps.into_iter().flat_map(claimed).collect();
+    let kept: BTreeSet<String> = keeps.iter().flat_map(claimed).collect();
     let mut held = claims.of_machine(id);
     held.retain(|(key, _)| !kept.contains(key));
     if held.is_empty() {
@@ -115,11 +107,10 @@ pub(crate) fn is_held_by(id: InstanceId) -> bool {
 }
 
 /// The claims that a device needs.
-fn claimed(device: &Device) -> Vec<String> {
+fn claimed(device: &HostDevice) -> Vec<String> {
     match device {
-        Device::Pci(device) => device.functions.iter().map(|function| pci::key(function.group)).collect(),
-        Device::Usb(device) => vec![device.key()],
-        Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => Vec::new(),
+        HostDevice::Pci(device) => device.functions.iter().map(|function| pci::key(function.group)).collect(),
+        HostDevice::Usb(device) => vec![device.key()],
     }
 }
 

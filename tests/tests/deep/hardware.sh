@@ -105,7 +105,6 @@ soon has_stick
 basalt config device remove v1 card stick
 
 step "with KVM, CPUs and memory come and go"
-basalt config unset v1 limits.cpu.nodes
 basalt start v1
 soon guest true
 for limits in "2 1280" "1 1024"; do

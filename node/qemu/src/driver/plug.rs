@@ -30,7 +30,7 @@ use super::discover::{MachineRecord, process_of};
 use super::{QemuDriver, qmp_error, share};
 use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged};
 use crate::network;
-use crate::passthrough::{self, Owner};
+use crate::passthrough::{self, HostDevice, Owner};
 use crate::qmp::{
     BlockdevDel, ChardevAdd, ChardevRemove, DeviceAdd, Getfd, NetdevAdd, NetdevDel, Qmp, QmpError, QomList,
 };
@@ -75,7 +75,7 @@ impl QemuDriver {
             true => Vec::new(),
             false => self.group(id).create().map_err(step(id, CHANGE))?,
         };
-        let (runner, folder, owner) = (&*self.host.runner, self.folder(id), Owner::of(guest, &wanted));
+        let (runner, folder, owner) = (&*self.host.runner, self.folder(id), hardware::owner(guest, &wanted));
         let changed = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.qmp(id).await.map_err(qmp_error(id, CHANGE))?;
@@ -98,7 +98,7 @@ impl QemuDriver {
         let Ok(MachineRecord { devices: Some(devices), usb, .. }) = self.host.machine_record(id) else { return false };
         let has_changed = |(name, filter): (String, UsbFilter)| {
             let held = devices.plugged.iter().map(|held| &held.device).find(|device| device.name() == name);
-            passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten().as_ref() != held
+            passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten() != held.and_then(Device::of_host)
         };
         if usb.into_iter().any(has_changed) {
             return true;
@@ -290,7 +290,7 @@ impl Slots<'_> {
     async fn make(&mut self, new: &Plugged) -> Result<(), BoxError> {
         match &new.device {
             Device::Interface(interface) => {
-                network::create(self.runner, interface, hardware::user(self.owner.id)).await?;
+                network::create(self.runner, interface, self.owner.user).await?;
                 let mut netdev = json!({
                     "type": "tap", "id": new.backend(), "ifname": interface.host_name,
                     "script": "no", "downscript": "no",
@@ -310,20 +310,20 @@ impl Slots<'_> {
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
                 let (folder, port, readonly) = (self.folder.path(), new.place, *readonly);
-                let user = hardware::user(self.owner.id);
+                let user = self.owner.user;
                 let server = Server { folder, groups: &self.groups, user, port, source, readonly };
                 server.start(self.runner).await?;
                 let address = json!({ "type": "unix", "data": { "path": virtiofs::socket(folder, port) } });
                 let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
                 self.qmp.run(&ChardevAdd { id: new.backend(), backend }).await?;
             }
-            Device::Pci(_) => {
-                passthrough::take(self.runner, &self.owner, &new.device).await?;
+            Device::Pci(pci) => {
+                passthrough::take(self.runner, &self.owner, HostDevice::Pci(pci.clone())).await?;
                 let qemu = process_of(&self.folder).ok_or("QEMU's process is gone")?;
                 passthrough::allow_locking(self.runner, qemu.pid).await?;
             }
             Device::Usb(usb) => {
-                passthrough::take(self.runner, &self.owner, &new.device).await?;
+                passthrough::take(self.runner, &self.owner, HostDevice::Usb(usb.clone())).await?;
                 let (file, mut device) = (File::options().read(true).write(true).open(usb.file())?, new.frontend());
                 let opened_as = |name: String| {
                     device["hostdevice"] = name.into();
@@ -358,8 +358,8 @@ impl Slots<'_> {
             }
             Device::Pci(_) | Device::Usb(_) => {
                 let others = self.devices.plugged.iter().filter(|other| *other != held);
-                let others: Vec<&Device> = others.map(|other| &other.device).collect();
-                passthrough::give_back(self.owner.id, others).await?;
+                let others: Vec<HostDevice> = others.filter_map(|other| other.device.of_host()).collect();
+                passthrough::give_back(self.owner.id, &others).await?;
             }
         }
         self.devices.plugged.retain(|other| other != held);

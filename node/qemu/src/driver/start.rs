@@ -32,7 +32,7 @@ use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};
 use crate::launch::{Launch, log_tail, with_status_file};
 use crate::network;
-use crate::passthrough::{self, Owner};
+use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
 use crate::screens::VNC_SOCKET;
@@ -347,9 +347,10 @@ impl QemuDriver {
     /// Takes the PCI and USB devices of a machine from the host.
     async fn take_hardware(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
         let all = || devices.plugged.iter().map(|held| &held.device);
-        let owner = Owner::of(guest, all());
+        let owner = hardware::owner(guest, all());
         for device in all() {
-            let taken = passthrough::take(&*self.host.runner, &owner, device).await;
+            let Some(wanted) = device.of_host() else { continue };
+            let taken = passthrough::take(&*self.host.runner, &owner, wanted).await;
             taken.map_err(|why| Error::Host(format!("device {}: {why}", device.name())))?;
         }
         Ok(())

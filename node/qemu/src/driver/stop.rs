@@ -27,7 +27,7 @@ impl QemuDriver {
         if group.exists() {
             group.remove().await.map_err(step(id, "remove the cgroups"))?;
         }
-        passthrough::give_back(id, []).await.map_err(step(id, "give the host its hardware back"))?;
+        passthrough::give_back(id, &[]).await.map_err(step(id, "give the host its hardware back"))?;
         if let Some(devices) = self.host.machine_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let removed = network::remove(&*self.host.runner, interface).await;

@@ -12,7 +12,7 @@ use super::arguments::{Arguments, escape};
 use super::drive::ROOT;
 use super::place::Row;
 use super::{Drive, FileSystem, Interface, Setup};
-use crate::passthrough::{self, PciDevice, UsbDevice};
+use crate::passthrough::{self, HostDevice, PciDevice, UsbDevice};
 use crate::virtiofs;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,15 @@ pub(crate) enum Device {
 pub(crate) struct Plugged {
     pub(crate) place: usize,
     pub(crate) device: Device,
+}
+
+impl From<HostDevice> for Device {
+    fn from(device: HostDevice) -> Self {
+        match device {
+            HostDevice::Pci(device) => Device::Pci(device),
+            HostDevice::Usb(device) => Device::Usb(device),
+        }
+    }
 }
 
 impl Device {
@@ -50,10 +59,19 @@ impl Device {
         let agent = agent.map(|(name, state)| (name, set_up(Drive::with_agent(name, state))));
         let hardware = machine.into_iter().flat_map(|machine| &machine.passthrough).filter_map(|(name, wanted)| {
             let found = passthrough::find(name, wanted).map_err(|why| Error::Host(format!("device {name}: {why}")));
-            Some((name.as_str(), found.transpose()?))
+            Some((name.as_str(), found.transpose()?.map(Device::from)))
         });
         // The first interface is at the first port.
         std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(folders).chain(hardware)
+    }
+
+    /// The hardware of the host, unless QEMU makes the device up.
+    pub(crate) fn of_host(&self) -> Option<HostDevice> {
+        match self {
+            Device::Pci(device) => Some(HostDevice::Pci(device.clone())),
+            Device::Usb(device) => Some(HostDevice::Usb(device.clone())),
+            Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) => None,
+        }
     }
 
     /// The PCI device of the host, if it is one.

@@ -83,6 +83,7 @@ mod tests {
         let [first, second] = [1, 2].map(|number| Owner {
             id: InstanceId(uuid::Uuid::from_u128(number)),
             name: format!("v{number}"),
+            user: 0,
             functions: Default::default(),
         });
         for address in ["03:00.0", "03:00.1"] {

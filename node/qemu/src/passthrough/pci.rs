@@ -105,7 +105,7 @@ impl PciDevice {
             }
             // For a QEMU that runs already, and has given up its rights. The file ends with the group's last device.
             let file = format!("/dev/vfio/{group}");
-            chown(&file, Some(owner.user()), None).map_err(|error| format!("{file}: {error}"))?;
+            chown(&file, Some(owner.user), None).map_err(|error| format!("{file}: {error}"))?;
         }
         Ok(())
     }

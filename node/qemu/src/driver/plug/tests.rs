@@ -136,8 +136,12 @@ impl Bed {
             let qmp = Qmp::connect(&socket, LIMIT).await.unwrap();
             let (runner, folder, deadline) = (&self.runner, self.folder(), Instant::now() + LIMIT);
             let record = MachineRecord::default();
-            let owner =
-                Owner { id: InstanceId(uuid::Uuid::from_u128(77)), name: "v1".into(), functions: BTreeSet::new() };
+            let owner = Owner {
+                id: InstanceId(uuid::Uuid::from_u128(77)),
+                name: "v1".into(),
+                user: 77,
+                functions: BTreeSet::new(),
+            };
             let mut slots = Slots { runner, folder, groups: Vec::new(), owner, qmp, deadline, record, devices };
             let mut told = Vec::new();
             for wanted in changes {
@@ -184,7 +188,7 @@ async fn devices_come_and_go() {
     let listed = bed.listed();
     assert_eq!(names_of(&listed), set(&["dev-incus_data", "dev-incus_root", "dev-nic4", "dev-nic5"]));
     assert_eq!(fake.lock().unwrap().devices, names_of(&listed));
-    let made = "ip tuntap add dev no-eth1 mode tap user 1879048269";
+    let made = "ip tuntap add dev no-eth1 mode tap user 77";
     assert!(bed.runner.argvs().iter().any(|argv| argv.join(" ") == made), "{:?}", bed.runner.argvs());
 
     let devices = Devices { plugged: listed, ..devices };
