@@ -5,8 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
-use basalt_tests::census;
 use basalt_tests::testbed::Node;
+use basalt_tests::{census, wait};
+
+use crate::SECOND;
 
 const SECTOR: usize = 512;
 
@@ -54,6 +56,14 @@ pub(super) fn check(home: &Node, (id, kind): (&str, Kind), written: &str) -> Res
         ensure!(has, "the volume lacks {line:?}");
     }
     // Only a snapshot that has come along can be copied.
-    home.basalt(&["storage", "volume", "copy", "default/data/empty", "default/then"])?;
-    home.basalt(&["storage", "volume", "delete", "default", "then"]).map(drop)
+    patiently(home, &["storage", "volume", "copy", "default/data/empty", "default/then"])?;
+    patiently(home, &["storage", "volume", "delete", "default", "then"])
+}
+
+/// Runs a command once the cluster has a leader: after a fault, it may be electing one.
+fn patiently(node: &Node, line: &[&str]) -> Result<()> {
+    wait::until("the cluster has a leader", 60 * SECOND, || match node.basalt(line) {
+        Err(error) if error.to_string().contains("no quorum") => Err(error),
+        answered => Ok(Some(answered.map(drop))),
+    })?
 }
