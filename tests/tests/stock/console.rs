@@ -1,9 +1,14 @@
 //! The `console` command.
 
+use std::time::Duration;
+
 use basalt_tests::compat::{Rows, Terminal};
 use basalt_tests::wait;
 
 use super::{Bed, TIMEOUT};
+
+/// Time for a client to read a key by itself.
+const BETWEEN_KEYS: Duration = Duration::from_millis(300);
 
 pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("console: attach, type, detach", || attach(bed));
@@ -40,15 +45,15 @@ fn attach(bed: &Bed) {
 
 /// Types Ctrl-A and q in separate writes, like a user: the stock clients check only the first byte of what they read.
 pub(crate) fn detach(terminal: &mut Terminal) {
-    let mut keys = ["\x01", "q"].into_iter().cycle();
     let status = wait::until("the client detaches", TIMEOUT, || {
-        if let Some(status) = terminal.exit_status() {
-            return Ok(Some(status));
-        }
-        terminal.type_in(keys.next().unwrap())?;
-        Ok(None)
+        terminal.type_in("\x01")?;
+        std::thread::sleep(BETWEEN_KEYS);
+        terminal.type_in("q")?;
+        // Not again at once: stock clients crash if they are told to detach while they are doing so.
+        wait::until("the client exits", TIMEOUT / 6, || Ok(terminal.exit_status())).map(Some)
     });
-    assert!(status.unwrap().success());
+    let status = status.unwrap();
+    assert!(status.success(), "{status}: {}", terminal.shown());
 }
 
 pub(crate) fn log(bed: &Bed, name: &str) {
