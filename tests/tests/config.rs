@@ -253,7 +253,15 @@ fn limits_and_kernel_settings() {
     let bytes = (64 << 20).to_string();
     // Weights are those of the whole instance, one group above.
     one_of(("../cpu.shares", "1018"), ("../cpu.weight", "94"));
-    one_of(("memory.soft_limit_in_bytes", &bytes), ("memory.high", &bytes));
+    // Newer kernels accept a soft limit on version 1 and discard it. Tried with another value than the expected one.
+    let soft = "memory.soft_limit_in_bytes";
+    let discarded = value(soft).is_some_and(|before| {
+        let write = |folder: &str| std::fs::write(format!("{folder}/{soft}"), (32 << 20).to_string()).is_ok();
+        before != bytes && folders.lines().any(write) && value(soft) == Some(before)
+    });
+    if !discarded {
+        one_of((soft, &bytes), ("memory.high", &bytes));
+    }
     one_of(("memory.swappiness", "0"), ("memory.swap.max", "0"));
     // Limits of a running guest change at once.
     api.run(
