@@ -5,7 +5,8 @@
 //!         -> router + Origin
 //! ```
 //! Public listeners speak only HTTP/1.1: stock clients use nothing else, and websockets need it. The cluster port also
-//! accepts HTTP/2 for gRPC. At the connection limit, the connection that has been idle longest makes way for a new one;
+//! accepts HTTP/2 for gRPC, and an [`OtherProtocol`].
+//! At the connection limit, the connection that has been idle longest makes way for a new one;
 //! if none is idle, the new one gets a 503. This bounds memory. A request head that arrives too slowly gets a 408.
 //! Cancelling `shutdown` stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
 
@@ -23,6 +24,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::body::Body;
 use basalt_tasks::Spawner;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -95,6 +97,22 @@ pub struct Reception {
     pub tls: TlsSlot,
     /// Load balancers that are believed whose connections they pass on (the PROXY protocol).
     pub proxies: Arc<ArcSwap<Vec<IpAddr>>>,
+    pub other: Option<OtherProtocol>,
+}
+
+/// A protocol other than HTTP on the same port.
+#[derive(Clone)]
+pub struct OtherProtocol {
+    /// Its name in the TLS handshake (ALPN, RFC 7301).
+    pub name: &'static [u8],
+    /// Serves a connection to its end. Shutdown does not interrupt it.
+    pub serve: Arc<dyn Fn(Tls) -> BoxFuture<'static, ()> + Send + Sync>,
+}
+
+impl std::fmt::Debug for OtherProtocol {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "OtherProtocol({})", self.name.escape_ascii())
+    }
 }
 
 impl From<TlsSlot> for Reception {
@@ -208,18 +226,18 @@ pub async fn serve_tls(
     serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), Speaks::Http1, origin).await;
 }
 
-/// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router`]. `tls` must require
-/// certificates of the cluster's CA; a connection without one is closed.
+/// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router`]. The TLS settings must
+/// require certificates of the cluster's CA; a connection without one is closed.
 pub async fn serve_cluster(
     listener: TcpListener,
-    tls: TlsSlot,
+    reception: impl Into<Reception>,
     router: Router,
     limits: Limits,
     shutdown: CancellationToken,
 ) {
     let origin =
         |certificate: Option<_>, remote| certificate.map(|certificate| Origin::Cluster { certificate, remote });
-    serve_tcp(listener, tls.into(), Listener::new(router, limits, shutdown), Speaks::Both, origin).await;
+    serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), Speaks::Both, origin).await;
 }
 
 async fn serve_tcp<F>(listener: TcpListener, reception: Reception, shared: Arc<Listener>, speaks: Speaks, origin: F)
@@ -242,15 +260,20 @@ where
             shared.refuse(async move { shaken.await.map(|(stream, ..)| stream) });
             continue;
         };
-        let conn = shared.clone();
+        let (conn, other) = (shared.clone(), reception.other.clone());
         shared.spawner.spawn_to_end("api tls connection", async move {
             let shaken = tokio::select! {
                 shaken = shaken => shaken,
                 () = place.makes_way() => None,
             };
             let Some((stream, certificate, client)) = shaken else { return };
-            if let Some(origin) = origin(certificate, client) {
-                speak(&conn, stream, (origin, place), speaks).await;
+            let Some(origin) = origin(certificate, client) else { return };
+            match other.filter(|other| stream.get_ref().1.alpn_protocol() == Some(other.name)) {
+                Some(other) => {
+                    let _busy = place.busy();
+                    (other.serve)(stream).await;
+                }
+                None => speak(&conn, stream, (origin, place), speaks).await,
             }
         });
     }

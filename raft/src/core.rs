@@ -1,9 +1,11 @@
 //! The running consensus engine with its log, connections and status: created when a member starts, dropped when it
 //! stops.
 
+mod campaign;
 mod removals;
 mod size;
 mod status;
+mod thread;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,7 +23,8 @@ use tracing::warn;
 use crate::metrics::Metrics;
 use crate::store::machine::Snapshots;
 use crate::store::{Log, Machine, recovery};
-use crate::transport::client::{Dialer, NetworkFactory};
+use crate::transport::client::NetworkFactory;
+use crate::transport::dialer::Dialer;
 use crate::transport::proto::{ReadIndexReply, read_index_reply};
 use crate::types::TypeConfig;
 use crate::{Error, NodeIdentity, Options, tls, transport};
@@ -29,6 +32,7 @@ use crate::{Error, NodeIdentity, Options, tls, transport};
 pub(crate) use removals::PendingRemovals;
 use size::Limits;
 pub(crate) use size::Refusal;
+use thread::EngineThread;
 
 /// The consensus engine with our state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -57,6 +61,7 @@ pub(crate) struct Published {
 pub(crate) struct Core {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) raft: Raft,
+    pub(crate) thread: EngineThread,
     pub(crate) log: Log,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) raft_dir: PathBuf,
@@ -89,13 +94,17 @@ impl Core {
         }
         let snapshots = machine.snapshots();
         let tls = tls::client_config(&identity)?;
-        let dialer = Dialer::new(identity.node_id, published.view.subscribe(), tls, published.removed.clone());
+        let dialer = Dialer::new(identity.node_id, published.view.subscribe(), &tls, published.removed.clone());
         let dialer = Arc::new(dialer);
         let config = config(options, &identity)?;
         let links = NetworkFactory(Arc::clone(&dialer));
-        let raft = Raft::new(identity.node_id.0, config, links, log.clone(), machine).await;
+        let thread = EngineThread::start().await.map_err(Error::io("start the engine of", dir))?;
+        let starting = thread.spawn("raft-start", Raft::new(identity.node_id.0, config, links, log.clone(), machine));
+        let raft = starting.join().await.map_err(|e| Error::Engine(e.to_string()))?;
+        let raft = raft.map_err(|e| Error::Engine(e.to_string()))?;
         Ok(Arc::new(Core {
-            raft: raft.map_err(|e| Error::Engine(e.to_string()))?,
+            raft,
+            thread,
             identity: Arc::new(identity),
             log,
             dialer,
@@ -126,6 +135,11 @@ impl Core {
     /// Records contact with a leader.
     pub(crate) fn record_leader_contact(&self) {
         *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// When a leader was last heard.
+    fn leader_contact(&self) -> Option<Instant> {
+        *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The current leader, as far as the engine knows.
@@ -204,8 +218,7 @@ impl Core {
             return;
         }
         let membership = seen.membership_config.membership();
-        let contact = *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
-        let silent = contact.is_none_or(|at| at.elapsed() > self.election_max);
+        let silent = self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max);
         let voters = membership.voter_ids().filter(|id| silent || Some(*id) != seen.current_leader);
         let known = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
         self.dialer.preconnect(voters.map(known)).await;

@@ -21,10 +21,12 @@
 //!
 //! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free it.
 //! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was
-//! never written), and commands are refused until the program is restarted. A lost leader is replaced in about a second.
+//! never written), and commands are refused until the program is restarted. A lost leader is replaced in about half a
+//! second.
 //! A member that was removed is told so, and stops asking for votes.
 //!
-//! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] on its own.
+//! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] and
+//! [`RaftCluster::serve_frames`] on its own.
 
 mod core;
 mod error;

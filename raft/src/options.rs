@@ -12,7 +12,8 @@ pub struct Options {
     pub identity_dir: PathBuf,
     /// Heartbeat interval of a leader.
     pub heartbeat: Duration,
-    /// A follower starts an election after `election_max` without a leader, plus a random time between these two.
+    /// A follower starts an election after `election_max` without a leader. If that fails, the next one follows after a
+    /// random time between these two.
     pub election_min: Duration,
     pub election_max: Duration,
     /// How long a proposal looks for a leader before it fails with `NoLeader`.
@@ -33,14 +34,14 @@ pub struct Options {
 }
 
 impl Options {
-    /// The defaults: a lost leader is replaced within about a second.
+    /// The defaults: a lost leader is replaced in about half a second.
     pub fn new(raft_dir: impl Into<PathBuf>, identity_dir: impl Into<PathBuf>) -> Self {
         Options {
             raft_dir: raft_dir.into(),
             identity_dir: identity_dir.into(),
             heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(350),
-            election_max: Duration::from_millis(550),
+            election_max: Duration::from_millis(500),
             leader_wait: Duration::from_secs(5),
             commit_wait: Duration::from_secs(3),
             snapshot_every: 3000,

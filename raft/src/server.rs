@@ -4,6 +4,8 @@
 //! member must not have been removed. A member that the local replica does not know yet (as far as it knows, the id was
 //! never assigned) is trusted, because its certificate is from the cluster's CA.
 
+mod frames;
+
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -17,12 +19,11 @@ use crate::handle::RaftCluster;
 use crate::store::Snapshot;
 use crate::store::snapshot::Receiver;
 use crate::transport::convert::{decode, encode};
-use crate::transport::pipeline::Progress;
 use crate::transport::proto::raft_server::{Raft, RaftServer};
 use crate::transport::proto::{
     Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply, SnapshotChunk, snapshot_chunk::Part,
 };
-use crate::transport::{MAX_MESSAGE, PeerCertificate, REMOVED};
+use crate::transport::{MAX_MESSAGE, PeerCertificate, Progress, removed};
 use crate::types::{AppendRequest, Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};
 
 /// Answers to the messages of a stream.
@@ -69,11 +70,7 @@ impl Service {
             Caller::Trusted => Ok(core),
             // Until it has left the group, the group needs its vote to agree on its removal.
             Caller::Removed if core.in_group(from) => Ok(core),
-            Caller::Removed => {
-                let mut status = Status::permission_denied(format!("member {from} was removed from the cluster"));
-                status.metadata_mut().insert(REMOVED, tonic::metadata::MetadataValue::from_static("1"));
-                Err(status)
-            }
+            Caller::Removed => Err(removed::refusal(format!("member {from} was removed from the cluster"))),
             Caller::WrongCertificate => {
                 warn!(from, fingerprint = %certificate.0, "refused a call with the certificate of another member");
                 Err(Status::permission_denied(format!("the certificate is not the one of member {from}")))
@@ -135,8 +132,8 @@ impl From<openraft::errors::RaftError<crate::types::TypeConfig>> for EngineError
     }
 }
 
-/// The follower's side of a [`crate::transport::pipeline`]: the engine of `core` answers the messages that pass
-/// `accept`, until one is refused.
+/// Answers the gRPC stream of a leader without frames: the engine of `core` answers the messages that pass `accept`,
+/// until one is refused.
 fn answer(
     core: Arc<Core>,
     messages: Streaming<Message>,
@@ -234,11 +231,17 @@ impl Raft for Service {
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let core = self.admit(certificate(&request), request.get_ref().from)?;
-        Ok(Response::new(self.0.propose_for(&core, request.into_inner()).await?))
+        let from = request.get_ref().from;
+        core.dialer.hurry(from);
+        let reply = self.0.propose_for(&core, request.into_inner()).await?;
+        // Again, in case the commit was slow.
+        core.dialer.hurry(from);
+        Ok(Response::new(reply))
     }
 
     async fn read_index(&self, request: Request<ReadIndexRequest>) -> Result<Response<ReadIndexReply>, Status> {
         let core = self.admit(certificate(&request), request.get_ref().from)?;
+        core.dialer.hurry(request.get_ref().from);
         Ok(Response::new(core.read_index_reply().await))
     }
 }

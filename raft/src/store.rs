@@ -3,6 +3,7 @@
 mod content;
 pub(crate) mod log;
 pub(crate) mod machine;
+mod queue;
 pub(crate) mod recovery;
 mod replay;
 mod reserve;

@@ -16,7 +16,10 @@ use tracing::warn;
 use crate::identity::NodeIdentity;
 use crate::pki::{Error, certificate, fingerprint_of};
 
-const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+/// ALPN name of the protocol for entries and heartbeats. The listener passes a connection that chose it to
+/// [`crate::RaftCluster::serve_frames`].
+pub const FRAMES: &[u8] = b"basalt-raft/1";
+const PROTOCOLS: [&[u8]; 3] = [FRAMES, b"h2", b"http/1.1"];
 
 /// The crypto provider of this program, named explicitly so that nothing depends on a process-wide default.
 pub fn provider() -> Arc<CryptoProvider> {

@@ -1,13 +1,19 @@
-//! Node-to-node traffic of the group: gRPC over mutual TLS on the cluster port.
+//! Node-to-node traffic of the group, over mutual TLS on the cluster port: [`frames`] for entries and heartbeats, gRPC for
+//! the rest and for members of versions without frames.
 //!
-//! The consensus engine's messages travel as named MessagePack in a gRPC message ([`convert`]), a snapshot as a stream
+//! The consensus engine's messages travel as named MessagePack in a protobuf message ([`convert`]), a snapshot as a stream
 //! of chunks. A caller is identified twice: by the certificate of the connection ([`PeerCertificate`]) and by the node
 //! id in the message. Both must name the same member, and it must not have been removed.
 
 pub(crate) mod client;
 pub(crate) mod convert;
+pub(crate) mod dialer;
+pub(crate) mod frames;
+mod link;
 mod outage;
-pub(crate) mod pipeline;
+mod outbox;
+mod pipeline;
+pub(crate) mod removed;
 
 use basalt_model::Fingerprint;
 
@@ -22,9 +28,21 @@ pub(crate) mod proto {
     tonic::include_proto!("basalt.raft.v1");
 }
 
-/// Header of a refusal that means: the calling member was removed from the cluster.
-pub(crate) const REMOVED: &str = "x-basalt-removed";
-/// Largest gRPC message: a full batch of entries of the largest size fits.
+/// Purpose of a connection: calls that could delay each other use separate ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    Replication,
+    Heartbeat,
+    Snapshot,
+    Proposal,
+}
+
+/// Progress of one member, or its refusal.
+pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
+
+/// Most messages without an answer on one connection. The follower's engine queues as many.
+pub(crate) const WINDOW: usize = 64;
+/// Largest message. Earlier versions send `MAX_ENTRIES` entries of any size.
 pub(crate) const MAX_MESSAGE: usize = 80 << 20;
-/// Most entries in one message; see `MAX_MESSAGE`.
+/// A message takes no more entries once it has this many, or [`crate::types::MAX_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;

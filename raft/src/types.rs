@@ -5,6 +5,7 @@ use std::fmt;
 
 use basalt_model::{Applied, Command, Rejected};
 use bytes::Bytes;
+use openraft::entry::EntryPayload;
 use openraft::impls::BasicNode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -34,6 +35,18 @@ pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
+
+/// A batch of entries for another member ends with the one that reaches this size.
+pub(crate) const MAX_BYTES: u64 = 1 << 20;
+
+/// Memory that an entry uses; on disk and on the network it takes about as much.
+pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
+    let command = match &entry.payload {
+        EntryPayload::Normal(request) => request.as_bytes().len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    (size_of::<Entry>() + command) as u64
+}
 
 /// The answer of apply; `None` for entries without a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

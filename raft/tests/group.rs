@@ -3,6 +3,8 @@
 
 #[path = "group/harness.rs"]
 mod harness;
+#[path = "group/replication.rs"]
+mod replication;
 
 use std::time::{Duration, Instant};
 

@@ -97,7 +97,7 @@ fn member() {
         options.segment_bytes = 8 << 20;
         let cluster = open(options).await.unwrap();
         let listener = TcpListener::bind(address).await.unwrap();
-        let _serving = serve(listener, &cluster.identity().unwrap(), cluster.service());
+        let _serving = serve(listener, &cluster.identity().unwrap(), &cluster);
         let listener = TcpListener::bind(control).await.unwrap();
         loop {
             let (stream, _) = listener.accept().await.unwrap();

@@ -230,7 +230,8 @@ async fn a_trusted_proxy_tells_whose_connection_it_is() {
         }
     });
     let proxies = Arc::new(ArcSwap::from_pointee(vec!["127.0.0.1".parse().unwrap()]));
-    let reception = Reception { tls: Arc::new(ArcSwapOption::from(Some(config))), proxies: proxies.clone() };
+    let reception =
+        Reception { tls: Arc::new(ArcSwapOption::from(Some(config))), proxies: proxies.clone(), other: None };
     tokio::spawn(serve_tls(listener, reception, router, Limits::default(), CancellationToken::new()));
     // Returns the address that the server sees.
     let seen = async |header: &str| {

@@ -10,11 +10,12 @@ use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use basalt_api::serve::{Limits, Reception, TlsSlot};
+use basalt_api::serve::{Limits, OtherProtocol, Reception, TlsSlot};
 use basalt_api::{Api, Origin};
 use basalt_model::{Cluster, StateView, keys};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{OnExit, Shutdown};
+use futures_util::FutureExt;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::member::Services;
@@ -82,8 +83,8 @@ pub(super) async fn open(
     let cluster_tls: TlsSlot = Arc::new(ArcSwapOption::empty());
     let router = cluster_router(api, raft, services);
     supervisor.spawn("cluster port", OnExit::Fatal, {
-        let tls = cluster_tls.clone();
-        async move { basalt_api::serve_cluster(cluster_port, tls, router, limits, stop).await }
+        let reception = Reception { other: Some(frames(raft.clone())), ..cluster_tls.clone().into() };
+        async move { basalt_api::serve_cluster(cluster_port, reception, router, limits, stop).await }
     });
     Ok(Listeners { cluster_tls, socket })
 }
@@ -116,7 +117,13 @@ async fn keep_current(reception: Reception, cluster: Arc<dyn Cluster>, shutdown:
     }
 }
 
-/// Routes for all traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
+/// The leader's entries and heartbeats.
+fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
+    let serve = Arc::new(move |stream| raft.clone().serve_frames(stream).boxed());
+    OtherProtocol { name: basalt_raft::tls::FRAMES, serve }
+}
+
+/// Routes for all other traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
 /// middleware here finds out which member it is.
 fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
     let telemetry = services.telemetry.clone();

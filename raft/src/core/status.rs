@@ -1,6 +1,7 @@
 //! Status of a core: the leader, the metrics, and whether the cluster has removed this member.
 
-use std::sync::PoisonError;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::port::Standing;
@@ -10,12 +11,27 @@ use tracing::{info, warn};
 
 use super::{Core, Leadership};
 use crate::Options;
+use crate::types::StoredMembership;
 
 impl Core {
-    /// Publishes the leader and updates the metrics. Returns why the engine stopped, or `None` if it was asked to.
-    pub(crate) async fn watch(&self) -> Option<String> {
+    /// Publishes the leader, updates the metrics, and campaigns when the leader is silent. Returns why the engine stopped,
+    /// or `None` if it was asked to.
+    pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
+        let (watcher, candidate) = (Arc::clone(self), Arc::clone(self));
+        // On the engine's thread, because its metrics change several times per commit.
+        let _campaign = self.thread.spawn("raft-campaign", async move { candidate.campaign().await });
+        let watching = self.thread.spawn("raft-status", async move { watcher.follow_engine().await });
+        watching.join().await.unwrap_or_else(|panicked| Some(panicked.to_string()))
+    }
+
+    async fn follow_engine(&self) -> Option<String> {
+        // When the other members stop answering, no value changes, only time passes.
+        let mut tick = tokio::time::interval(self.election_max / 2);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut stopping = pin!(self.stopping.cancelled());
         let mut changes = self.raft.metrics();
         let mut settings = self.published.settings.subscribe();
+        let mut group = None;
         loop {
             {
                 // Borrowed rather than cloned: it changes several times per command, and is not small.
@@ -25,21 +41,23 @@ impl Core {
                     return (!self.stopping.is_cancelled()).then_some(why);
                 }
                 self.publish(&seen);
+                if group.as_ref().is_none_or(|group| !Arc::ptr_eq(group, &seen.membership_config)) {
+                    self.publish_group(group.insert(Arc::clone(&seen.membership_config)));
+                }
             }
             settings.mark_unchanged();
             let view = self.published.view.borrow().clone();
             self.check_removal(&view);
             // All arms are cancel-safe: they only signal a change.
             tokio::select! {
-                () = self.stopping.cancelled() => return None,
+                () = &mut stopping => return None,
                 changed = changes.changed() => if changed.is_err() {
                     return Some("the consensus engine is gone".into());
                 },
                 changed = settings.changed() => if changed.is_err() {
                     return None;
                 },
-                // When the other members stop answering, no value changes, only time passes.
-                () = tokio::time::sleep(self.election_max / 2) => {}
+                _ = tick.tick() => {}
             }
         }
     }
@@ -63,14 +81,17 @@ impl Core {
             *before = now;
             changed
         });
-        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         if changed {
             self.metrics.leader.set(number(seen.current_leader.unwrap_or(0)));
             self.metrics.is_leader.set(i64::from(leads));
         }
         self.metrics.term.set(number(seen.current_term));
         self.metrics.last_log_index.set(number(seen.last_log_index.unwrap_or(0)));
-        let membership = seen.membership_config.membership();
+    }
+
+    fn publish_group(&self, group: &StoredMembership) {
+        let membership = group.membership();
+        self.dialer.learners.store(Arc::new(membership.learner_ids().collect()));
         self.metrics.voters.set(number(membership.voter_ids().count() as u64));
         self.metrics.learners.set(number(membership.learner_ids().count() as u64));
     }
@@ -88,7 +109,8 @@ impl Core {
     }
 
     pub(crate) fn standing(&self, options: &Options, applied: Version) -> Standing {
-        let seen = self.engine_metrics();
+        let metrics = self.raft.metrics();
+        let seen = metrics.borrow_watched();
         // During a change of voters two sets must agree: a member that is not in both does not count yet, or no longer.
         let membership = seen.committed_membership_config.membership();
         let sets = membership.get_joint_config();
@@ -96,7 +118,7 @@ impl Core {
         let (voters, learners): (Vec<u64>, Vec<u64>) = membership.nodes().map(|(id, _)| *id).partition(votes);
         let last_contact = match seen.state.is_leader() {
             true => quorum_age(&seen),
-            false => self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed()),
+            false => self.leader_contact().map(|at| at.elapsed()),
         };
         let silent = last_contact.is_none_or(|age| age > options.election_max);
         Standing {
@@ -120,4 +142,8 @@ fn quorum_age(seen: &crate::types::Metrics) -> Option<Duration> {
         true => Some(Duration::ZERO),
         false => seen.last_quorum_acked.map(|at| at.into_inner().elapsed()),
     }
+}
+
+fn number(n: u64) -> i64 {
+    i64::try_from(n).unwrap_or(i64::MAX)
 }

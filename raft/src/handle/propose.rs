@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::RaftCluster;
 use crate::core::{Core, Refusal};
 use crate::store::log::MAX_COMMAND;
-use crate::transport::client::Purpose;
+use crate::transport::Purpose;
 use crate::transport::proto::{
     NotLeader, ProposeReply, ProposeRequest, ReadIndexRequest, propose_reply, read_index_reply,
 };
@@ -213,7 +213,7 @@ impl RaftCluster {
 
 /// Waits for `call` as long as `leader` leads: a frozen leader would never answer.
 async fn while_leads<T>(core: &Core, leader: u64, limit: Duration, call: impl Future<Output = T>) -> Result<T, String> {
-    let mut seen = core.raft.metrics();
+    let mut seen = core.raft.server_metrics();
     let replaced = async {
         while seen.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
             if seen.changed().await.is_err() {

@@ -3,10 +3,8 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
-use openraft::entry::EntryPayload;
-
 use super::writer::HardState;
-use crate::types::{Entry, LogId};
+use crate::types::{Entry, LogId, entry_bytes};
 
 /// Content of the log.
 #[derive(Debug, Default)]
@@ -28,7 +26,7 @@ impl Content {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        self.bytes += size(&entry);
+        self.bytes += entry_bytes(&entry);
         self.entries.push_back(entry);
     }
 
@@ -41,7 +39,7 @@ impl Content {
         while self.entries.back().is_some_and(|e| after.is_none_or(|a| e.log_id.index() > a))
             && let Some(last) = self.entries.pop_back()
         {
-            self.bytes -= size(&last);
+            self.bytes -= entry_bytes(&last);
         }
     }
 
@@ -49,21 +47,21 @@ impl Content {
         while self.entries.front().is_some_and(|e| e.log_id.index() <= upto.index())
             && let Some(first) = self.entries.pop_front()
         {
-            self.bytes -= size(&first);
+            self.bytes -= entry_bytes(&first);
         }
         self.hard_state.purged = self.hard_state.purged.max(Some(upto));
     }
 
     /// Bytes of the entries after `index`.
     pub(super) fn bytes_after(&self, index: u64) -> u64 {
-        self.entries.iter().rev().take_while(|e| e.log_id.index() > index).map(size).sum()
+        self.entries.iter().rev().take_while(|e| e.log_id.index() > index).map(entry_bytes).sum()
     }
 
     /// The last entry that must go so that the rest has at most `limit` bytes; `None` if all may stay.
     pub(super) fn last_beyond(&self, limit: u64) -> Option<u64> {
         let mut kept = 0;
         let beyond = self.entries.iter().rev().find(|entry| {
-            kept += size(entry);
+            kept += entry_bytes(entry);
             kept > limit
         });
         beyond.map(|entry| entry.log_id.index())
@@ -85,12 +83,4 @@ impl Content {
         let (begin, end) = (clamp(begin), clamp(end));
         self.entries.range(begin.min(end)..end).cloned().collect()
     }
-}
-
-fn size(entry: &Entry) -> u64 {
-    let command = match &entry.payload {
-        EntryPayload::Normal(request) => request.as_bytes().len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
-    (size_of::<Entry>() + command) as u64
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use openraft::storage::{LogState, RaftLogStorage};
@@ -17,14 +17,15 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::content::Content;
+use super::queue::{Op, Queue, Reply};
 use super::replay::{Replayed, replay, segment_numbers};
 use super::reserve;
 use super::segment::{self, Head, Kind};
 use super::spare::{self, Spare};
-use super::writer::{Op, Reply, Writer, open_segment, segment_path};
+use super::writer::{Writer, open_segment, segment_path};
 use crate::Error;
 use crate::metrics::Metrics;
-use crate::types::{Entry, IoFlushed, LogId, TypeConfig, Vote};
+use crate::types::{Entry, IoFlushed, LogId, MAX_BYTES, TypeConfig, Vote, entry_bytes};
 
 /// Handle of the log; clones share it. Implements openraft's log storage.
 #[derive(Debug, Clone)]
@@ -33,8 +34,7 @@ pub(crate) struct Log(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     content: Mutex<Content>,
-    /// Unbounded: a queued entry is in memory anyway, and all other operations wait for their reply.
-    queue: mpsc::Sender<Op>,
+    queue: Arc<Queue>,
     spare: Arc<Spare>,
     metrics: Metrics,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -42,6 +42,7 @@ struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
+        self.queue.close();
         self.spare.stop();
     }
 }
@@ -72,14 +73,14 @@ impl Log {
         reserve::advise(dir);
         let (spare, maker) = Spare::start(dir, length, current.length.saturating_sub(current.offset))
             .map_err(Error::io("start the writer of", dir))?;
-        let (queue, ops) = mpsc::channel();
+        let queue = Arc::<Queue>::default();
+        let ops = Arc::clone(&queue);
         let writer = Writer {
             dir: dir.to_owned(),
             current,
             old: old.into(),
             next_sequence,
             hard_state: content.hard_state.clone(),
-            unwritten_commit: false,
             spare: Arc::clone(&spare),
             metrics: metrics.clone(),
         };
@@ -151,13 +152,9 @@ impl Log {
         self.0.content.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enqueue(&self, op: Op) -> io::Result<()> {
-        self.0.queue.send(op).map_err(|_| io::Error::other("the log is closed"))
-    }
-
     async fn submit(&self, op: impl FnOnce(Reply) -> Op) -> io::Result<()> {
         let (reply, done) = oneshot::channel();
-        self.enqueue(op(reply))?;
+        self.0.queue.push(op(reply))?;
         done.await.unwrap_or_else(|_| Err(io::Error::other("the log is closed")))
     }
 
@@ -173,6 +170,18 @@ impl RaftLogReader<TypeConfig> for Log {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         Ok(self.content().range(&range))
+    }
+
+    /// Entries for one message.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        let mut entries = self.content().range(&(start..end));
+        let mut bytes = 0;
+        let last = entries.iter().position(|entry| {
+            bytes += entry_bytes(entry);
+            bytes >= MAX_BYTES
+        });
+        entries.truncate(last.map_or(usize::MAX, |last| last + 1));
+        Ok(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -203,7 +212,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
             self.content().hard_state.committed = Some(committed);
-            self.enqueue(Op::Committed(committed))?;
+            self.0.queue.set_committed(committed);
         }
         Ok(())
     }
@@ -228,7 +237,7 @@ impl RaftLogStorage<TypeConfig> for Log {
             }
         }
         self.update_entry_count();
-        self.enqueue(Op::Entries { records, last, done })
+        self.0.queue.push(Op::Entries { records, last, done })
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

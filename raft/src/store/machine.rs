@@ -88,7 +88,7 @@ impl Machine {
             prepared: AtomicBool::new(false),
             writing: tokio::sync::Mutex::default(),
         };
-        let mut machine = Machine {
+        let machine = Machine {
             shared: Arc::new(shared),
             applied: meta.last_log_id,
             membership: meta.last_membership,
@@ -131,7 +131,13 @@ impl Machine {
         Ok(self.state.apply(&command).map(|()| Applied { version: Version(index) }))
     }
 
-    fn publish(&mut self) {
+    fn publish(&self) {
+        self.store_view();
+        self.wake_watchers();
+    }
+
+    /// Makes the state visible to readers without waking those who wait for it.
+    fn store_view(&self) {
         let index = self.applied.as_ref().map_or(0, |id| id.index());
         let state = Arc::new(self.state.clone());
         if cfg!(debug_assertions) {
@@ -152,7 +158,14 @@ impl Machine {
             "a command about an instance changed a setting at {index}, and who waits for that is not woken"
         );
         self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
-        self.shared.view.send_replace(StateView::new(Version(index), state));
+        self.shared.view.send_if_modified(|view| {
+            *view = StateView::new(Version(index), state);
+            false
+        });
+    }
+
+    fn wake_watchers(&self) {
+        self.shared.view.send_modify(|_| {});
         self.shared.settings.send_if_modified(|told| std::mem::replace(told, self.settings) != self.settings);
     }
 }
@@ -192,12 +205,16 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let (entry, responder) = next?;
             let outcome = self.apply_entry(entry)?;
             answers.extend(responder.map(|r| (r, outcome)));
+            // A long batch must not hold up heartbeats, which share this thread.
+            tokio::task::consume_budget().await;
         }
-        // Publish before answering: a caller that has its answer must find the change in the view.
-        self.publish();
+        // A caller that has its answer must find the change in the view. Watchers come last: a dozen tasks would otherwise
+        // run before the one that a client waits for.
+        self.store_view();
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
+        self.wake_watchers();
         Ok(())
     }
 

@@ -11,39 +11,18 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use tokio::sync::oneshot;
 use tracing::{debug, error};
 
+use super::queue::{Op, Queue, Reply};
 use super::segment::{self, Head, Kind};
 use super::spare::Spare;
 use crate::metrics::Metrics;
 use crate::types::{IoFlushed, LogId, Vote};
 
-/// How long the committed index may wait for another write to share its sync.
-const COMMITTED_DELAY: Duration = Duration::from_millis(200);
 /// Waiting operations are not added to a commit beyond this size.
 const MAX_COMMIT: usize = 1 << 20;
-
-/// One change of the log.
-pub(crate) enum Op {
-    /// Encoded records; `last` is the greatest index among them.
-    Entries {
-        records: Vec<u8>,
-        last: u64,
-        done: IoFlushed,
-    },
-    Vote(Vote, Reply),
-    Truncate(Option<LogId>, Reply),
-    Purge(LogId, Reply),
-    /// Not worth a sync of its own.
-    Committed(LogId),
-    Stop(Reply),
-}
-
-pub(crate) type Reply = oneshot::Sender<io::Result<()>>;
 
 enum Caller {
     Flushed(IoFlushed),
@@ -93,7 +72,6 @@ pub(crate) struct Writer {
     pub(crate) old: std::collections::VecDeque<FullSegment>,
     pub(crate) next_sequence: u64,
     pub(crate) hard_state: HardState,
-    pub(crate) unwritten_commit: bool,
     pub(crate) spare: Arc<Spare>,
     pub(crate) metrics: Metrics,
 }
@@ -108,25 +86,14 @@ pub(crate) fn open_segment(path: &Path) -> io::Result<File> {
 
 impl Writer {
     /// Runs until it is told to stop, its queue is closed, or a write fails.
-    pub(crate) fn run(mut self, queue: &Receiver<Op>) {
-        loop {
-            let first = match self.unwritten_commit {
-                true => queue.recv_timeout(COMMITTED_DELAY),
-                false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            };
+    pub(crate) fn run(mut self, queue: &Queue) {
+        let _abandoned = Abandon(queue);
+        while let Some(first) = queue.pop() {
             let mut batch = Batch::default();
-            match first {
-                Ok(op) => self.take(op, &mut batch),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => batch.stop = true,
-            }
+            self.take(first, &mut batch);
             while batch.payload.len() < MAX_COMMIT && !batch.stop {
-                let Ok(op) = queue.try_recv() else { break };
+                let Some(op) = queue.try_pop() else { break };
                 self.take(op, &mut batch);
-            }
-            let idle = batch.payload.is_empty() && batch.error.is_none();
-            if idle && batch.done.is_empty() && batch.committed_only && !batch.stop {
-                continue;
             }
             let stop = batch.stop;
             if let Err(failed) = self.commit(batch) {
@@ -165,8 +132,7 @@ impl Writer {
             }
             Op::Committed(committed) => {
                 self.hard_state.committed = Some(committed);
-                self.unwritten_commit = true;
-                batch.committed_only = true;
+                batch.committed = Some(committed);
             }
             Op::Stop(reply) => {
                 batch.stop = true;
@@ -177,9 +143,7 @@ impl Writer {
 
     /// Writes and syncs one frame, then notifies all callers.
     fn commit(&mut self, mut batch: Batch) -> io::Result<()> {
-        if self.unwritten_commit
-            && let Some(committed) = self.hard_state.committed
-        {
+        if let Some(committed) = batch.committed {
             batch.record(Kind::Committed, &committed);
         }
         let written = match batch.error.take() {
@@ -188,7 +152,6 @@ impl Writer {
             None => self.write(&batch),
         };
         if written.is_ok() {
-            self.unwritten_commit = false;
             self.drop_old();
         }
         for caller in batch.done {
@@ -264,13 +227,23 @@ impl Writer {
     }
 }
 
+/// Nobody is left waiting for a writer that has ended, even by a panic.
+struct Abandon<'a>(&'a Queue);
+
+impl Drop for Abandon<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+        while self.0.try_pop().is_some() {}
+    }
+}
+
 #[derive(Default)]
 struct Batch {
     payload: Vec<u8>,
     last: Option<u64>,
     done: Vec<Caller>,
     error: Option<io::Error>,
-    committed_only: bool,
+    committed: Option<LogId>,
     stop: bool,
 }
 
@@ -290,8 +263,8 @@ pub(crate) fn clone_error(error: &io::Error) -> io::Error {
     }
 }
 
-fn refuse_all(queue: &Receiver<Op>, error: &io::Error) {
-    while let Ok(op) = queue.recv() {
+fn refuse_all(queue: &Queue, error: &io::Error) {
+    while let Some(op) = queue.pop() {
         match op {
             Op::Entries { done, .. } => done.io_completed(Err(clone_error(error))),
             Op::Vote(_, reply) | Op::Truncate(_, reply) | Op::Purge(_, reply) => {

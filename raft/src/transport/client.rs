@@ -1,170 +1,40 @@
-//! The calling side: one connection per member and purpose, made on demand; each call has a deadline.
-//!
-//! A peer that hangs delays only its own calls: connections are separate, connecting has a deadline, and HTTP/2 pings
-//! detect a dead one. Addresses come from the replicated state, so a member with a new address is found again.
+//! The calling side: the engine's calls to one member, each with a deadline.
 
-use std::collections::BTreeMap;
 use std::future::Future;
-use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::{NodeId, StateView};
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
-use hyper_util::rt::TokioIo;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::BasicNode;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
-use openraft::raft::StreamAppendResult;
-use rustls::ClientConfig;
-use tokio::net::TcpStream;
-use tokio::sync::watch;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Status};
-use tracing::{debug, warn};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Status;
+use tonic::transport::Channel;
+use tracing::warn;
 
 use super::convert::{decode, encode};
-use super::outage::Outages;
-use super::pipeline::{self, Pipeline, StreamOptions};
+use super::dialer::Dialer;
+use super::link::Link;
+use super::pipeline::Pipeline;
 use super::proto::raft_client::RaftClient;
-use super::proto::{Message, ReadIndexRequest, Reply, SnapshotChunk, SnapshotHead, snapshot_chunk::Part};
-use super::{MAX_MESSAGE, REMOVED};
-use crate::pki;
+use super::proto::{Reply, SnapshotChunk, SnapshotHead, snapshot_chunk::Part};
+use super::{Progress, Purpose};
 use crate::store::{Snapshot, SnapshotFile};
 use crate::types::{
     AppendRequest, AppendResponse, RpcError, SnapshotResponse, TransferRequest, TransferResponse, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
 
-const CONNECT: Duration = Duration::from_secs(1);
-const PING: Duration = Duration::from_secs(2);
 const CHUNK: usize = 256 << 10;
 /// Entries may be many, and the peer's disk slow: the engine's own deadline is for small messages.
 const APPEND: Duration = Duration::from_secs(1);
 const SNAPSHOT: Duration = Duration::from_secs(120);
 
-/// Purpose of a connection: calls that could delay each other use separate ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Purpose {
-    Replication,
-    Heartbeat,
-    Snapshot,
-    Proposal,
-}
-
-/// Connects to members.
-#[derive(Debug)]
-pub(crate) struct Dialer {
-    me: NodeId,
-    view: watch::Receiver<StateView>,
-    tls: Arc<ClientConfig>,
-    channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
-    outages: Outages,
-    removed: watch::Sender<bool>,
-}
-
-impl Dialer {
-    pub(crate) fn new(
-        me: NodeId,
-        view: watch::Receiver<StateView>,
-        tls: Arc<ClientConfig>,
-        removed: watch::Sender<bool>,
-    ) -> Self {
-        let mut tls = ClientConfig::clone(&tls);
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        Dialer { me, view, tls: Arc::new(tls), channels: Mutex::default(), outages: Outages::default(), removed }
-    }
-
-    /// A client for member `id`; `known` is its address if the state does not have one yet.
-    pub(crate) fn client(&self, id: u64, known: &str, purpose: Purpose) -> Result<RaftClient<Channel>, Status> {
-        let announced = self.view.borrow().members.get(&NodeId(id)).map(|m| m.announced.cluster_address.clone());
-        let address = announced.filter(|a| !a.is_empty()).unwrap_or_else(|| known.to_owned());
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let channel = match channels.get(&(id, purpose)) {
-            Some((at, channel)) if *at == address => channel.clone(),
-            Some(_) | None => {
-                let channel = self.connect(id, address.clone())?;
-                channels.insert((id, purpose), (address, channel.clone()));
-                channel
-            }
-        };
-        Ok(RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
-    }
-
-    /// A channel that connects on first use, and again after a failure.
-    fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
-        let name = pki::node_server_name(NodeId(id));
-        let host = name.to_str().into_owned();
-        let tls = TlsConnector::from(Arc::clone(&self.tls));
-        let connector = tower::service_fn(move |_: Uri| {
-            let (address, name, tls) = (address.clone(), name.clone(), tls.clone());
-            async move {
-                // In a task of its own: the call that needs the connection may time out before it is up. The next call
-                // must find it further on, or a slow machine would never connect.
-                let connecting = basalt_runtime::spawn("raft-connect", async move {
-                    let connected = timeout(CONNECT, async {
-                        let tcp = TcpStream::connect(&address).await?;
-                        tcp.set_nodelay(true)?;
-                        tls.connect(name, tcp).await
-                    });
-                    let late = || format!("no connection to {address} within {CONNECT:?}");
-                    connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late()))?
-                });
-                let stream = connecting.join().await.map_err(io::Error::other)??;
-                Ok::<_, io::Error>(TokioIo::new(stream))
-            }
-        });
-        // tonic expects this scheme of a connector that does TLS itself.
-        let endpoint = Endpoint::from_shared(format!("http://{host}"))
-            .map_err(|e| Status::internal(e.to_string()))?
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PING)
-            .keep_alive_while_idle(true);
-        Ok(endpoint.connect_with_connector_lazy(connector))
-    }
-
-    /// Opens the connections for vote requests before they are needed.
-    pub(crate) async fn preconnect(&self, voters: impl Iterator<Item = (u64, String)>) {
-        let calls = voters.filter(|(id, _)| *id != self.me.0).map(|(id, address)| async move {
-            let mut client = self.client(id, &address, Purpose::Heartbeat)?;
-            // Any call would do; a member that does not lead refuses this one at once.
-            let answer = client.read_index(ReadIndexRequest { from: self.me.0 }).await.map(drop);
-            self.record(id, Purpose::Heartbeat, answer.as_ref().copied());
-            answer
-        });
-        // Members that cannot be reached now are tried again in the next round, and by the vote itself.
-        let _ = timeout(CONNECT, futures_util::future::join_all(calls)).await;
-    }
-
-    fn message(&self, to: u64, body: Bytes) -> Message {
-        Message { from: self.me.0, to, body }
-    }
-
-    /// Records the outcome of one of the calls that are made all the time.
-    fn record(&self, target: u64, purpose: Purpose, outcome: Result<(), &Status>) {
-        if let Err(status) = outcome {
-            self.note(target, status);
-        }
-        self.outages.record(target, purpose, outcome);
-    }
-
-    /// Logs a failed call. One kind of refusal concerns more than the call: this member was removed.
-    pub(crate) fn note(&self, target: u64, status: &Status) {
-        if status.code() == Code::PermissionDenied && status.metadata().contains_key(REMOVED) {
-            let first = !self.removed.send_replace(true);
-            if first {
-                warn!(by = target, "this member was removed from the cluster: empty the state folder to join again");
-            }
-        }
-        debug!(target, code = ?status.code(), message = status.message(), "a call failed");
-    }
-}
+/// A member's answers to a stream of requests.
+type Answers<'s> = BoxStream<'s, Result<Progress, RpcError>>;
 
 /// Creates the engine's connections.
 #[derive(Debug, Clone)]
@@ -177,7 +47,7 @@ impl NetworkFactory {
             target,
             address: node.addr.clone(),
             purpose,
-            sequential: Arc::default(),
+            link: Link::default().into(),
         }
     }
 }
@@ -199,14 +69,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 }
 
 /// The engine's connection to one member.
-#[derive(Debug)]
 pub(crate) struct PeerNetwork {
     dialer: Arc<Dialer>,
     target: u64,
     address: String,
     purpose: Purpose,
-    /// Whether the member runs a version that answers one message at a time.
-    sequential: Arc<AtomicBool>,
+    /// Never locked: the engine wants this type to be `Sync`, and a future is not.
+    link: tokio::sync::Mutex<Link>,
 }
 
 impl PeerNetwork {
@@ -224,8 +93,50 @@ impl PeerNetwork {
         let late = || Err(Status::deadline_exceeded(format!("no answer within {limit:?}")));
         let ended = timeout(limit, call).await.unwrap_or_else(|_| late());
         self.dialer.record(self.target, purpose, ended.as_ref().map(|_| ()));
-        ended.map_err(|status| Unreachable::from_string(format!("{}: {}", status.code(), status.message())))
+        ended.map_err(|status| unreachable(&status))
     }
+
+    /// Sends `requests`, and returns the answers. They end after the first that is not progress.
+    async fn replicate<S>(&mut self, mut requests: S, option: RPCOption) -> Answers<'_>
+    where
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
+    {
+        // The engine delays its next request after a failure: do not connect before there is one.
+        let Some(first) = requests.next().await else { return Box::pin(stream::empty()) };
+        let opened = self.link.get_mut().open(|| self.dialer.frames(self.target, &self.address)).await;
+        if let Link::Grpc(until) = *self.link.get_mut() {
+            return self.one_by_one(stream::iter([first]).chain(requests), until, option).await;
+        }
+        let (dialer, target, purpose) = (&*self.dialer, self.target, self.purpose);
+        let pipeline = opened.and_then(|()| match self.link.get_mut() {
+            Link::Open(connection) => Pipeline::start((dialer, target), connection, first, requests),
+            Link::Closed | Link::Connecting(_) | Link::Grpc(_) => Err(Status::unavailable("not connected")),
+        });
+        Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {
+            let (answer, rest) = match pipeline? {
+                Ok(mut pipeline) => (pipeline.next().await.transpose()?, Some(Ok(pipeline))),
+                Err(status) => (Err(status), None),
+            };
+            dialer.record(target, purpose, answer.as_ref().map(drop));
+            // After a conflict, a higher vote or a failure, the engine begins a new stream.
+            let rest = rest.filter(|_| matches!(answer, Ok(Ok(_))));
+            Some((answer.map_err(|status| RPCError::Unreachable(unreachable(&status))), rest))
+        }))
+    }
+
+    /// Sends each request as a gRPC call, to a member of an earlier version. At `until` the answers end, and the engine
+    /// begins a new stream with what is unanswered.
+    async fn one_by_one<S>(&mut self, requests: S, until: Instant, option: RPCOption) -> Answers<'_>
+    where
+        S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
+    {
+        let answers = stream_append_sequential(self, requests.take_until(Box::pin(sleep_until(until))), option).await;
+        answers.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])))
+    }
+}
+
+fn unreachable(status: &Status) -> Unreachable<TypeConfig> {
+    Unreachable::from_string(format!("{}: {}", status.code(), status.message()))
 }
 
 macro_rules! unary {
@@ -248,33 +159,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         unary!(self, limit, self.purpose, append, rpc)
     }
 
-    fn stream_append<'s, S>(
-        &'s mut self,
-        mut input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Result<Answers<'s>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        // A heartbeat is a single message.
-        if self.purpose != Purpose::Replication || self.sequential.load(Ordering::Relaxed) {
-            return stream_append_sequential(self, input, option);
-        }
-        let (dialer, target, sequential) = (Arc::clone(&self.dialer), self.target, Arc::clone(&self.sequential));
-        let note = move |outcome: Result<(), &Status>| {
-            let unknown = outcome.is_err_and(|status| status.code() == Code::Unimplemented);
-            sequential.fetch_or(unknown, Ordering::Relaxed);
-            dialer.record(target, Purpose::Replication, outcome);
-        };
-        let options =
-            StreamOptions { from: self.dialer.me.0, to: target, reply_timeout: APPEND.max(option.soft_ttl()) };
-        let open = async move {
-            // The engine delays its next request after a failure: do not connect before there is one.
-            let Some(first) = input.next().await else { return Ok(None) };
-            Pipeline::open(self.client(self.purpose)?, &first, input, options).await.map(Some)
-        };
-        let progress: BoxStream<'s, _> = Box::pin(pipeline::progress(open, note));
-        Box::pin(std::future::ready(Ok(progress)))
+        // All waiting happens in the stream: the engine can cancel that, but not this future.
+        let answers: Answers<'s> = Box::pin(stream::once(self.replicate(input, option)).flatten());
+        Box::pin(std::future::ready(Ok(answers)))
     }
 
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
@@ -317,7 +208,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 }
 
 fn chunks(head: SnapshotHead, file: SnapshotFile) -> impl Stream<Item = SnapshotChunk> + Send + 'static {
-    use futures_util::stream;
     let head = SnapshotChunk { part: Some(Part::Head(head)) };
     let data = stream::unfold((file, 0u64), |(file, offset)| async move {
         let reader = file.clone();

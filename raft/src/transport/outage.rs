@@ -10,7 +10,7 @@ use basalt_runtime::chain;
 use tonic::{Code, Status};
 use tracing::{info, warn};
 
-use super::client::Purpose;
+use super::Purpose;
 
 /// A restart of the other member takes less, and is not worth a line.
 const GRACE: Duration = Duration::from_secs(1);

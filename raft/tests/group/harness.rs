@@ -98,15 +98,29 @@ impl Node {
     pub async fn listen(&mut self) {
         let identity = self.cluster.identity().unwrap();
         let listener = TcpListener::bind(self.address).await.unwrap();
-        self.listening = Some(serve(listener, &identity, self.cluster.service()));
+        self.listening = Some(serve(listener, &identity, &self.cluster));
     }
 
-    /// Stops the member as if its program had ended.
-    pub async fn stop(&mut self) {
+    /// Serves the cluster port as the versions without frames do.
+    pub async fn listen_without_frames(&mut self) {
+        self.stop_listening().await;
+        let mut config = rustls::ServerConfig::clone(&tls::server_config(&self.cluster.identity().unwrap()).unwrap());
+        config.alpn_protocols.retain(|protocol| protocol != tls::FRAMES);
+        let listener = TcpListener::bind(self.address).await.unwrap();
+        self.listening = Some(serve_with(listener, Arc::new(config), Arc::clone(&self.cluster)));
+    }
+
+    /// Closes the cluster port and its connections. This member can still call others.
+    pub async fn stop_listening(&mut self) {
         if let Some((stop, task)) = self.listening.take() {
             stop.cancel();
             task.await.unwrap();
         }
+    }
+
+    /// Stops the member as if its program had ended.
+    pub async fn stop(&mut self) {
+        self.stop_listening().await;
         self.cluster.shutdown().await;
     }
 
@@ -148,9 +162,17 @@ pub async fn free_address() -> SocketAddr {
 pub fn serve(
     listener: TcpListener,
     identity: &NodeIdentity,
-    service: axum::Router,
+    cluster: &Arc<RaftCluster>,
 ) -> (CancellationToken, JoinHandle<()>) {
-    let acceptor = tokio_rustls::TlsAcceptor::from(tls::server_config(identity).unwrap());
+    serve_with(listener, tls::server_config(identity).unwrap(), Arc::clone(cluster))
+}
+
+fn serve_with(
+    listener: TcpListener,
+    config: Arc<rustls::ServerConfig>,
+    cluster: Arc<RaftCluster>,
+) -> (CancellationToken, JoinHandle<()>) {
+    let acceptor = tokio_rustls::TlsAcceptor::from(config);
     let stop = CancellationToken::new();
     let stopping = stop.clone();
     let task = tokio::spawn(async move {
@@ -160,12 +182,15 @@ pub fn serve(
                 () = stopping.cancelled() => break,
                 accepted = listener.accept() => accepted.unwrap().0,
             };
-            let (acceptor, service) = (acceptor.clone(), service.clone());
+            let (acceptor, cluster) = (acceptor.clone(), Arc::clone(&cluster));
             connections.spawn(async move {
                 stream.set_nodelay(true).unwrap();
                 let Ok(tls) = acceptor.accept(stream).await else { return };
+                if tls.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
+                    return cluster.serve_frames(tls).await;
+                }
                 let peer = tls::peer_fingerprint(tls.get_ref().1.peer_certificates()).unwrap();
-                let service = service.layer(axum::Extension(PeerCertificate(peer)));
+                let service = cluster.service().layer(axum::Extension(PeerCertificate(peer)));
                 let service = hyper_util::service::TowerToHyperService::new(service);
                 let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                 let _ = builder.serve_connection(TokioIo::new(tls), service).await;

@@ -255,25 +255,25 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
     let mut current = replayed.current;
     // A file that is not writable stands for a broken disk.
     current.file = File::open(segment_path(dir.path(), 1)).unwrap();
-    let (queue, ops) = mpsc::channel();
+    let queue = Arc::<Queue>::default();
+    let ops = Arc::clone(&queue);
     let writer = Writer {
         dir: dir.path().to_owned(),
         current,
         old: VecDeque::new(),
         next_sequence: replayed.next_sequence,
         hard_state: HardState::default(),
-        unwritten_commit: false,
         spare: Arc::clone(&spare),
         metrics: metrics(),
     };
     let thread = std::thread::spawn(move || writer.run(&ops));
     for _ in 0..2 {
         let (reply, answer) = oneshot::channel();
-        queue.send(Op::Vote(Vote::new(1, 1), reply)).unwrap();
+        queue.push(Op::Vote(Vote::new(1, 1), reply)).unwrap();
         answer.await.unwrap().unwrap_err();
     }
     assert!(spare.broken().is_some() && spare.admit().is_err() && !spare.out_of_space());
-    drop(queue);
+    queue.close();
     thread.join().unwrap();
     spare.stop();
     maker.join().unwrap();

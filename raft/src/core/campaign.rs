@@ -1,0 +1,55 @@
+//! Starts an election as soon as the lease of a silent leader has ended.
+//!
+//! The engine waits for the lease and then for a random time of about the same length, so that voters do not campaign at
+//! once. Taking turns in the order of their ids does that in a tenth of the time. Each voter has one turn; if none wins,
+//! the engine's own timer takes over. A turn begins with a pre-vote, which members that still hear the leader refuse.
+
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Core;
+
+/// The other voters may have heard the leader slightly later, and refuse until their own lease has ended.
+const FIRST_TURN: Duration = Duration::from_millis(10);
+/// Longer than a pre-vote and the request for the vote take to arrive.
+const TURN: Duration = Duration::from_millis(40);
+
+impl Core {
+    /// Runs until it is dropped.
+    pub(super) async fn campaign(&self) {
+        let mut tried = None;
+        loop {
+            let contact = self.leader_contact();
+            let (Some(heard), Some(turn)) = (contact.filter(|_| contact != tried), self.turn()) else {
+                sleep(self.election_max).await;
+                continue;
+            };
+            let due = Instant::from_std(heard) + self.election_max + FIRST_TURN + TURN * turn;
+            sleep_until(due).await;
+            if due.elapsed() > TURN {
+                // It is this member that was not running. The leader's messages may be waiting to be read.
+                sleep(self.election_max / 2).await;
+            }
+            if self.leader_contact() == contact && self.turn().is_some() {
+                tried = contact;
+                // An engine that has stopped is reported by `watch`.
+                let _ = self.raft.trigger().elect(true).await;
+            }
+        }
+    }
+
+    /// How many voters campaign before this one. `None` if it has no turn: it leads, does not vote, or has already voted
+    /// for a successor.
+    fn turn(&self) -> Option<u32> {
+        if *self.published.removed.borrow() {
+            return None;
+        }
+        let metrics = self.raft.metrics();
+        let seen = metrics.borrow_watched();
+        let leader = seen.current_leader?;
+        let followers = seen.membership_config.membership().voter_ids().filter(|id| *id != leader);
+        followers.zip(0..).find_map(|(id, turn)| (id == seen.id).then_some(turn))
+    }
+}

@@ -1,0 +1,52 @@
+//! The thread of the consensus engine.
+//!
+//! A commit passes through half a dozen tasks. On one thread they wake each other without a system call, and a member
+//! whose other threads are busy still sends and answers heartbeats in time.
+
+use std::io;
+
+use basalt_runtime::Task;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tracing::debug;
+
+/// Ahead of guests and host commands, which run at 0: the other members replace a leader that cannot get a processor.
+const NICE: i32 = -10;
+
+/// A runtime on a thread of its own. Dropping this ends the thread and its tasks.
+#[derive(Debug)]
+pub(crate) struct EngineThread {
+    handle: Handle,
+    _alive: oneshot::Sender<()>,
+}
+
+impl EngineThread {
+    pub(crate) async fn start() -> io::Result<Self> {
+        let (alive, dropped) = oneshot::channel::<()>();
+        let (started, handle) = oneshot::channel();
+        std::thread::Builder::new().name("raft-engine".into()).spawn(move || {
+            // On Linux this is the priority of the calling thread, not of the process (setpriority(2)).
+            if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+                debug!(%error, "the consensus engine runs at normal priority");
+            }
+            match Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    drop(started.send(Ok(runtime.handle().clone())));
+                    // Nothing is ever sent: this ends when the sender is dropped.
+                    let _ = runtime.block_on(dropped);
+                }
+                Err(error) => drop(started.send(Err(error))),
+            }
+        })?;
+        Ok(EngineThread { handle: handle.await.map_err(io::Error::other)??, _alive: alive })
+    }
+
+    /// Starts a task on this thread. The tasks and sockets that it creates belong to this thread too.
+    pub(crate) fn spawn<F>(&self, name: &'static str, work: F) -> Task<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let _inside = self.handle.enter();
+        basalt_runtime::spawn(name, work)
+    }
+}

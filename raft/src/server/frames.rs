@@ -1,0 +1,107 @@
+//! The follower's side of a connection that speaks [`crate::transport::frames`].
+
+use std::io;
+use std::os::fd::AsFd;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tracing::debug;
+
+use super::{Service, append_request, stopped};
+use crate::core::Core;
+use crate::handle::RaftCluster;
+use crate::tls::peer_fingerprint;
+use crate::transport::convert::encode;
+use crate::transport::frames::Frames;
+use crate::transport::proto::{FrameReply, Message, Refusal, frame_reply::Outcome};
+use crate::transport::{PeerCertificate, WINDOW, removed};
+
+/// How long the caller has to read its last answer.
+const LINGER: Duration = Duration::from_secs(2);
+
+impl RaftCluster {
+    /// Serves a connection of the cluster port whose handshake chose [`crate::tls::FRAMES`], until it ends or this member
+    /// stops.
+    pub async fn serve_frames(self: Arc<Self>, stream: TlsStream<TcpStream>) {
+        let core = match self.core() {
+            Ok(core) => core,
+            Err(refusal) => {
+                if let Ok(frames) = Frames::new(stream.into()) {
+                    close(frames, Some(Status::failed_precondition(refusal.to_string()))).await;
+                }
+                return;
+            }
+        };
+        let serving = core.thread.spawn("raft-frames", serve(Service(self), Arc::clone(&core), stream));
+        // Dropping the task closes the connection.
+        if let Some(ended) = core.stopping.run_until_cancelled(serving.join()).await
+            && let Err(error) = ended.map_err(io::Error::other).and_then(|ended| ended)
+        {
+            debug!(%error, "a connection of the leader cannot be served");
+        }
+    }
+}
+
+async fn serve(service: Service, core: Arc<Core>, mut stream: TlsStream<TcpStream>) -> io::Result<()> {
+    let (socket, session) = stream.get_mut();
+    let certificate = peer_fingerprint(session.peer_certificates()).map(PeerCertificate);
+    // A socket wakes the runtime that registered it. A duplicate is registered with this thread's.
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    let mut frames = Frames::new(stream.into())?;
+    let refusal = answer(&service, &core, certificate.as_ref(), &mut frames).await.err();
+    close(frames, refusal).await;
+    Ok(())
+}
+
+/// Has the engine answer messages until it rejects one. An error is the answer to the first message that did not reach it.
+async fn answer(
+    service: &Service,
+    core: &Core,
+    certificate: Option<&PeerCertificate>,
+    frames: &mut Frames,
+) -> Result<(), Status> {
+    let (requests, queue) = mpsc::channel(WINDOW);
+    let mut answers = pin!(core.raft.stream_append(ReceiverStream::new(queue)));
+    // Replaced by the refusal, which ends the engine's answers after those that are due.
+    let mut requests = Ok(requests);
+    loop {
+        // Both arms are cancel-safe.
+        tokio::select! {
+            biased;
+            answer = answers.next() => {
+                let Some(answer) = answer else { return requests.map(drop) };
+                let progress = answer.map_err(stopped)?;
+                if !matches!(progress, Err(openraft::raft::StreamAppendError::HigherVote(_))) {
+                    core.record_leader_contact();
+                }
+                frames.queue(&FrameReply { outcome: Some(Outcome::Progress(encode(&progress)?)) })?;
+            }
+            message = frames.receive::<Message>(), if requests.is_ok() => {
+                requests = requests.and_then(|requests| {
+                    let (_, message) = service.checked(certificate, message?)?;
+                    let too_many = |_| Status::resource_exhausted(format!("more than {WINDOW} messages are unanswered"));
+                    requests.try_send(append_request(core, &message)?).map_err(too_many)?;
+                    Ok(requests)
+                });
+            }
+        }
+    }
+}
+
+async fn close(mut frames: Frames, refusal: Option<Status>) {
+    if let Some(status) = refusal {
+        let (code, message) = (status.code().into(), status.message().to_owned());
+        let refusal = Refusal { code, message, removed: removed::is_refusal(&status) };
+        // If that fails, the caller sees the connection end.
+        let _ = frames.queue(&FrameReply { outcome: Some(Outcome::Refused(refusal)) });
+    }
+    let _ = timeout(LINGER, frames.close()).await;
+}

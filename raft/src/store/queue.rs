@@ -1,0 +1,113 @@
+//! The queue from the log to its writer.
+//!
+//! The committed index changes with every commit and is not worth waking the writer. It waits here for the next
+//! operation, or until the writer finds it on its timer. It never overtakes an operation, so the log on disk has every
+//! entry that it calls committed.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::types::{IoFlushed, LogId, Vote};
+
+/// How long the committed index may wait for another write to share its sync.
+const COMMITTED_DELAY: Duration = Duration::from_millis(200);
+
+/// One change of the log.
+pub(crate) enum Op {
+    /// Encoded records; `last` is the greatest index among them.
+    Entries {
+        records: Vec<u8>,
+        last: u64,
+        done: IoFlushed,
+    },
+    Vote(Vote, Reply),
+    Truncate(Option<LogId>, Reply),
+    Purge(LogId, Reply),
+    Committed(LogId),
+    Stop(Reply),
+}
+
+pub(crate) type Reply = oneshot::Sender<io::Result<()>>;
+
+/// Unbounded: a queued entry is in memory anyway, and all other operations wait for their reply.
+#[derive(Default)]
+pub(crate) struct Queue {
+    state: Mutex<State>,
+    wake: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    ops: VecDeque<Op>,
+    /// Follows all of `ops`.
+    committed: Option<LogId>,
+    /// The writer waits without a timer.
+    asleep: bool,
+    closed: bool,
+}
+
+impl Queue {
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Only a failed memory allocation can panic while the lock is held.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn push(&self, op: Op) -> io::Result<()> {
+        let mut state = self.state();
+        if state.closed {
+            return Err(io::Error::other("the log is closed"));
+        }
+        let committed = state.committed.take();
+        state.ops.extend(committed.map(Op::Committed).into_iter().chain([op]));
+        drop(state);
+        self.wake.notify_one();
+        Ok(())
+    }
+
+    pub(crate) fn set_committed(&self, committed: LogId) {
+        let mut state = self.state();
+        state.committed = Some(committed);
+        if state.asleep {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Refuses further operations; those that are queued can still be taken.
+    pub(crate) fn close(&self) {
+        self.state().closed = true;
+        self.wake.notify_one();
+    }
+
+    /// Takes the next operation if there is one.
+    pub(crate) fn try_pop(&self) -> Option<Op> {
+        self.state().ops.pop_front()
+    }
+
+    /// Waits for the next operation; `None` once the queue is closed and empty.
+    pub(crate) fn pop(&self) -> Option<Op> {
+        let mut state = self.state();
+        loop {
+            let idle = |state: &mut State| state.ops.is_empty() && !state.closed;
+            state =
+                self.wake.wait_timeout_while(state, COMMITTED_DELAY, idle).unwrap_or_else(PoisonError::into_inner).0;
+            let next = state.ops.pop_front().or_else(|| state.committed.take().map(Op::Committed));
+            if next.is_some() || state.closed {
+                return next;
+            }
+            state.asleep = true;
+            let nothing = |state: &mut State| idle(state) && state.committed.is_none();
+            state = self.wake.wait_while(state, nothing).unwrap_or_else(PoisonError::into_inner);
+            state.asleep = false;
+        }
+    }
+}
+
+impl std::fmt::Debug for Queue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Queue({} operations)", self.state().ops.len())
+    }
+}

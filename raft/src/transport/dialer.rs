@@ -1,0 +1,197 @@
+//! Connections to the other members: one per member and purpose, made on demand.
+//!
+//! A peer that hangs delays only its own calls: connections are separate, connecting has a deadline, and HTTP/2 pings
+//! detect a dead one. Addresses come from the replicated state, so a member with a new address is found again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use basalt_model::{NodeId, StateView};
+use bytes::Bytes;
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint, Uri};
+use tracing::{debug, warn};
+
+use super::frames::Frames;
+use super::link::Connecting;
+use super::outage::Outages;
+use super::proto::raft_client::RaftClient;
+use super::proto::{Message, ReadIndexRequest};
+use super::{MAX_MESSAGE, Purpose, removed};
+use crate::{pki, tls};
+
+const CONNECT: Duration = Duration::from_secs(1);
+const PING: Duration = Duration::from_secs(2);
+/// How long a member is sent everything at once after it has asked for something. A commit takes less.
+const WAITING: Duration = Duration::from_millis(20);
+
+/// Connects to members.
+#[derive(Debug)]
+pub(crate) struct Dialer {
+    pub(super) me: NodeId,
+    view: watch::Receiver<StateView>,
+    /// TLS settings that offer only gRPC, and those that prefer frames.
+    grpc: Arc<ClientConfig>,
+    frames: Arc<ClientConfig>,
+    channels: Mutex<BTreeMap<(u64, Purpose), (String, Channel)>>,
+    outages: Outages,
+    /// Until when a caller on a member waits for what the leader sends.
+    waiting: Mutex<BTreeMap<u64, watch::Sender<Instant>>>,
+    /// Members without a vote.
+    pub(crate) learners: ArcSwap<BTreeSet<u64>>,
+    removed: watch::Sender<bool>,
+}
+
+impl Dialer {
+    pub(crate) fn new(
+        me: NodeId,
+        view: watch::Receiver<StateView>,
+        tls: &ClientConfig,
+        removed: watch::Sender<bool>,
+    ) -> Self {
+        let offering = |protocols: &[&[u8]]| {
+            let mut tls = ClientConfig::clone(tls);
+            tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+            Arc::new(tls)
+        };
+        Dialer {
+            me,
+            view,
+            grpc: offering(&[b"h2"]),
+            // An earlier version would end the handshake if it knew none of the protocols.
+            frames: offering(&[tls::FRAMES, b"h2"]),
+            channels: Mutex::default(),
+            outages: Outages::default(),
+            waiting: Mutex::default(),
+            learners: ArcSwap::default(),
+            removed,
+        }
+    }
+
+    /// The address of member `id`; `known` if the state does not have one yet.
+    fn address(&self, id: u64, known: &str) -> String {
+        let announced = self.view.borrow().members.get(&NodeId(id)).map(|m| m.announced.cluster_address.clone());
+        announced.filter(|a| !a.is_empty()).unwrap_or_else(|| known.to_owned())
+    }
+
+    /// Opens a connection for frames to member `id`.
+    pub(super) fn frames(&self, id: u64, known: &str) -> Connecting {
+        let connecting = dial(TlsConnector::from(Arc::clone(&self.frames)), id, self.address(id, known));
+        Box::pin(async move {
+            let failed = |error: io::Error| Status::unavailable(error.to_string());
+            let stream = connecting.await.map_err(failed)?;
+            match stream.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
+                true => Frames::new(stream.into()).map(Some).map_err(failed),
+                false => Ok(None),
+            }
+        })
+    }
+
+    /// Has everything sent to member `id` without delay for a moment, because a caller there waits for it.
+    pub(crate) fn hurry(&self, id: u64) {
+        if let Some(waiting) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).get(&id) {
+            waiting.send_replace(Instant::now() + WAITING);
+        }
+    }
+
+    /// Until when a caller on member `id` waits.
+    pub(super) fn waiting(&self, id: u64) -> watch::Receiver<Instant> {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.entry(id).or_insert_with(|| watch::Sender::new(Instant::now())).subscribe()
+    }
+
+    /// A client for member `id`; `known` is its address if the state does not have one yet.
+    pub(crate) fn client(&self, id: u64, known: &str, purpose: Purpose) -> Result<RaftClient<Channel>, Status> {
+        let address = self.address(id, known);
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channel = match channels.get(&(id, purpose)) {
+            Some((at, channel)) if *at == address => channel.clone(),
+            Some(_) | None => {
+                let channel = self.connect(id, address.clone())?;
+                channels.insert((id, purpose), (address, channel.clone()));
+                channel
+            }
+        };
+        Ok(RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+    }
+
+    /// A channel that connects on first use, and again after a failure.
+    fn connect(&self, id: u64, address: String) -> Result<Channel, Status> {
+        let host = pki::node_server_name(NodeId(id)).to_str().into_owned();
+        let tls = TlsConnector::from(Arc::clone(&self.grpc));
+        let connector = tower::service_fn(move |_: Uri| {
+            let connecting = dial(tls.clone(), id, address.clone());
+            async move {
+                // In a task of its own: the call that needs the connection may time out before it is up. The next call
+                // must find it further on, or a slow machine would never connect.
+                let connecting = basalt_runtime::spawn("raft-connect", connecting);
+                let stream = connecting.join().await.map_err(io::Error::other)??;
+                Ok::<_, io::Error>(TokioIo::new(stream))
+            }
+        });
+        // tonic expects this scheme of a connector that does TLS itself.
+        let endpoint = Endpoint::from_shared(format!("http://{host}"))
+            .map_err(|e| Status::internal(e.to_string()))?
+            .http2_keep_alive_interval(PING)
+            .keep_alive_timeout(PING)
+            .keep_alive_while_idle(true);
+        Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    /// Opens the connections for vote requests before they are needed.
+    pub(crate) async fn preconnect(&self, voters: impl Iterator<Item = (u64, String)>) {
+        let calls = voters.filter(|(id, _)| *id != self.me.0).map(|(id, address)| async move {
+            let mut client = self.client(id, &address, Purpose::Heartbeat)?;
+            // Any call would do; a member that does not lead refuses this one at once.
+            let answer = client.read_index(ReadIndexRequest { from: self.me.0 }).await.map(drop);
+            self.record(id, Purpose::Heartbeat, answer.as_ref().copied());
+            answer
+        });
+        // Members that cannot be reached now are tried again in the next round, and by the vote itself.
+        let _ = timeout(CONNECT, futures_util::future::join_all(calls)).await;
+    }
+
+    pub(super) fn message(&self, to: u64, body: Bytes) -> Message {
+        Message { from: self.me.0, to, body }
+    }
+
+    /// Records the outcome of one of the calls that are made all the time.
+    pub(super) fn record(&self, target: u64, purpose: Purpose, outcome: Result<(), &Status>) {
+        if let Err(status) = outcome {
+            self.note(target, status);
+        }
+        self.outages.record(target, purpose, outcome);
+    }
+
+    /// Logs a failed call. One kind of refusal concerns more than the call: this member was removed.
+    pub(crate) fn note(&self, target: u64, status: &Status) {
+        if removed::is_refusal(status) {
+            let first = !self.removed.send_replace(true);
+            if first {
+                warn!(by = target, "this member was removed from the cluster: empty the state folder to join again");
+            }
+        }
+        debug!(target, code = ?status.code(), message = status.message(), "a call failed");
+    }
+}
+
+/// Opens a TLS connection to member `id`.
+async fn dial(tls: TlsConnector, id: u64, address: String) -> io::Result<TlsStream<TcpStream>> {
+    let connected = timeout(CONNECT, async {
+        let tcp = TcpStream::connect(&address).await?;
+        tcp.set_nodelay(true)?;
+        tls.connect(pki::node_server_name(NodeId(id)), tcp).await
+    });
+    let late = || format!("no connection to {address} within {CONNECT:?}");
+    connected.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, late()))?
+}

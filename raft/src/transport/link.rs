@@ -1,0 +1,113 @@
+//! The leader's connection to one member for entries or for heartbeats. It outlives the engine's calls, which may be
+//! dropped at any moment.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Status};
+
+use super::convert::decode;
+use super::frames::Frames;
+use super::proto::{FrameReply, Message, frame_reply::Outcome};
+use super::{Progress, removed};
+
+/// Time limit for the next answer while one is due: entries may be many, and the member's disk slow.
+const REPLY: Duration = Duration::from_secs(2);
+/// How long a member without frames is called by gRPC before it is asked again: it may have been upgraded.
+const ASK_AGAIN: Duration = Duration::from_secs(30);
+
+/// Connects; `None` if the member runs a version without frames.
+pub(super) type Connecting = BoxFuture<'static, Result<Option<Frames>, Status>>;
+
+#[derive(Default)]
+pub(super) enum Link {
+    #[default]
+    Closed,
+    /// Kept across calls: a heartbeat may time out sooner than a slow machine connects.
+    Connecting(Connecting),
+    Open(Box<Connection>),
+    /// The member only speaks gRPC; valid until this time.
+    Grpc(Instant),
+}
+
+impl Link {
+    /// Connects unless that is done; afterwards it is `Open` or `Grpc`. Cancel-safe.
+    pub(super) async fn open(&mut self, connect: impl FnOnce() -> Connecting) -> Result<(), Status> {
+        match self {
+            Link::Open(connection) if connection.usable => return Ok(()),
+            Link::Grpc(until) if Instant::now() < *until => return Ok(()),
+            Link::Connecting(_) => {}
+            Link::Closed | Link::Open(_) | Link::Grpc(_) => *self = Link::Connecting(connect()),
+        }
+        if let Link::Connecting(connecting) = self {
+            let connected = connecting.await;
+            *self = Link::Closed;
+            *self = match connected? {
+                Some(frames) => Link::Open(Box::new(Connection::new(frames))),
+                None => Link::Grpc(Instant::now() + ASK_AGAIN),
+            };
+        }
+        Ok(())
+    }
+}
+
+/// An open connection, and the messages that are under way on it.
+pub(super) struct Connection {
+    frames: Frames,
+    /// Sizes of the unanswered messages, oldest first.
+    unanswered: VecDeque<usize>,
+    /// When the oldest of them times out.
+    deadline: Instant,
+    usable: bool,
+}
+
+impl Connection {
+    fn new(frames: Frames) -> Self {
+        Connection { frames, unanswered: VecDeque::new(), deadline: Instant::now(), usable: true }
+    }
+
+    /// Number of messages without an answer.
+    pub(super) fn unanswered(&self) -> usize {
+        self.unanswered.len()
+    }
+
+    /// Their size.
+    pub(super) fn unanswered_bytes(&self) -> usize {
+        self.unanswered.iter().sum()
+    }
+
+    /// Queues a message; it is written while [`Connection::reply`] waits.
+    pub(super) fn send(&mut self, message: &Message) -> Result<(), Status> {
+        self.frames.queue(message)?;
+        if self.unanswered.is_empty() {
+            self.deadline = Instant::now() + REPLY;
+        }
+        self.unanswered.push_back(message.body.len());
+        Ok(())
+    }
+
+    /// Waits for the answer to the oldest message or, without one, until the connection breaks. Cancel-safe.
+    pub(super) async fn reply(&mut self) -> Result<Progress, Status> {
+        let late = |_| Err(Status::deadline_exceeded(format!("no reply within {REPLY:?}")));
+        let reply = match self.unanswered.is_empty() {
+            true => self.frames.receive().await,
+            false => timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(late),
+        };
+        self.unanswered.pop_front();
+        self.deadline = Instant::now() + REPLY;
+        let progress = reply.and_then(progress);
+        self.usable &= matches!(progress, Ok(Ok(_)));
+        progress
+    }
+}
+
+fn progress(reply: FrameReply) -> Result<Progress, Status> {
+    match reply.outcome {
+        Some(Outcome::Progress(body)) => decode(&body),
+        Some(Outcome::Refused(refusal)) if refusal.removed => Err(removed::refusal(refusal.message)),
+        Some(Outcome::Refused(refusal)) => Err(Status::new(Code::from_i32(refusal.code), refusal.message)),
+        None => Err(Status::internal("the member's answer is empty")),
+    }
+}

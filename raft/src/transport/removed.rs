@@ -1,0 +1,16 @@
+//! The refusal that tells a caller that it was removed from the cluster.
+
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+const HEADER: &str = "x-basalt-removed";
+
+pub(crate) fn refusal(message: String) -> Status {
+    let mut status = Status::permission_denied(message);
+    status.metadata_mut().insert(HEADER, MetadataValue::from_static("1"));
+    status
+}
+
+pub(crate) fn is_refusal(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied && status.metadata().contains_key(HEADER)
+}

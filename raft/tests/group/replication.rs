@@ -1,0 +1,86 @@
+//! How entries and heartbeats reach the members: frames, gRPC for earlier versions, learners.
+
+use std::time::Duration;
+
+use basalt_model::Cluster;
+use basalt_raft::tls;
+use rustls::ClientConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::harness::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_without_frames_are_served_by_grpc() {
+    logging();
+    let mut nodes = group(3).await;
+    for node in &mut nodes {
+        node.listen_without_frames().await;
+    }
+    for (i, node) in nodes.iter().enumerate() {
+        write_with_retry(&node.cluster, &format!("via{i}")).await;
+    }
+    until("all have all", || nodes.iter().all(|n| (0..3).all(|i| has(&n.cluster, &format!("via{i}"))))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_reads_what_others_wrote_and_gets_the_last_of_many_commits() {
+    logging();
+    let nodes = group(4).await;
+    let leading = &nodes[leader(&nodes).await].cluster;
+    let learner = leading.standing().learners[0];
+    let learner = &nodes.iter().find(|node| node.id() == learner.0).unwrap().cluster;
+    for i in 0..40 {
+        write_with_retry(leading, &format!("p{i}")).await;
+        if i % 4 == 0 {
+            learner.linearizable().await.unwrap();
+            assert!(has(learner, &format!("p{i}")));
+        }
+    }
+    until("the learner has the last", || has(learner, "p39")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_alone_misses_the_leader_does_not_depose_it() {
+    logging();
+    let mut nodes = group(3).await;
+    let leading = leader(&nodes).await;
+    let term = nodes[leading].cluster.standing().term;
+    let deaf = &mut nodes[(leading + 1) % 3];
+    deaf.stop_listening().await;
+    // By then it has had its turn, and the engine's own timer has fired too.
+    let campaigned = || deaf.cluster.standing().last_contact.is_some_and(|age| age > Duration::from_millis(1500));
+    until("it has campaigned", campaigned).await;
+    assert!(nodes.iter().all(|node| node.cluster.standing().term == term));
+}
+
+/// Sends `bytes` on a connection for frames, with the certificate of `from`; returns all that comes back.
+async fn exchange(from: &Node, to: &Node, bytes: &[u8]) -> String {
+    let mut config = ClientConfig::clone(&tls::client_config(&from.cluster.identity().unwrap()).unwrap());
+    config.alpn_protocols = vec![tls::FRAMES.to_vec()];
+    let name = basalt_raft::pki::node_server_name(basalt_model::NodeId(to.id()));
+    let tcp = tokio::net::TcpStream::connect(to.address).await.unwrap();
+    let mut stream = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config)).connect(name, tcp).await.unwrap();
+    stream.write_all(bytes).await.unwrap();
+    let mut answer = Vec::new();
+    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
+    String::from_utf8_lossy(&answer).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frames_that_are_forged_or_malformed_are_refused() {
+    logging();
+    let nodes = group(3).await;
+    // Fields 1 and 2 of a message are its sender and its receiver.
+    let cases: [(&[u8], &str); 5] = [
+        (&[0, 0, 0, 4, 8, 1, 16, 2], "the certificate is not the one of member 1"),
+        (&[0, 0, 0, 4, 8, 3, 16, 1], "this is member 2, not 1"),
+        (&[0, 0, 0, 4, 8, 3, 16, 2], "a message cannot be read"),
+        (&[0, 0, 0, 1, 255], "a message cannot be read"),
+        (&[255, 255, 255, 255], "frame size too big"),
+    ];
+    for (bytes, refusal) in cases {
+        let answer = exchange(&nodes[2], &nodes[1], bytes).await;
+        assert!(answer.contains(refusal), "{answer:?}");
+    }
+    write_with_retry(&nodes[1].cluster, "after").await;
+}
