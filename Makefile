@@ -10,6 +10,9 @@ SUITES := stock travel ovn chaos host servers openapi cluster stock_ovn clients_
 CRATES := api api/cli api/client migration node node/driver node/runtime ovn raft raft/model scheduler storage
 UNITS  := $(basename $(notdir $(wildcard $(CRATES:=/tests/*.rs)))) lxc_host net_host qemu_agent api sim
 
+# The folder of an installed `basaltd` and `basalt`, which the demo then need not build. `make demo INSTALLED=` builds them anyway.
+INSTALLED := $(shell p=$$(command -v basaltd) && test -x "$${p%/*}/basalt" && echo "$${p%/*}")
+
 # What random tests draw from: always the same in `make test`, something new in `make random`.
 export PROPTEST_RNG_SEED ?= 1
 export CHAOS_SEED ?= 1
@@ -23,12 +26,21 @@ help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
 
 demo: ## three nodes on this machine, with containers and a virtual machine; leaves them running (root)
+ifeq ($(INSTALLED),)
+	@echo "The first build takes about 15 minutes on 2 cores, and the demo 2 more."
+else
+	@echo "Using basaltd and basalt of $(INSTALLED). The first build takes about 3 minutes on 2 cores, and the demo 2 more."
+endif
 	tests/packages.sh run build
 	@# Where these cannot be had, the demo says what it leaves out.
 	tests/packages.sh ovn || true
 	tests/packages.sh vm || true
-	$(CARGO) build --release $(ALL) --bin basaltd --bin basalt --bin basalt-image --bin demo
-	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/demo up $(TARGET)/demo
+ifeq ($(INSTALLED),)
+	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-image --bin demo
+else
+	$(CARGO) build --release -p basalt-tests --no-default-features --bin demo
+endif
+	BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/release) $(TARGET)/release/demo up $(TARGET)/demo
 
 demo-down: ## takes the demo away, with every trace
 	@test ! -x $(TARGET)/release/demo || $(TARGET)/release/demo down $(TARGET)/demo

@@ -30,6 +30,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod api;
+#[cfg(feature = "in-process")]
 pub mod bench;
 pub mod census;
 pub mod compat;
@@ -42,6 +43,7 @@ pub mod machines;
 pub mod python;
 pub mod release;
 pub mod s3;
+#[cfg(feature = "in-process")]
 pub mod sim;
 pub mod testbed;
 pub mod travel;
