@@ -31,6 +31,7 @@ use tokio::sync::mpsc;
 use crate::LxcOptions;
 use crate::cgroup::Group;
 use crate::config::Host;
+use crate::exec::SealedProgram;
 use crate::probe;
 use crate::process::Process;
 use crate::programs::Programs;
@@ -54,6 +55,7 @@ pub struct LxcDriver {
     pub(crate) runner: Arc<dyn CommandRunner>,
     host: Host,
     pub(crate) programs: Programs,
+    pub(crate) sealed: SealedProgram,
     boot: String,
     watcher: Watcher,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
@@ -81,6 +83,7 @@ impl LxcDriver {
             runner,
             host,
             programs: Programs::of_host(),
+            sealed: SealedProgram::default(),
             boot: boot_id()?,
             events: Mutex::new(Some(receiver)),
             locks: InstanceLocks::default(),

@@ -8,10 +8,12 @@
 //! interpreted once, in the guest. The kernel notifies LXC of a new size, and LXC resizes the guest's terminal.
 
 mod detach;
+mod sealed;
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -27,6 +29,8 @@ use crate::driver::{LxcDriver, step};
 use crate::process::{PidFd, Process};
 use crate::seccomp;
 use detach::detach_after;
+pub(crate) use sealed::SealedProgram;
+use sealed::{Sealed, lacks_host_root};
 
 /// Time limit from the start of LXC's program to the process inside the guest.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,9 +46,11 @@ const IN_FOLDER: &str = r#"cd -- "$1" && shift && exec "$@""#;
 impl GuestAccess for LxcDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
         self.require_unfrozen(id).await?;
-        let invocation = self.attach(id, &request)?;
+        let copy = self.sealed_attach(id).await;
+        let invocation = self.attach(id, &request, copy.as_ref().map_or(&self.programs.attach, |copy| &copy.path))?;
         let (io, stdio) = open(request.terminal).map_err(step(id, "make a terminal or pipes"))?;
         let mut process = self.process(id, invocation, &io, stdio).await?;
+        process._program = copy;
         process.wait_until_started(true).await.map_err(step(id, "enter"))?;
         process.detach_at_end().map_err(step(id, "watch"))?;
         Ok((io, Box::new(process)))
@@ -111,7 +117,13 @@ impl LxcDriver {
         Ok(all)
     }
 
-    fn attach(&self, id: InstanceId, request: &ExecRequest) -> Result<Invocation, Error> {
+    /// Returns the copy of `lxc-attach` for this guest, if it can have one.
+    async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<Sealed>> {
+        std::fs::read_to_string(self.folder(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
+        self.sealed.of(&self.programs.attach, &*self.runner).await
+    }
+
+    fn attach(&self, id: InstanceId, request: &ExecRequest, program: &Path) -> Result<Invocation, Error> {
         if request.command.first().is_none_or(String::is_empty) {
             return Err(Error::Unsupported("the command is empty".into()));
         }
@@ -119,7 +131,7 @@ impl LxcDriver {
         if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG) {
             std::fs::File::create(&log).map_err(step(id, "empty the log"))?;
         }
-        let engine = seccomp::engine(&self.folder(id), &self.programs.attach);
+        let engine = seccomp::engine(&self.folder(id), program);
         let mut invocation = match request.terminal {
             // LXC copies only to and from its controlling terminal.
             Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
@@ -176,7 +188,18 @@ impl LxcDriver {
             };
             sender.send_replace(Some(code));
         });
-        Ok(LxcProcess { id, pid, child, engine: None, inner: None, terminal, code, _detacher: None, _waiter: waiter })
+        Ok(LxcProcess {
+            id,
+            pid,
+            child,
+            engine: None,
+            inner: None,
+            terminal,
+            code,
+            _program: None,
+            _detacher: None,
+            _waiter: waiter,
+        })
     }
 }
 
@@ -197,6 +220,8 @@ struct LxcProcess {
     inner: Option<(Process, PidFd)>,
     terminal: Option<OwnedFd>,
     code: watch::Receiver<Option<Result<i32, String>>>,
+    /// Kept open for `setsid` and `setarch`, which run it by its path.
+    _program: Option<Arc<Sealed>>,
     /// Ends LXC's program soon after its process.
     _detacher: Option<Task<()>>,
     /// Kills our child and its group when dropped.
@@ -209,18 +234,23 @@ impl LxcProcess {
     async fn wait_until_started(&mut self, inside: bool) -> io::Result<()> {
         let Some(child) = self.child else { return Ok(()) };
         let deadline = Instant::now() + ENTER_TIMEOUT;
-        while self.code.borrow().is_none() {
+        loop {
+            // LXC needs longer than this to start. Woken early by the exit code.
+            let _ = tokio::time::timeout(POLL_INTERVAL, self.code.wait_for(Option::is_some)).await;
+            if self.code.borrow().is_some() {
+                return Ok(());
+            }
             if self.engine.is_none() {
                 let engine = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
                 self.engine = with_pidfd(engine)?;
             }
             if let Some((engine, _)) = &self.engine {
-                let depth = engine.pid_namespace_depth();
                 if inside && self.inner.is_none() {
-                    self.inner = with_pidfd(find_child(*engine, |child| child.pid_namespace_depth() > depth))?;
+                    let is_inside = |child: &Process| child.pid_namespace_depth() > engine.pid_namespace_depth();
+                    self.inner = with_pidfd(find_child(*engine, is_inside))?;
                 }
                 // A short process can end unseen. LXC then waits for the jobs that hold its terminal.
-                let started = !inside || self.inner.is_some() || engine.has_zombie_inside();
+                let started = !inside || self.inner.is_some() || self.terminal.is_some() && engine.has_zombie_inside();
                 if started && self.make_raw()? {
                     return Ok(());
                 }
@@ -228,10 +258,7 @@ impl LxcProcess {
             if Instant::now() > deadline {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the engine did not start the process in time"));
             }
-            // Woken early by the exit code.
-            let _ = tokio::time::timeout(POLL_INTERVAL, self.code.wait_for(Option::is_some)).await;
         }
-        Ok(())
     }
 
     /// With a terminal, has LXC's program end soon after its process, even if background jobs run on.

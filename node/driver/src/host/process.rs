@@ -1,6 +1,6 @@
 //! Host processes, identified by pid and start time, so that a reused pid is not mistaken for the old process.
 
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub struct Process {
 impl Process {
     /// The process that has `pid` now; `None` if there is none, or only a zombie.
     pub fn find(pid: u32) -> Option<Self> {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let stat = read(pid, "stat").ok()?;
         let (state, since) = parse_stat(&stat)?;
         (state != 'Z' && state != 'X').then_some(Process { pid, since })
     }
@@ -31,7 +31,7 @@ impl Process {
 
     /// Whether the process waits for something.
     pub fn sleeps(self) -> bool {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
+        let stat = read(self.pid, "stat").unwrap_or_default();
         parse_stat(&stat) == Some(('S', self.since))
     }
 
@@ -91,7 +91,7 @@ impl Process {
 
     /// Signals that the process handles, or blocks in order to read them: bit n-1 stands for signal n.
     pub fn handled_signals(self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let status = read(self.pid, "status").unwrap_or_default();
         ["SigCgt:", "SigBlk:"].iter().fold(0, |all, key| all | mask(&status, key))
     }
 
@@ -108,13 +108,13 @@ impl Process {
 
     /// The parent process.
     pub fn parent(self) -> Option<Process> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?;
+        let stat = read(self.pid, "stat").ok()?;
         fields(&stat)?.nth(1)?.parse().ok().and_then(Process::find)
     }
 
     /// Id of the process group.
     pub fn group(self) -> Option<u32> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok()?;
+        let stat = read(self.pid, "stat").ok()?;
         fields(&stat)?.nth(2)?.parse().ok()
     }
 }
@@ -140,6 +140,13 @@ impl PidFd {
     }
 }
 
+/// Reads a file of a process. Such files claim to be empty, so `read_to_string` alone would begin with tiny reads.
+fn read(pid: u32, file: &str) -> io::Result<String> {
+    let mut text = String::with_capacity(4096);
+    std::fs::File::open(format!("/proc/{pid}/{file}"))?.take(u64::MAX).read_to_string(&mut text)?;
+    Ok(text)
+}
+
 /// Fields of `/proc/PID/stat` from the third on. The name before them may contain any character.
 fn fields(stat: &str) -> Option<std::str::SplitWhitespace<'_>> {
     Some(stat.rsplit_once(')')?.1.split_whitespace())
@@ -156,7 +163,7 @@ fn line<'a>(status: &'a str, key: &str) -> Option<&'a str> {
 }
 
 fn depth(pid: u32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = read(pid, "status").unwrap_or_default();
     line(&status, "NSpid:").map_or(0, |pids| pids.split_whitespace().count())
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use basalt_driver::{ExecRequest, GuestIo, InstanceDriver, testing};
@@ -38,6 +39,39 @@ async fn exec_passes_all_data_and_exit_codes() {
     assert!(lines[5].trim().parse::<u32>().unwrap() <= 7, "{output:?}");
     assert!(String::from_utf8_lossy(&sh(&driver, guest.id, "pwd").await.stdout).starts_with("/root\n"));
     driver.destroy(guest.id).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_share_one_sealed_copy_of_the_engine_unless_the_guest_is_privileged() {
+    let Some(bed) = TestBed::new() else { return };
+    let driver = bed.driver();
+    for (kind, is_shared) in [(RootKind::Mapped, true), (RootKind::Privileged, false)] {
+        let guest = bed.guest(kind);
+        launch(&driver, &guest).await;
+        let mut running = Vec::new();
+        for terminal in [None, Some((80, 24))] {
+            let request = ExecRequest { terminal, ..testing::request(&["sleep", "60"]) };
+            running.push(access(&driver).exec(guest.id, request).await.unwrap());
+        }
+        let programs = engines_of(&guest.id.to_string());
+        assert_eq!(programs.len(), 2);
+        assert_eq!(programs[0] == programs[1], is_shared);
+        drop(running);
+        driver.destroy(guest.id).await.unwrap();
+    }
+}
+
+/// Returns the inodes of the programs in memory that run commands in a guest.
+fn engines_of(guest: &str) -> Vec<u64> {
+    let of = |process: std::fs::DirEntry| {
+        let (line, program) = (std::fs::read(process.path().join("cmdline")).ok()?, process.path().join("exe"));
+        let in_memory = std::fs::read_link(&program).ok()?.to_string_lossy().starts_with("/memfd:lxc-attach");
+        let is_outside =
+            std::fs::read_link(process.path().join("ns/pid")).ok()? == std::fs::read_link("/proc/self/ns/pid").ok()?;
+        let inode = std::fs::metadata(program).ok()?.ino();
+        (in_memory && is_outside && String::from_utf8_lossy(&line).contains(guest)).then_some(inode)
+    };
+    std::fs::read_dir("/proc").unwrap().flatten().filter_map(of).collect()
 }
 
 /// Reads from a terminal until `mark` was seen.

@@ -1,0 +1,140 @@
+//! A copy of `lxc-attach` in memory that nobody can change.
+//!
+//! A process that enters a guest shows it its program, as `/proc/PID/exe`. So that the guest cannot overwrite the host's
+//! file, `lxc-attach` copies itself into a sealed memfd and runs again, unless it already runs from one. That is a third
+//! of its time, which a copy that is kept saves. The copy is never mapped here.
+//!
+//! Seals protect the content, but not the mode or the owner. A guest that has the host's root could make a shared copy
+//! useless for all others, so such guests get none: LXC makes one for each of their commands.
+
+use std::fs::{File, Metadata, Permissions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use basalt_runtime::{BoxError, CommandRunner, Invocation};
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use rustix::io::Errno;
+
+/// Time until a copy is tried again: the reason of a failure may pass, such as a lack of descriptors.
+const RETRY: Duration = Duration::from_secs(600);
+
+/// The copy of one program, made when it is first needed.
+#[derive(Debug, Default)]
+pub(crate) struct SealedProgram(Mutex<Option<Attempt>>);
+
+#[derive(Debug)]
+struct Attempt {
+    of: Identity,
+    at: Instant,
+    /// `None` if it has failed.
+    copy: Option<Arc<Sealed>>,
+}
+
+impl Attempt {
+    fn holds_for(&self, program: Identity) -> bool {
+        self.of == program && (self.copy.is_some() || self.at.elapsed() < RETRY)
+    }
+}
+
+/// Changes when a file is replaced or written: device, inode, and time of the last change.
+type Identity = (u64, u64, i64, i64);
+
+fn identity(file: &Metadata) -> Identity {
+    (file.dev(), file.ino(), file.ctime(), file.ctime_nsec())
+}
+
+/// A sealed copy.
+#[derive(Debug)]
+pub(super) struct Sealed {
+    /// Leads to the copy only while this value lives. It names our process, so that no child has to inherit the
+    /// descriptor.
+    pub(super) path: PathBuf,
+    _file: File,
+}
+
+impl SealedProgram {
+    /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
+    pub(super) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
+        let of = identity(&std::fs::metadata(program).ok()?);
+        if let Some(last) = self.lock().as_ref().filter(|last| last.holds_for(of)) {
+            return last.copy.clone();
+        }
+        let made = working_copy(program, runner).await.map(Arc::new);
+        let copy = made.inspect_err(|error| tracing::debug!(%error, "cannot keep a sealed copy of lxc-attach")).ok();
+        *self.lock() = Some(Attempt { of, at: Instant::now(), copy: copy.clone() });
+        copy
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Attempt>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Makes a copy and runs it once: a security module may allow the one and refuse the other.
+async fn working_copy(program: &Path, runner: &dyn CommandRunner) -> Result<Sealed, BoxError> {
+    let copy = seal(program)?;
+    runner.run(Invocation::new(copy.path.to_string_lossy()).arg("--version")).await?;
+    Ok(copy)
+}
+
+fn seal(program: &Path) -> io::Result<Sealed> {
+    let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
+    // `vm.memfd_noexec` = 1 asks for this flag, 2 refuses it, and kernels before 6.3 do not know it.
+    let mut file = File::from(match memfd_create("lxc-attach", flags | MemfdFlags::EXEC) {
+        Err(Errno::INVAL) => memfd_create("lxc-attach", flags)?,
+        made => made?,
+    });
+    io::copy(&mut File::open(program)?, &mut file)?;
+    // Nobody can run a file while somebody has it open for writing.
+    file.set_permissions(Permissions::from_mode(0o500))?;
+    // LXC runs itself again unless it finds all of these.
+    fcntl_add_seals(&file, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
+    let path = std::fs::canonicalize("/proc/self")?.join(format!("fd/{}", file.as_raw_fd()));
+    Ok(Sealed { path, _file: file })
+}
+
+/// Whether no user in a guest with this config of LXC is the host's root.
+pub(super) fn lacks_host_root(config: &str) -> bool {
+    let maps = config.lines().filter_map(|line| line.strip_prefix("lxc.idmap = u "));
+    let mut on_host = maps.map(|map| map.split(' ').nth(1).and_then(|first| first.parse::<u32>().ok())).peekable();
+    on_host.peek().is_some() && on_host.all(|first| first.is_some_and(|first| first > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use basalt_runtime::HostRunner;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_copy_cannot_be_changed_and_follows_upgrades() {
+        let folder = tempfile::tempdir().unwrap();
+        let (program, next) = (folder.path().join("program"), folder.path().join("next"));
+        let kept = SealedProgram::default();
+        let install = async |text: &str| {
+            std::fs::write(&next, text).unwrap();
+            std::fs::rename(&next, &program).unwrap();
+            kept.of(&program, &HostRunner).await
+        };
+        let texts = ["#!/bin/sh\n# old\n", "#!/bin/sh\n# new\n"];
+        let old = install(texts[0]).await.unwrap();
+        assert!(Arc::ptr_eq(&old, &kept.of(&program, &HostRunner).await.unwrap()));
+        assert!(File::options().write(true).open(&old.path).and_then(|mut file| file.write_all(b"x")).is_err());
+        assert!(install("#!/bin/sh\nexit 126\n").await.is_none(), "a copy that does not run is not used");
+        let new = install(texts[1]).await.unwrap();
+        assert_eq!([&old, &new].map(|copy| std::fs::read_to_string(&copy.path).unwrap()), texts);
+    }
+
+    #[test]
+    fn guests_with_the_root_of_the_host_are_recognised() {
+        assert!(lacks_host_root("lxc.idmap = u 0 1000000 65536\nlxc.idmap = g 0 1000000 65536\n"));
+        assert!(!lacks_host_root("lxc.idmap = u 0 1000000 5\nlxc.idmap = u 5 0 1\n"));
+        assert!(!lacks_host_root("lxc.uts.name = privileged\n"));
+    }
+}
