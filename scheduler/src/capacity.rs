@@ -1,18 +1,15 @@
-//! Resources that each member has already promised, summed once over all instances.
+//! Resources that each member has already promised, and those that a batch of requests adds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_model::device::Root;
-use basalt_model::instance::Intent;
 use basalt_model::keys::member::SCHEDULER_MEMORY_OVERCOMMIT;
 use basalt_model::limit::Memory;
 use basalt_model::member::{Duty, Health, Member};
 use basalt_model::port::{Liveness, Load};
-use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
+use basalt_model::{ClusterState, PoolName, ProjectName};
 
 use crate::Request;
-use crate::layers::Profiles;
-use crate::request::{memory, stem};
+use crate::ledger::Sums;
 
 /// One member, and the resources that it has promised.
 #[derive(Clone)]
@@ -69,9 +66,11 @@ impl Domain {
         self.families.get(&request.project).and_then(|stems| stems.get(request.stem())).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, project: &ProjectName, stem: &str) {
-        let stems = self.families.entry(project.clone()).or_default();
-        *stems.entry(stem.to_owned()).or_default() += 1;
+    fn add(&mut self, project: &ProjectName, stem: &str, count: u64) {
+        if count > 0 {
+            let stems = self.families.entry(project.clone()).or_default();
+            *stems.entry(stem.to_owned()).or_default() += count;
+        }
     }
 
     fn remove(&mut self, project: &ProjectName, stem: &str) {
@@ -87,15 +86,20 @@ pub(crate) struct Board<'a> {
     pub(crate) view: &'a ClusterState,
     pub(crate) seats: Vec<Seat<'a>>,
     pub(crate) domains: Vec<Domain>,
-    index: BTreeMap<NodeId, usize>,
 }
 
 impl<'a> Board<'a> {
     /// Computes the sums over `view` that `requests` need.
     pub(crate) fn new(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request]) -> Self {
-        let mut board = Board { view, seats: Vec::new(), domains: Vec::new(), index: BTreeMap::new() };
+        let families = families(requests);
+        Self::with(view, liveness, requests, &Sums::of(view, |project, stem| families.contains(&(project, stem))))
+    }
+
+    /// Like [`Board::new`], with sums that are known.
+    pub(crate) fn with(view: &'a ClusterState, liveness: &dyn Liveness, requests: &[Request], sums: &Sums) -> Self {
+        let mut board = Board { view, seats: Vec::new(), domains: Vec::new() };
         board.seat_members(liveness);
-        board.sum_instances(requests);
+        board.enter(sums, requests);
         board
     }
 
@@ -109,7 +113,6 @@ impl<'a> Board<'a> {
             }
             let open = member.duty == Duty::Active && member.health == Health::Online;
             self.domains[domain].open += u64::from(open);
-            self.index.insert(member.id, self.seats.len());
             self.seats.push(Seat {
                 member,
                 load: liveness.load(member.id),
@@ -124,28 +127,17 @@ impl<'a> Board<'a> {
         }
     }
 
-    fn sum_instances(&mut self, requests: &[Request]) {
-        let families: BTreeSet<(&ProjectName, &str)> = requests.iter().map(|r| (&r.project, r.stem())).collect();
-        let profiles = Profiles::of(self.view);
-        for instance in self.view.instances.values() {
-            let layers = profiles.layers(instance);
-            // A moving instance uses capacity at both ends until the move is complete.
-            let to = instance.placement.moving().and_then(|m| m.to);
-            let home = instance.placement.home().map(|(node, _)| node);
-            for node in home.into_iter().chain(to.filter(|to| home != Some(*to))) {
-                let Some(at) = self.index.get(&node) else { continue };
-                let seat = &mut self.seats[*at];
-                // An instance that is being deleted frees its memory immediately, but its disk only once it is gone.
-                if let Some(Root { pool, size: Some(size) }) = layers.root() {
-                    promise_disk(&mut seat.disk, pool, *size);
-                }
-                if instance.run.intent == Intent::Deleted {
-                    continue;
-                }
-                seat.promise(memory(instance.spec.kind, &layers));
-                if families.contains(&(&instance.project, stem(&instance.name))) {
-                    self.domains[seat.domain].add(&instance.project, stem(&instance.name));
-                }
+    fn enter(&mut self, sums: &Sums, requests: &[Request]) {
+        let narrow = |sum: i128| u64::try_from(sum).unwrap_or(u64::MAX);
+        let families = families(requests);
+        for seat in &mut self.seats {
+            let Some(promised) = sums.on(seat.member.id) else { continue };
+            seat.instances = narrow(promised.instances);
+            seat.memory = narrow(promised.memory);
+            seat.unlimited = narrow(promised.unlimited);
+            seat.disk = promised.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
+            for (project, stem) in &families {
+                self.domains[seat.domain].add(project, stem, narrow(promised.family(project, stem)));
             }
         }
     }
@@ -160,7 +152,7 @@ impl<'a> Board<'a> {
                 promise_disk(sums, pool, size);
             }
         }
-        self.domains[seat.domain].add(&request.project, request.stem());
+        self.domains[seat.domain].add(&request.project, request.stem(), 1);
     }
 
     /// Takes the instance of `request` from the family in its domain. What it was promised stays promised: live figures do
@@ -169,6 +161,10 @@ impl<'a> Board<'a> {
         let domain = self.seats[at].domain;
         self.domains[domain].remove(&request.project, request.stem());
     }
+}
+
+fn families(requests: &[Request]) -> BTreeSet<(&ProjectName, &str)> {
+    requests.iter().map(|request| (&request.project, request.stem())).collect()
 }
 
 fn promise_disk(sums: &mut BTreeMap<PoolName, u64>, pool: &PoolName, size: u64) {

@@ -12,7 +12,8 @@
 //!
 //! **Invariants.** No clock, no randomness, no hash order, no I/O: the same inputs give the same answer. A placement
 //! passes every filter. A refusal names every member with its reason. Sums over all instances are computed once per
-//! call, not once per request; within a batch, each placement takes the earlier ones into account.
+//! call, not once per request, or kept between calls in a [`Ledger`]; within a batch, each placement takes the earlier
+//! ones into account.
 //!
 //! **Failure.** Refusals are the only failures. The view may be old: apply checks again, and after a lost race the
 //! caller must plan again.
@@ -25,6 +26,7 @@ pub mod evacuate;
 pub mod explain;
 pub mod filter;
 mod layers;
+mod ledger;
 pub mod place;
 pub mod rebalance;
 pub mod request;
@@ -37,7 +39,11 @@ mod takeover;
 pub use evacuate::{Destinations, Forecast, Guest, evacuations, forecast, forecast_return, give_up_move};
 pub use explain::explain;
 pub use filter::Reason;
-pub use place::{Choice, Decision, Unplaceable, choice, departure, fits, next_home, next_placements, place};
+pub use ledger::Ledger;
+pub use place::{
+    Choice, Decision, Unplaceable, choice, departure, fits, next_home, next_placements, next_placements_with,
+    only_home, place,
+};
 pub use rebalance::{Step, Usage, rebalance};
 pub use request::Request;
 pub use reserve::shortages;

@@ -9,6 +9,7 @@ use crate::capacity::{Board, Seat};
 use crate::explain::{explain, listed};
 use crate::filter::{self, Reason};
 use crate::layers::Profiles;
+use crate::ledger::{Ledger, Sums};
 use crate::request::Request;
 use crate::score::Score;
 
@@ -89,6 +90,16 @@ pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -
 /// Returns decisions for the instances that wait for a home, oldest first and at most `max` of them. Each decision
 /// takes the earlier ones into account. Instances that were refused before are skipped: the user has already been told.
 pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize) -> Vec<Decision> {
+    next_placements_with(&mut Ledger::default(), view, liveness, max)
+}
+
+/// Like [`next_placements`], but looks only at the instances that have changed since the last call with this `ledger`.
+pub fn next_placements_with(
+    ledger: &mut Ledger,
+    view: &ClusterState,
+    liveness: &dyn Liveness,
+    max: usize,
+) -> Vec<Decision> {
     let mut waiting: Vec<&Instance> = view
         .instances
         .unsettled()
@@ -105,7 +116,7 @@ pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize)
     let profiles = Profiles::of(view);
     let request = |i: &&Instance| Request { near: near(view, i), ..Request::from_layers(view, i, &profiles.layers(i)) };
     let requests: Vec<Request> = waiting.iter().map(request).collect();
-    let mut board = Board::new(view, liveness, &requests);
+    let mut board = Board::with(view, liveness, &requests, ledger.follow(view));
     let decide = |(instance, request): (&&Instance, &Request)| match choose(&board, request) {
         Ok(at) => {
             board.book(at, request);
@@ -118,6 +129,20 @@ pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize)
         },
     };
     waiting.iter().zip(&requests).map(decide).collect()
+}
+
+/// Returns the home of a new instance if other instances have no bearing on it, not even those that are placed at the same
+/// time: only one member can take it, and it needs no promise of memory or disk space.
+pub fn only_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
+    let request = Request::of(view, instance);
+    if request.memory.is_some() || request.disk.is_some() {
+        return None;
+    }
+    let board = Board::with(view, liveness, &[], &Sums::default());
+    let mut able = able(&board, &request).map(|at| &board.seats[at]);
+    let seat = able.next().filter(|_| able.next().is_none())?;
+    // Without its load, it may be silent, or its pool full.
+    seat.load.as_ref().map(|_| seat.member.id)
 }
 
 /// Returns the preferred member for a copy: the home of its source, where no data has to be transferred.

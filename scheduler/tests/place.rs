@@ -21,7 +21,9 @@ use basalt_model::{
     ClusterState, Epoch, GroupName, InstanceId, MemberName, NetworkName, NodeId, PoolName, ProfileName, ProjectName,
     Timestamp, VolumeId,
 };
-use basalt_scheduler::{Decision, Request, choice, next_home, next_placements, place};
+use basalt_scheduler::{
+    Decision, Ledger, Request, choice, next_home, next_placements, next_placements_with, only_home, place,
+};
 use proptest::prelude::*;
 
 const GIB: u64 = 1 << 30;
@@ -86,6 +88,22 @@ fn nodes(decisions: &[Decision]) -> Vec<u64> {
         Decision::Refuse { reason, .. } => panic!("refused: {reason}"),
     };
     decisions.iter().map(node).collect()
+}
+
+#[test]
+fn a_home_is_known_in_advance_only_if_other_instances_do_not_matter() {
+    let heard = Heard([1, 2].map(|node| (NodeId(node), Load::default())).into());
+    let (alone, pair, plain) = (cluster([member(1)]), cluster([member(1), member(2)]), instance(1, "a"));
+    assert_eq!(only_home(&alone, &heard, &plain), Some(NodeId(1)));
+    assert_eq!(only_home(&alone, &Heard::default(), &plain), None);
+    assert_eq!(only_home(&pair, &heard, &plain), None);
+    let aimed = Instance { target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
+    assert_eq!(only_home(&pair, &heard, &aimed), Some(NodeId(2)));
+    let [mut memory, mut disk, mut cpus] = [plain.clone(), plain.clone(), plain];
+    set(&mut memory, "limits.memory", "1MiB");
+    root_of(&mut disk, "1GiB");
+    set(&mut cpus, "limits.cpu", "5");
+    assert_eq!([memory, disk, cpus].map(|wanted| only_home(&alone, &heard, &wanted)), [None; 3]);
 }
 
 #[test]
@@ -584,6 +602,32 @@ proptest! {
                         prop_assert!(reason.contains(member.name.as_str()), "{reason}");
                     }
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_ledger_changes_no_decision((mut state, heard) in any_cluster(), steps in prop::collection::vec((0..7u8, 0..64usize), 1..24)) {
+        let mut ledger = Ledger::default();
+        for (round, (step, which)) in steps.into_iter().enumerate() {
+            let mut new = instance(1000 + round as u128, &format!("i{}-9{round}", which % 3));
+            set(&mut new, "limits.memory", ["", "25%", "3GiB"][which % 3]);
+            root_of(&mut new, "30GiB");
+            add(&mut state, new);
+            let decisions = next_placements_with(&mut ledger, &state, &heard, usize::MAX);
+            prop_assert_eq!(&decisions, &next_placements(&state, &heard, usize::MAX));
+            let id = *state.instances.keys().nth(which % state.instances.len()).unwrap();
+            let node = *state.members.keys().nth(which % state.members.len()).unwrap();
+            match step {
+                0 => drop(state.instances.remove(&id)),
+                1 => state.instances.get_mut(&id).unwrap().run.intent = Intent::Deleted,
+                2 => set(&mut state.instances.get_mut(&id).unwrap(), "limits.memory", "1GiB"),
+                3 => state.members.get_mut(&node).unwrap().announced.memory += GIB,
+                4 => {
+                    let key = state.profiles.keys().next().unwrap().clone();
+                    state.profiles.get_mut(&key).unwrap().config = map(&[("limits.memory", "2GiB")]);
+                }
+                _ => state.instances.get_mut(&id).unwrap().placement = Placement::On { node, epoch: Epoch(1) },
             }
         }
     }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Placement;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView, Timestamp};
-use basalt_scheduler::Decision;
+use basalt_scheduler::{Decision, Ledger};
 use futures_util::future::join_all;
 
 use super::health::Heartbeats;
@@ -31,6 +31,7 @@ pub struct InstancePlacement {
     pub heartbeats: Arc<Heartbeats>,
     pub clock: Clock,
     pub metrics: SchedulerMetrics,
+    pub ledger: Ledger,
 }
 
 #[async_trait]
@@ -46,6 +47,10 @@ impl Controller for InstancePlacement {
         }
         Wake::on_change(Duration::from_millis(200))
     }
+
+    fn follow(&mut self) {
+        self.ledger = Ledger::default();
+    }
 }
 
 fn waits(view: &StateView) -> bool {
@@ -60,8 +65,8 @@ pub(super) fn knows(heartbeats: &Heartbeats, view: &StateView) -> bool {
 
 /// Returns at most one decision per waiting instance. Refusals for temporary reasons are held back while the instance
 /// is new.
-fn decisions(view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
-    let mut decisions = basalt_scheduler::next_placements(view, heartbeats, BATCH);
+fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
+    let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH);
     let young = |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(PATIENCE));
     decisions.retain(|decision| match decision {
         Decision::Place { .. } => true,
@@ -71,9 +76,9 @@ fn decisions(view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<D
 }
 
 impl InstancePlacement {
-    async fn place(&self, view: &StateView) {
-        let metrics = &self.metrics;
-        let decisions = decisions(view, &self.heartbeats, self.clock.now());
+    async fn place(&mut self, view: &StateView) {
+        let decisions = decisions(&mut self.ledger, view, &self.heartbeats, self.clock.now());
+        let (metrics, cluster) = (&self.metrics, &self.cluster);
         let outcomes = join_all(decisions.into_iter().map(|decision| async {
             let (command, count) = match decision {
                 Decision::Place { id, node } => (InstanceCommand::Place { id, node, epoch: Epoch(1) }, &metrics.placed),
@@ -81,7 +86,7 @@ impl InstancePlacement {
                     (InstanceCommand::RefusePlacement { id, reason }, &metrics.refused)
                 }
             };
-            let outcome = self.cluster.propose(Command::Instance(command)).await;
+            let outcome = cluster.propose(Command::Instance(command)).await;
             if outcome.is_ok() { count } else { &metrics.failures }.inc();
             outcome
         }))

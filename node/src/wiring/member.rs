@@ -224,8 +224,13 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let (findings, found) = watch::channel(network::Findings::new());
     let start = Start { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks, failover } = metrics;
-    let placement =
-        InstancePlacement { cluster: cluster(), heartbeats: heartbeats(), clock: clock(), metrics: scheduler };
+    let placement = InstancePlacement {
+        cluster: cluster(),
+        heartbeats: heartbeats(),
+        clock: clock(),
+        metrics: scheduler,
+        ledger: Default::default(),
+    };
     start.controller("placement", placement);
     start.controller("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats() });
     let destinations = Destinations::default();

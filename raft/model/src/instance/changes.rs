@@ -7,27 +7,31 @@ use rpds::ListSync;
 
 use crate::InstanceId;
 
-/// Number of changes kept. A reader that is further behind has to compare everything.
+/// Least number of changes kept. A reader that is further behind may have to compare everything.
 const KEPT: usize = 1024;
 
 /// Changed instances, newest first. Shares structure between versions of the state, as [`crate::Table`] does.
 #[derive(Clone, Default)]
-pub(super) struct Changes(ListSync<InstanceId>);
+pub(super) struct Changes {
+    newer: ListSync<InstanceId>,
+    /// What `newer` was when it was last full: a list cannot lose its end without being copied.
+    older: ListSync<InstanceId>,
+}
 
 impl Changes {
     pub(super) fn add(&mut self, id: InstanceId) {
-        if self.0.len() == KEPT {
-            self.0 = ListSync::new_sync();
+        if self.newer.len() == KEPT {
+            self.older = std::mem::take(&mut self.newer);
         }
-        self.0.push_front_mut(id);
+        self.newer.push_front_mut(id);
     }
 
     /// Returns the instances that changed after `earlier`; `None` if that is not known any more.
     pub(super) fn since(&self, earlier: &Changes) -> Option<BTreeSet<InstanceId>> {
         // Versions of the same state share this entry. Its address cannot belong to another one while `earlier` lives.
-        let seen = earlier.0.first()?;
+        let seen = earlier.newer.first()?;
         let mut changed = BTreeSet::new();
-        for id in self.0.iter() {
+        for id in self.newer.iter().chain(&self.older) {
             if std::ptr::eq(id, seen) {
                 return Some(changed);
             }
@@ -60,6 +64,10 @@ mod tests {
         }
         assert_eq!(state.since(&earlier), Some([id(1), id(2)].into()));
         assert_eq!(other.since(&earlier), None);
+        for number in 0..KEPT {
+            state.add(id(number));
+        }
+        assert_eq!(state.since(&earlier).map(|changed| changed.len()), Some(KEPT));
         for number in 0..KEPT {
             state.add(id(number));
         }
