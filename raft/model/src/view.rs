@@ -1,6 +1,6 @@
 //! Queries on the cluster state, and the snapshot of the state that readers hold.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -155,7 +155,11 @@ impl ClusterState {
 
     /// Returns the instance's root disk.
     pub fn root_disk(&self, project: &ProjectName, spec: &Spec) -> Option<Root> {
-        self.parsed_devices(project, spec).into_iter().find_map(|(_, device)| device.root().cloned())
+        // Asked several times whenever an instance changes, so nothing is copied, and little is parsed.
+        let layers = self.profiles_of(project, spec).map(|profile| &profile.devices).chain([&spec.devices]);
+        let devices: BTreeMap<&String, &Config> = layers.flatten().collect();
+        let mut disks = devices.into_values().filter(|properties| keys::disk::PATH.text(properties) == Some("/"));
+        disks.find_map(|properties| device::parse(properties).ok()?.root().cloned())
     }
 
     /// Returns the name and properties of the instance's root disk, as written by the user.

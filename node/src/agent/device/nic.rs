@@ -121,15 +121,11 @@ pub(super) async fn build(
 
 /// Draws a MAC address that no instance in the cluster has, with the prefix customary for LXC guests.
 fn fresh_mac(view: &StateView) -> Mac {
-    let taken = |mac: &Mac| {
-        let text = mac.to_string();
-        view.instances.values().any(|i| i.spec.config.iter().any(|(k, v)| k.ends_with(".hwaddr") && *v == text))
-    };
     let mut rng = rand::rng();
     loop {
         let [a, b, c]: [u8; 3] = rng.random();
         let mac = Mac([0x00, 0x16, 0x3e, a, b, c]);
-        if !taken(&mac) {
+        if !view.instances.has_mac(mac) {
             return mac;
         }
     }
