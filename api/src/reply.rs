@@ -1,5 +1,7 @@
 //! Response formats.
 
+use std::cell::Cell;
+
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_TYPE, ETAG, LOCATION, WARNING};
@@ -25,6 +27,21 @@ pub(crate) fn json(code: StatusCode, value: &impl Serialize) -> Response {
 /// Returns a synchronous response with a result.
 pub(crate) fn sync(metadata: impl Serialize) -> Reply {
     Ok(json(StatusCode::OK, &Envelope::sync(Some(metadata))))
+}
+
+/// Returns a synchronous response with a list. Each item is dropped before the next one is made, so that a long list
+/// takes little more memory than its text.
+pub(crate) fn list(items: impl Iterator<Item: Serialize>) -> Reply {
+    sync(OneByOne(Cell::new(Some(items))))
+}
+
+/// A list that can be written once.
+struct OneByOne<I>(Cell<Option<I>>);
+
+impl<I: Iterator<Item: Serialize>> Serialize for OneByOne<I> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.take().into_iter().flatten())
+    }
 }
 
 /// Returns a synchronous response with an editable result and its ETag.

@@ -168,14 +168,14 @@ async fn list(call: Call) -> Reply {
         0 => reply::sync(names(&call, &instances, &filter, &live)),
         1 => {
             let all = instances.iter().map(|i| render::instance(&call.view, i, live.contains_key(&i.id)));
-            reply::sync(all.filter(|i| filter.takes(i)).collect::<Vec<_>>())
+            reply::list(all.filter(|i| filter.takes(i)))
         }
         _ => {
             let (fields, ages) = (call.fields()?, call.api.ports.telemetry.standby_ages().await);
             let full = |i: &&Instance| render::full(&call.view, i, live.get(&i.id), ages.get(&i.id).copied());
             let all = instances.iter().map(full);
             let chosen = all.filter(|i| filter.takes(i)).map(|i| render::only(i, fields.as_deref()));
-            reply::sync(chosen.collect::<Vec<_>>())
+            reply::list(chosen)
         }
     }
 }
