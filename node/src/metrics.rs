@@ -118,7 +118,7 @@ impl SchedulerMetrics {
                 "basalt_scheduler_pass_seconds",
                 "Duration of a scheduler pass, including its proposals.",
             )?,
-            placed: counter("basalt_scheduler_placed_total", "Instances placed on a member.")?,
+            placed: counter("basalt_scheduler_placed_total", "Instances that waited for a member and got one.")?,
             refused: counter("basalt_scheduler_refused_total", "Instances for which no suitable member was found.")?,
             failures: counter("basalt_scheduler_failures_total", "Decisions that could not be committed.")?,
         })

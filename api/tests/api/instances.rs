@@ -127,7 +127,9 @@ async fn failed_creations_leave_nothing() {
     let world = World::of(1).await;
     let client = world.client();
     let body = |name: &str, start: bool| json!({"name": name, "source": {"type": "none"}, "start": start});
-    let text = client.fails(client.post("/1.0/instances", body("nowhere1", false)).await).await;
+    let mut large = body("nowhere1", false);
+    large["config"] = json!({"limits.memory": "1GiB"});
+    let text = client.fails(client.post("/1.0/instances", large).await).await;
     assert_eq!(text, "node1: not enough memory");
     let text = client.fails(client.post("/1.0/instances", body("broken1", true)).await).await;
     assert!(text.contains("the image is corrupt"), "{text}");

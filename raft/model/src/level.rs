@@ -1,7 +1,7 @@
 //! Cluster feature levels: members of different releases use only features that all of them support.
 
 /// Feature level of this build: the highest that any of its features needs.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// Feature level from which members run virtual machines. A member downgraded to an earlier release could not manage
 /// them.
@@ -34,3 +34,6 @@ pub const HARDWARE_LEVEL: u32 = 6;
 
 /// Feature level from which an instance carries its storage volumes to another member.
 pub const CARRY_LEVEL: u32 = 6;
+
+/// Feature level from which one command can create an instance and place it.
+pub const PLACED_LEVEL: u32 = 7;

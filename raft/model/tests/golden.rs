@@ -340,6 +340,7 @@ fn samples() -> Vec<Command> {
             r#"{{"Snapshot":{{"CreateWithMemory":{{"instance":"{ID}","id":"{SNAP}","name":"s0","at":7,"expires_at":9}}}}}}"#
         ),
         format!(r#"{{"Snapshot":{{"Quiesced":{{"instance":"{ID}","id":"{SNAP}","epoch":3}}}}}}"#),
+        format!(r#"{{"Instance":{{"CreateOn":{{"instance":{empty},"node":2}}}}}}"#),
     ];
     let texts = texts.into_iter().chain(volume_samples()).collect::<Vec<_>>();
     texts.iter().map(|text| serde_json::from_str(text).unwrap_or_else(|e| panic!("{e}: {text}"))).collect()
@@ -469,6 +470,7 @@ fn label(command: &Command) -> (&'static str, &'static str) {
                 InstanceCommand::AdvanceMove { .. } => "AdvanceMove",
                 InstanceCommand::SetStandbys { .. } => "SetStandbys",
                 InstanceCommand::SetRunAndMemory { .. } => "SetRunAndMemory",
+                InstanceCommand::CreateOn { .. } => "CreateOn",
             },
         ),
         C::Image(c) => (
@@ -634,7 +636,7 @@ const VARIANTS: [(&str, usize); 18] = [
     ("failover", 5),
     ("member", 13),
     ("identity", 8),
-    ("instance", 24),
+    ("instance", 25),
     ("image", 10),
     ("profile", 4),
     ("project", 4),

@@ -12,11 +12,11 @@ mod moves;
 mod world;
 
 use basalt_model::command::{InstanceCommand, ProfileCommand, SnapshotCommand};
-use basalt_model::instance::{Intent, Memory, Phase, Report, StopMode};
+use basalt_model::instance::{Intent, Memory, Origin, Phase, Report, StopMode};
 use basalt_model::keys::instance::VOLATILE_QUIESCED;
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::{LIVE_LEVEL, PLACED_LEVEL};
 use basalt_model::snapshot::Stage;
-use basalt_model::{Command, Epoch, Generation, Rejected, SnapshotName, Timestamp, decision, testing, warning};
+use basalt_model::{Command, Epoch, Generation, NodeId, Rejected, SnapshotName, Timestamp, decision, testing, warning};
 
 use crate::world::{B, World, copy_of_a, create, forget, id, remove, restore, run, shot, take};
 
@@ -248,4 +248,23 @@ fn a_snapshot_says_whether_its_file_systems_were_quiesced() {
     world.ok(Command::Snapshot(quiesced(1)));
     let says = |number| VOLATILE_QUIESCED.of(&world.0.snapshots.get(&(id("a"), shot(number))).unwrap().spec.config);
     assert_eq!([says(1), says(2)], [Some(true), None]);
+}
+
+#[test]
+fn an_instance_is_created_on_a_member_or_waits_for_one() {
+    let on = |name: &str, node: NodeId| {
+        let InstanceCommand::Create(instance) = create(name, Origin::Empty) else { panic!("it creates") };
+        Command::Instance(InstanceCommand::CreateOn { instance, node })
+    };
+    let mut world = World::new();
+    world.0.feature_level = PLACED_LEVEL - 1;
+    assert!(matches!(world.refused(on("b", B)), Rejected::FeatureLevel { .. }));
+    world.0.feature_level = PLACED_LEVEL;
+    world.ok(on("b", B));
+    world.ok(on("b", B));
+    assert_eq!(world.get("b").placement.home(), Some((B, Epoch(1))));
+    world.ok(on("c", NodeId(9)));
+    assert_eq!(world.get("c").placement.home(), None, "the member is gone");
+    world.ok(on("c", B));
+    assert_eq!(world.get("c").placement.home(), None, "a repeated command changes nothing");
 }

@@ -8,6 +8,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::image::{Alias, Image};
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
 use basalt_model::keys;
+use basalt_model::level::PLACED_LEVEL;
 use basalt_model::restriction;
 use basalt_model::target::Target;
 use basalt_model::{
@@ -73,7 +74,7 @@ async fn post(call: Call, request: Request) -> Reply {
     warnings.extend(left_out.into_iter().chain(copy::lost_interface(&call.view, &instance)));
     let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
     // The record is created before the response, so that a refusal becomes the response.
-    call.propose(Command::Instance(InstanceCommand::Create(Box::new(instance)))).await?;
+    call.propose(command(&call, instance)).await?;
     let url = format!("/1.0/instances/{name}");
     let new = operation(&name, &project);
     let api = call.api.clone();
@@ -83,6 +84,16 @@ async fn post(call: Call, request: Request) -> Reply {
         Ok(Map::new())
     });
     reply::warned(reply::operation(&operation), warnings)
+}
+
+/// Returns the command that creates an instance. If there is nothing to choose, it places it too, which saves a commit.
+fn command(call: &Call, instance: Instance) -> Command {
+    let (view, instance) = (&call.view, Box::new(instance));
+    let may_place = view.feature_level >= PLACED_LEVEL;
+    Command::Instance(match may_place.then(|| basalt_scheduler::only_home(view, &call.loads(), &instance)).flatten() {
+        Some(node) => InstanceCommand::CreateOn { instance, node },
+        None => InstanceCommand::Create(instance),
+    })
 }
 
 /// Returns the parameters of an operation that makes an instance.
@@ -157,7 +168,7 @@ fn from_afar(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
         body.source = local(&fingerprint);
         let instance = instance(&call, body)?;
         let id = instance.id;
-        call.propose(Command::Instance(InstanceCommand::Create(Box::new(instance)))).await?;
+        call.propose(command(&call, instance)).await?;
         wait::created(&call.api.tasks, id, &handle).await?;
         call.happened("instance-created", format!("/1.0/instances/{name}"), Some(&project));
         Ok(Map::new())

@@ -9,7 +9,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::InstanceCommand;
 use crate::instance::{Devices, Instance, InstanceMut, Intent, Live, Phase, Placement, Spec, StopMode};
 use crate::keys;
-use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, VOLUMES_LEVEL};
+use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, PLACED_LEVEL, VOLUMES_LEVEL};
 use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, Table};
 
 /// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
@@ -20,6 +20,7 @@ impl Change for InstanceCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             InstanceCommand::Create(instance) => super::create::create(state, instance),
+            InstanceCommand::CreateOn { instance, node } => create_on(state, instance, *node),
             InstanceCommand::Place { id, node, epoch } => place(state, *id, *node, *epoch),
             InstanceCommand::RefusePlacement { id, reason } => {
                 let mut instance = find(state, *id)?;
@@ -93,6 +94,9 @@ impl Change for InstanceCommand {
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
+            InstanceCommand::CreateOn { instance, .. } => {
+                instance.name.since().max(instance.spec.origin.since()).max(PLACED_LEVEL)
+            }
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }
@@ -121,9 +125,9 @@ impl Change for InstanceCommand {
 
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
-            InstanceCommand::Create(instance) | InstanceCommand::Import { instance, .. } => {
-                Scope::One(instance.project.clone())
-            }
+            InstanceCommand::Create(instance)
+            | InstanceCommand::CreateOn { instance, .. }
+            | InstanceCommand::Import { instance, .. } => Scope::One(instance.project.clone()),
             InstanceCommand::Move { plan, .. } | InstanceCommand::MoveRunning { plan, .. } => {
                 Scope::One(plan.project.clone())
             }
@@ -158,9 +162,9 @@ impl Change for InstanceCommand {
 
     fn devices(&self) -> Option<&Devices> {
         match self {
-            InstanceCommand::Create(instance) | InstanceCommand::Import { instance, .. } => {
-                Some(&instance.spec.devices)
-            }
+            InstanceCommand::Create(instance)
+            | InstanceCommand::CreateOn { instance, .. }
+            | InstanceCommand::Import { instance, .. } => Some(&instance.spec.devices),
             InstanceCommand::UpdateSpec { spec, .. }
             | InstanceCommand::Restore { spec, .. }
             | InstanceCommand::Rebuild { spec, .. } => Some(&spec.devices),
@@ -215,6 +219,16 @@ pub(super) fn owned(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> R
         Some((_, present)) => Err(Rejected::Stale(format!("instance {id} is at epoch {present}, not {epoch}"))),
         None => Err(Rejected::Stale(format!("instance {id} has no home"))),
     }
+}
+
+fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Outcome {
+    let is_repeated = state.instances.contains_key(&instance.id);
+    super::create::create(state, instance)?;
+    if !is_repeated {
+        // A refusal changes nothing, and leaves the choice to the placement controller.
+        let _ = place(state, instance.id, node, Epoch(1));
+    }
+    Ok(())
 }
 
 fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -> Outcome {

@@ -190,4 +190,9 @@ pub enum InstanceCommand {
         memory: Memory,
         at: Timestamp,
     },
+    /// Level 7: `Create`, then `Place`. If the member cannot take it any more, the instance waits for a home like others.
+    CreateOn {
+        instance: Box<Instance>,
+        node: NodeId,
+    },
 }
