@@ -7,7 +7,9 @@
 //! guest, because guests outlive the agent. If it is lost, the next estimate is unknown, and nothing else.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,9 @@ use basalt_model::InstanceId;
 use basalt_model::instance::{Instance, Kind};
 
 use crate::agent::Context;
+
+/// Length of each file in bytes: more than the largest numbers need.
+const LENGTH: usize = 128;
 
 /// Guests that are being moved here, from the moment when they are to stop at their old homes.
 #[derive(Debug, Default)]
@@ -118,10 +123,17 @@ pub(super) fn remove(ctx: &Context, id: InstanceId) {
 
 fn keep(ctx: &Context, id: InstanceId, known: Downtime) {
     let (folder, text) = (folder(ctx), serde_json::to_vec(&known).unwrap_or_default());
-    let kept = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(id.to_string()), text));
+    let kept = std::fs::create_dir_all(&folder).and_then(|()| overwrite(&folder.join(id.to_string()), text));
     if let Err(error) = kept {
         tracing::debug!(instance = %id, %error, "cannot keep how long it takes to stop and start");
     }
+}
+
+/// Writes over the old text, with blanks to a fixed length. A file that is truncated instead waits for its last write, and
+/// ext4 then sends it to the disk at once: the start of a guest would wait for both.
+fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
+    text.resize(text.len().max(LENGTH), b' ');
+    File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
 }
 
 fn folder(ctx: &Context) -> PathBuf {
@@ -135,6 +147,16 @@ fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_text_replaces_the_longest() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for ms in [Some(u64::MAX), None] {
+            let known = Downtime { stop_ms: ms, changes_ms: ms, start_ms: ms };
+            overwrite(file.path(), serde_json::to_vec(&known).unwrap()).unwrap();
+            assert_eq!(serde_json::from_slice::<Downtime>(&std::fs::read(file.path()).unwrap()).unwrap(), known);
+        }
+    }
 
     #[test]
     fn a_restart_has_parts_and_a_pause_has_none() {
