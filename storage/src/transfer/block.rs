@@ -85,8 +85,14 @@ async fn forward(
         let mut block = vec![0; HEADER];
         input.read_exact(&mut block).await.map_err(map_eof)?;
         let length = length(&block)?;
-        block.resize(HEADER + length, 0);
-        input.read_exact(&mut block[HEADER..]).await.map_err(map_eof)?;
+        // Not `read_exact`, for which the block would be filled with zeros first.
+        block.reserve_exact(length);
+        let mut payload = (&mut *input).take(length as u64);
+        while payload.limit() > 0 {
+            if payload.read_buf(&mut block).await? == 0 {
+                return Err(map_eof(io::ErrorKind::UnexpectedEof.into()));
+            }
+        }
         progress.add(block.len() as u64);
         if blocks.send(Ok(block)).await.is_err() || length == 0 {
             return Ok(());

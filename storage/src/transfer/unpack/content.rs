@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{self, FallocateFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::fs::{self, Advice, FallocateFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
 use super::Unpacker;
@@ -15,6 +16,8 @@ use crate::transfer::record::{Meta, Part, Run};
 
 /// Runs of this many zeros become holes.
 const HOLE: usize = 64 << 10;
+/// Large files go to the disk in stretches of this many bytes.
+const STRETCH: u64 = 8 << 20;
 
 /// A file that is being written.
 #[derive(Clone, Copy)]
@@ -80,6 +83,7 @@ impl Unpacker<'_> {
         let mut failed = None;
         let read = input.run(run.length, &mut |part| {
             let written = write(target, to, part);
+            write_behind(target.file, to, to + part.len() as u64);
             to += part.len() as u64;
             self.progress.add(part.len() as u64);
             written.map_err(|error| {
@@ -114,6 +118,16 @@ fn write(target: Target<'_>, at: u64, part: &[u8]) -> io::Result<()> {
         start = end;
     }
     Ok(())
+}
+
+/// Has the disk begin with the stretch of a file that a write from `start` to `end` has completed, if any. It then works
+/// while the rest arrives, and the sync at the end has little to wait for.
+fn write_behind(file: &File, start: u64, end: u64) {
+    let stretch = start / STRETCH;
+    if end / STRETCH > stretch {
+        // Starts to write the pages, without waiting. Only advice: the sync reports what fails.
+        let _ = fs::fadvise(file, stretch * STRETCH, NonZeroU64::new(STRETCH), Advice::DontNeed);
+    }
 }
 
 /// Makes a part of a file a hole, or zeros where that is not possible.
