@@ -85,7 +85,7 @@ compat: ## writes the table of clients in api/docs/clients.md by what the suites
 sim: ## the simulation alone; SEED=n replays one seed
 	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) test $(ALL) --test sim -- --nocapture
 
-bench: ## measures Basalt beside bare LXC, etcd and Incus, and prints ratios; ONLY=raft takes one part (root)
+bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs/bench.md; ONLY=raft,front takes some parts (root)
 	tests/packages.sh run build ovn bench
 	@# Where these cannot be had, virtual machines are skipped.
 	tests/packages.sh vm || true

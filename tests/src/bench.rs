@@ -1,28 +1,38 @@
-//! The parts of `make bench`; its rules are in `bin/bench.rs`.
+//! The parts of `make bench`; its rules are in `docs/bench.md`.
 
 pub mod backups;
+pub mod busy;
 pub mod cluster;
 pub mod comparison;
-pub mod disk;
+pub mod daemons;
+mod disk;
 pub mod earlier;
 pub mod engine;
 pub mod etcd;
 pub mod front;
+pub mod growth;
 pub mod incus;
 pub mod listen;
 pub mod live;
 pub mod machines;
+pub mod members;
 pub mod moves;
 pub mod northbound;
 pub mod ovsdb;
+mod page;
 pub mod parity;
+pub mod parts;
 pub mod plug;
 pub mod pools;
 pub mod raft;
+mod report;
+mod setting;
 pub mod snapshots;
+pub mod soak;
 pub mod streams;
 pub mod tls;
 mod trace;
+mod window;
 
 use std::time::Duration;
 
@@ -30,11 +40,24 @@ use anyhow::Result;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
+pub use report::Report;
+
 /// Measured values of one figure; reports show their median.
 #[derive(Debug, Clone, Default)]
 pub struct Sample(Vec<f64>);
 
+impl FromIterator<f64> for Sample {
+    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
+        Self(values.into_iter().collect())
+    }
+}
+
 impl Sample {
+    /// A figure that was measured once.
+    pub fn one(value: f64) -> Self {
+        Self(vec![value])
+    }
+
     pub fn push(&mut self, value: f64) {
         self.0.push(value);
     }
@@ -57,103 +80,34 @@ impl Sample {
         self.quantile(0.5)
     }
 
-    fn spread(&self) -> String {
-        format!("{:.1}..{:.1}, n={}", self.quantile(0.0), self.quantile(1.0), self.0.len())
-    }
-}
-
-/// One line of the summary.
-#[derive(Debug)]
-struct Row {
-    figure: String,
-    text: String,
-    reached: Option<bool>,
-}
-
-/// The results, printed at the end.
-#[derive(Debug, Default)]
-pub struct Report {
-    rows: Vec<Row>,
-    raw: Vec<String>,
-}
-
-impl Report {
-    /// Adds a figure without a target.
-    pub fn note(&mut self, figure: &str, sample: &Sample, unit: &str) {
-        eprintln!("  {figure}: {:.2} {unit}", sample.median());
-        self.add_raw(figure, sample, unit);
-        let text = format!("{:.2} {unit} ({})", sample.median(), sample.spread());
-        self.rows.push(Row { figure: figure.into(), text, reached: None });
+    /// The 99th percentile, as a figure of its own.
+    pub fn p99(&self) -> Self {
+        Self::one(self.quantile(0.99))
     }
 
-    /// Adds a figure with a target for its own value.
-    pub fn check(&mut self, figure: &str, sample: &Sample, unit: &str, target: Target) {
-        eprintln!("  {figure}: {:.2} {unit}", sample.median());
-        self.add_raw(figure, sample, unit);
-        let text = format!("{:.2} {unit} ({}); target {target}", sample.median(), sample.spread());
-        self.rows.push(Row { figure: figure.into(), text, reached: Some(target.is_met_by(sample.median())) });
-    }
-
-    /// Adds a figure with a target for its median and for its worst value, which is the highest.
-    pub fn check_worst(&mut self, figure: &str, sample: &Sample, unit: &str, target: Target) {
-        self.check(figure, sample, unit, target);
-        let mut worst = Sample::default();
-        worst.push(sample.quantile(1.0));
-        self.check(&format!("{figure}, worst"), &worst, unit, target);
-    }
-
-    /// Adds the ratio of our median to theirs, with a target for that ratio. `figure` is its name and unit.
-    pub fn ratio(&mut self, figure: (&str, &str), ours: &Sample, theirs: (&str, &Sample), target: Target) {
-        let (figure, unit) = figure;
-        let (name, other) = theirs;
-        let ratio = ours.median() / other.median();
-        eprintln!("  {figure}: {:.2} {unit}, {name} {:.2} {unit}, ratio {ratio:.2}", ours.median(), other.median());
-        self.add_raw(figure, ours, unit);
-        self.add_raw(&format!("{figure}, {name}"), other, unit);
-        let text = format!(
-            "{ratio:.2}x = {:.2} {unit} ({}) / {name} {:.2} {unit} ({}); target {target}",
-            ours.median(),
-            ours.spread(),
-            other.median(),
-            other.spread()
-        );
-        self.rows.push(Row { figure: figure.into(), text, reached: Some(target.is_met_by(ratio)) });
-    }
-
-    /// Adds a figure that could not be measured.
-    pub fn skip(&mut self, figure: &str, why: &str) {
-        self.rows.push(Row { figure: figure.into(), text: format!("skipped: {why}"), reached: None });
-    }
-
-    /// Marks a comparison as unfair, because our response lacks something that theirs has.
-    pub fn not_comparable(&mut self, figure: &str, missing: &str) {
-        eprintln!("  {figure}: not compared, ours lacks {missing}");
-        let text = format!("not compared: ours lacks {missing}");
-        self.rows.push(Row { figure: figure.into(), text, reached: Some(false) });
-    }
-
-    fn add_raw(&mut self, figure: &str, sample: &Sample, unit: &str) {
-        const SHOWN: usize = 120;
-        let mut values: Vec<String> = sample.0.iter().take(SHOWN).map(|v| format!("{v:.2}")).collect();
-        if sample.0.len() > SHOWN {
-            values.push(format!("and {} more", sample.0.len() - SHOWN));
-        }
-        self.raw.push(format!("{figure} [{unit}]: {}", values.join(" ")));
-    }
-
-    pub fn print(&self) {
-        println!("\nraw values");
-        self.raw.iter().for_each(|row| println!("  {row}"));
-        println!("\nmedians (min..max)");
-        for row in &self.rows {
-            let verdict = match row.reached {
-                Some(true) => "reached",
-                Some(false) => "MISSED",
-                None => "",
-            };
-            println!("  {:7} {:34} {}", verdict, row.figure, row.text);
+    /// The median with its unit, and the spread if there are several values.
+    fn text(&self, unit: &str) -> String {
+        let median = match self.0[..] {
+            // A count.
+            [only] if only.fract() == 0.0 => format!("{only} {unit}"),
+            _ => format!("{} {unit}", number(self.median())),
+        };
+        let median = median.trim_end().to_owned();
+        match self.0.len() {
+            1 => median,
+            n => format!("{median} ({}..{}, n={n})", number(self.quantile(0.0)), number(self.quantile(1.0))),
         }
     }
+}
+
+/// A value with about three digits that matter.
+fn number(value: f64) -> String {
+    let decimals = match value.abs() {
+        100.0.. => 0,
+        10.0.. => 1,
+        _ => 2,
+    };
+    format!("{value:.decimals$}")
 }
 
 /// The target of a measurement.
@@ -175,10 +129,21 @@ impl Target {
 impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Target::AtMost(limit) => write!(f, "<= {limit}"),
-            Target::AtLeast(limit) => write!(f, ">= {limit}"),
+            Target::AtMost(limit) => write!(f, "≤ {limit}"),
+            Target::AtLeast(limit) => write!(f, "≥ {limit}"),
         }
     }
+}
+
+/// Runs `work` for each number below `count`, on `clients` threads. Returns the first error.
+fn in_parallel(clients: usize, count: usize, work: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
+    std::thread::scope(|scope| {
+        let work = &work;
+        let running: Vec<_> = (0..clients)
+            .map(|client| scope.spawn(move || (client..count).step_by(clients).try_for_each(work)))
+            .collect();
+        running.into_iter().try_for_each(|c| c.join().expect("a client does not panic"))
+    })
 }
 
 /// CPU time that this process has used so far, in user and system mode.

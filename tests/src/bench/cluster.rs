@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::comparison::{Comparison, Side};
-use super::front::in_parallel;
+use super::daemons::Daemons;
 use super::incus::{self, Incus};
-use super::raft::patch_window;
-use super::{Report, Target};
+use super::window::{self, Series};
+use super::{Report, Target, in_parallel};
 use crate::testbed::{Options, Testbed};
 
 const CLIENTS: usize = 16;
@@ -28,8 +28,13 @@ pub fn measure(report: &mut Report) -> Result<()> {
         nodes: &bed.nodes,
         incus: Some(&incus),
         label: incus::label(),
-        ours: Side { api: follower.api(), https: follower.api_address(), is_incus: false },
-        theirs: Some(Side { api: theirs.api(), https: theirs.https(), is_incus: true }),
+        ours: Side {
+            api: follower.api(),
+            https: follower.api_address(),
+            daemons: Daemons::of(&bed.nodes),
+            is_incus: false,
+        },
+        theirs: Some(Side { api: theirs.api(), https: theirs.https(), daemons: incus.daemons(), is_incus: true }),
     };
     for (side, home) in [(Some(&comparison.ours), &follower.name), (comparison.theirs.as_ref(), &theirs.name)] {
         let Some(side) = side else { continue };
@@ -38,14 +43,15 @@ pub fn measure(report: &mut Report) -> Result<()> {
         in_parallel(2, CLIENTS, |n| side.api.create(&format!("k{n}"), "", Some(home), &Value::Null).map(drop))?;
     }
     for (clients, target) in [(1, 5.0), (CLIENTS, 20.0)] {
-        let samples = comparison.measure(3, |side| {
-            let window = patch_window(&side.api, clients)?;
+        let windows = comparison.in_turn(3, |side| {
+            let window = window::patches(&side.api, &side.daemons, clients)?;
             let stored = side.api.get("/1.0/instances/k0")?["config"]["user.n"].as_str().map(str::len);
             ensure!(stored == Some(64), "the last write is missing: {stored:?}");
-            Ok(vec![window.rate])
+            Ok(window)
         })?;
         let figure = format!("PATCH through a follower, {clients} client(s)");
-        samples.ratio(report, &comparison, (&figure, "/s"), Target::AtLeast(target));
+        let [ours, theirs] = windows.map(|windows| Series::of(&windows));
+        ours.ratio(report, &figure, (&comparison.label, &theirs), Some(Target::AtLeast(target)));
     }
     comparison.run_only(true)
 }

@@ -1,10 +1,12 @@
-//! Comparison of Basalt with Incus: one of them runs while the other is frozen (SIGSTOP).
+//! Comparison of Basalt with Incus, or of two nodes: one of them runs while the other is frozen (SIGSTOP).
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
+use serde_json::Value;
 
+use super::daemons::Daemons;
 use super::incus::Incus;
 use super::{Report, Sample, Target};
 use crate::api::Api;
@@ -17,6 +19,7 @@ pub struct Side {
     pub api: Api,
     /// `host:port` of its HTTPS socket.
     pub https: String,
+    pub daemons: Daemons,
     /// Incus, not Basalt.
     pub is_incus: bool,
 }
@@ -50,31 +53,55 @@ impl Comparison<'_> {
         self.incus.map_or(Ok(()), |members| members.signal(signal))
     }
 
-    /// Measures a figure on both sides in alternating order (A-B-B-A), each time after a warm-up request.
+    /// Measures a figure on both sides, as [`Comparison::in_turn`] does.
     ///
     /// # Errors
     /// If a side fails.
-    pub fn measure(&self, rounds: usize, mut figure: impl FnMut(&Side) -> Result<Vec<f64>>) -> Result<Samples> {
-        let mut samples = Samples { ours: Sample::default(), theirs: self.theirs.as_ref().map(|_| Sample::default()) };
+    pub fn measure(&self, rounds: usize, figure: impl FnMut(&Side) -> Result<Vec<f64>>) -> Result<Samples> {
+        let [ours, theirs] = self.in_turn(rounds, figure)?.map(|values| Sample(values.concat()));
+        Ok(Samples { ours, theirs: self.theirs.is_some().then_some(theirs) })
+    }
+
+    /// Runs `measure` on both sides in alternating order (A-B-B-A), each time after a warm-up request. Returns our
+    /// results and theirs.
+    ///
+    /// # Errors
+    /// If a side fails.
+    pub fn in_turn<T>(&self, rounds: usize, mut measure: impl FnMut(&Side) -> Result<T>) -> Result<[Vec<T>; 2]> {
+        let mut results = [Vec::new(), Vec::new()];
         for round in 0..rounds {
             for incus in [round % 2 == 1, round % 2 == 0] {
-                let (side, sample) = match (incus, &self.theirs, &mut samples.theirs) {
-                    (false, ..) => (&self.ours, &mut samples.ours),
-                    (true, Some(side), Some(sample)) => (side, sample),
-                    (true, ..) => continue,
-                };
+                let Some(side) = (if incus { self.theirs.as_ref() } else { Some(&self.ours) }) else { continue };
                 self.run_only(incus)?;
-                warm_up(side)?;
-                figure(side)?.into_iter().for_each(|value| sample.push(value));
+                warm_up(&side.api)?;
+                results[usize::from(incus)].push(measure(side)?);
             }
         }
-        Ok(samples)
+        Ok(results)
     }
 }
 
-fn warm_up(side: &Side) -> Result<()> {
+/// Measures two nodes `rounds` times, A-B-B-A. The other one is frozen meanwhile.
+pub(super) fn in_turn<T>(
+    nodes: [&Node; 2],
+    rounds: usize,
+    measure: impl Fn(&Node, usize) -> Result<T>,
+) -> Result<[Vec<T>; 2]> {
+    let mut results = [Vec::new(), Vec::new()];
+    for round in 0..rounds {
+        for side in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
+            nodes[1 - side].freeze()?;
+            let result = measure(nodes[side], round);
+            nodes[1 - side].thaw()?;
+            results[side].push(result?);
+        }
+    }
+    Ok(results)
+}
+
+fn warm_up(api: &Api) -> Result<()> {
     wait::until_true("the cluster answers and has a leader", Duration::from_secs(60), || {
-        side.api.clone().timeout(Duration::from_secs(5)).get("/1.0/profiles/default").map(|_| true)
+        api.clone().timeout(Duration::from_secs(5)).get("/1.0/profiles/default").map(|_| true)
     })
 }
 
@@ -95,14 +122,22 @@ impl Samples {
         figure: (&str, &str),
         target: Option<Target>,
     ) {
-        match target {
-            Some(target) => report.check(figure.0, &self.ours, figure.1, target),
-            None => report.note(figure.0, &self.ours, figure.1),
-        }
+        report.check(figure.0, &self.ours, figure.1, target);
         if let Some(theirs) = &self.theirs {
             report.note(&format!("{}, {}", figure.0, comparison.label), theirs, figure.1);
         }
     }
+}
+
+/// Milliseconds until the last byte of a list at recursion 2, which must have `count` instances. Parsing it is the
+/// client's work, and would take longer than the server needs to write it.
+pub(super) fn timed_list(api: &Api, count: usize) -> Result<f64> {
+    let begun = Instant::now();
+    let response = api.call("GET", "/1.0/instances?recursion=2", &Value::Null)?;
+    let took = begun.elapsed();
+    let listed = response.metadata()?.as_array().map_or(0, Vec::len);
+    ensure!(listed == count, "the list has {listed} of {count} instances");
+    Ok(took.as_secs_f64() * 1000.0)
 }
 
 /// Milliseconds that `work` takes.

@@ -6,14 +6,17 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::{Report, Sample, Target};
+use super::daemons::{Daemons, Throughput};
+use super::{Report, Sample, Target, in_parallel};
 use crate::api::Api;
 use crate::testbed::{Node, Options, Testbed};
 use crate::{census, image};
 
-const STARTS: usize = 12;
+/// Enough for a 99th percentile that is not the worst value.
+const STARTS: usize = 120;
 const CLIENTS: usize = 8;
 const CREATES: usize = 25;
+const ROUNDS: usize = 7;
 
 /// # Errors
 /// When a step fails.
@@ -49,7 +52,9 @@ fn start(report: &mut Report, bed: &Testbed, node: &Node) -> Result<()> {
         }
     }
     api.delete("bench")?;
-    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.5));
+    report.ratio(("container start", "ms"), &ours, ("bare lxc-start", &bare), Target::AtMost(1.2));
+    let figure = format!("container start: p99 of {STARTS}");
+    report.ratio((&figure, "ms"), &ours.p99(), ("bare lxc-start", &bare.p99()), None);
     Ok(())
 }
 
@@ -87,33 +92,21 @@ fn start_by_lxc(node: &Node, dir: &Path, config: &Path) -> Result<std::time::Dur
 
 /// Creates empty instances, waiting for each.
 fn create(report: &mut Report, node: &Node) -> Result<()> {
-    let (mut one, mut many) = (Sample::default(), Sample::default());
-    for round in 0..3 {
-        one.push(rate(node, 1, CREATES, &format!("a{round}"))?);
-        many.push(rate(node, CLIENTS, CREATES, &format!("b{round}"))?);
+    for (clients, target) in [(1, None), (CLIENTS, Some(Target::AtLeast(1000.0)))] {
+        let rounds = (0..ROUNDS).map(|round| creations(node, clients, CREATES, &format!("c{clients}-{round}")));
+        let rounds = rounds.collect::<Result<Vec<_>>>()?;
+        let figure = format!("create, {clients} client(s)");
+        report.check(&figure, &rounds.iter().map(|round| round.rate).collect(), "/s", target);
+        report.note(&format!("{figure}: CPU of each"), &rounds.iter().map(|round| round.cpu).collect(), "ms");
     }
-    report.note("create, 1 client", &one, "/s");
-    report.check("create, 8 clients", &many, "/s", Target::AtLeast(100.0));
     Ok(())
 }
 
-/// Creates empty instances with so many clients, `each` as many, and deletes them. Returns how many were made per second.
-#[allow(clippy::cast_precision_loss)] // a few hundred instances
-pub(super) fn rate(node: &Node, clients: usize, each: usize, prefix: &str) -> Result<f64> {
-    let names = |client: usize| (0..each).map(move |n| format!("{prefix}-{client}-{n}"));
-    let in_parallel = |work: &(dyn Fn(&Api, &str) -> Result<Value> + Sync)| -> Result<()> {
-        std::thread::scope(|scope| {
-            let clients: Vec<_> = (0..clients)
-                .map(|client| {
-                    scope.spawn(move || names(client).try_for_each(|name| work(&node.api(), &name).map(drop)))
-                })
-                .collect();
-            clients.into_iter().try_for_each(|c| c.join().expect("a client does not panic"))
-        })
-    };
-    let begun = Instant::now();
-    in_parallel(&|api, name| api.create(name, "", None, &Value::Null))?;
-    let rate = (clients * each) as f64 / begun.elapsed().as_secs_f64();
-    in_parallel(&|api, name| api.delete(name))?;
-    Ok(rate)
+/// Creates empty instances with so many clients, `each` as many, and deletes them. Only the creations are measured.
+pub(super) fn creations(node: &Node, clients: usize, each: usize, prefix: &str) -> Result<Throughput> {
+    let (api, count) = (node.api(), clients * each);
+    let create = |n| api.create(&format!("{prefix}-{n}"), "", None, &Value::Null).map(drop);
+    let throughput = Daemons::of([node]).throughput(|| in_parallel(clients, count, create).map(|()| count))?;
+    in_parallel(clients, count, |n| api.delete(&format!("{prefix}-{n}")).map(drop))?;
+    Ok(throughput)
 }

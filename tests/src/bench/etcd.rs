@@ -10,6 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tonic::transport::{Channel, Endpoint};
 
+use super::daemons::{self, Daemons};
 use crate::api::Api;
 use crate::testbed::Testbed;
 
@@ -103,6 +104,16 @@ impl Etcd {
             anyhow::ensure!(std::time::Instant::now() < deadline, "etcd has no leader");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    pub(super) fn daemons(&self) -> Daemons {
+        self.members.iter().map(|member| member.process.id()).collect()
+    }
+
+    /// How often the members have synced their logs so far, all together.
+    pub(super) fn syncs(&self) -> Result<f64> {
+        let of = |m: &Member| daemons::metric(&m.gateway(), "/metrics", "etcd_disk_wal_fsync_duration_seconds_count");
+        self.members.iter().map(of).sum()
     }
 
     /// Freezes all members (SIGSTOP) or lets them continue (SIGCONT).

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::comparison::{Comparison, Side, timed};
+use super::comparison::{Comparison, Samples, Side, timed, timed_list};
+use super::daemons::Daemons;
 use super::incus::{self, Incus};
-use super::{Report, Target, listen, parity, tls};
+use super::{Report, Sample, Target, in_parallel, listen, parity, tls};
 use crate::api::Api;
 use crate::testbed::{Options, Testbed};
 use crate::{image, wait};
@@ -19,6 +20,12 @@ const STOPPED: usize = 1000;
 /// Incus caches its metrics for 8 s.
 const SCRAPE_AGE: Duration = Duration::from_secs(9);
 const SCRAPES: usize = 20;
+const ROUNDS: usize = 6;
+/// In each round; enough for a 99th percentile that is not the worst value.
+const COMMANDS: usize = 50;
+const LAUNCHES: usize = 20;
+/// Incus takes too long for as many, and so has no 99th percentile.
+const LAUNCHES_OF_INCUS: usize = 2;
 
 /// # Errors
 /// When a step fails.
@@ -32,13 +39,15 @@ pub fn measure(report: &mut Report) -> Result<()> {
     }
     let incus = missing.is_none().then(|| Incus::alone(&bed)).transpose()?;
     let node = &bed.nodes[0];
-    let theirs = incus.as_ref().map(|i| &i.members[0]);
     let comparison = Comparison {
         nodes: &bed.nodes,
         incus: incus.as_ref(),
         label: incus::label(),
-        ours: Side { api: node.api(), https: node.api_address(), is_incus: false },
-        theirs: theirs.map(|m| Side { api: m.api(), https: m.https(), is_incus: true }),
+        ours: Side { api: node.api(), https: node.api_address(), daemons: Daemons::of([node]), is_incus: false },
+        theirs: incus.as_ref().map(|incus| {
+            let member = &incus.members[0];
+            Side { api: member.api(), https: member.https(), daemons: incus.daemons(), is_incus: true }
+        }),
     };
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
@@ -81,7 +90,7 @@ fn connections(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
         let certificate = json!({"type": "client", "name": "bench", "certificate": client.certificate()});
         side.api.run("POST", "/1.0/certificates", &certificate)?;
     }
-    let samples = comparison.measure(6, |side| {
+    let samples = comparison.measure(ROUNDS, |side| {
         (0..20).map(|_| timed(|| client.get_server(&side.https))).collect::<Result<Vec<_>>>().map(|t| t.concat())
     })?;
     samples.ratio(report, comparison, ("cold mTLS connection and GET /1.0", "ms"), Target::AtMost(1.2));
@@ -90,9 +99,9 @@ fn connections(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
 
 fn commands(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
     let body = json!({"command": ["true"], "wait-for-websocket": false, "interactive": false});
-    let samples = comparison.measure(6, |side| {
+    let samples = comparison.measure(ROUNDS, |side| {
         let mut times = Vec::new();
-        for _ in 0..5 {
+        for _ in 0..COMMANDS {
             times.extend(timed(|| {
                 let operation = side.api.run("POST", "/1.0/instances/x/exec", &body)?;
                 ensure!(operation["metadata"]["return"] == 0, "`true` returned {}", operation["metadata"]["return"]);
@@ -102,13 +111,15 @@ fn commands(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
         Ok(times)
     })?;
     samples.ratio(report, comparison, ("exec of true", "ms"), Target::AtMost(0.5));
+    let tails = Samples { ours: samples.ours.p99(), theirs: samples.theirs.as_ref().map(Sample::p99) };
+    tails.check(report, comparison, (&format!("exec of true: p99 of {}", ROUNDS * COMMANDS), "ms"), None);
     Ok(())
 }
 
 fn launches(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
-    let samples = comparison.measure(6, |side| {
+    let samples = comparison.measure(ROUNDS, |side| {
         let mut times = Vec::new();
-        for _ in 0..2 {
+        for _ in 0..if side.is_incus { LAUNCHES_OF_INCUS } else { LAUNCHES } {
             times.extend(timed(|| launch(&side.api, "l"))?);
             let state = side.api.get("/1.0/instances/l/state")?;
             ensure!(
@@ -121,6 +132,7 @@ fn launches(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
         Ok(times)
     })?;
     samples.ratio(report, comparison, ("launch from a cached image", "ms"), Target::AtMost(0.6));
+    report.note(&format!("launch from a cached image: p99 of {}", ROUNDS * LAUNCHES), &samples.ours.p99(), "ms");
     Ok(())
 }
 
@@ -135,22 +147,18 @@ fn many_running(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> 
         String::from_utf8(response.bytes).context("a scrape is text")
     };
     let figure = "metrics, 40 running";
-    if let Some(theirs) = &comparison.theirs {
-        // The metrics may not include the newest instances yet.
-        comparison.run_only(false)?;
-        pause(SCRAPE_AGE)?;
-        let ours = scrape(&comparison.ours)?;
-        comparison.run_only(true)?;
-        pause(SCRAPE_AGE)?;
-        if let Err(missing) = parity::metrics(&ours, &scrape(theirs)?) {
-            report.not_comparable(figure, &missing);
-        }
-    }
+    let (mut theirs, mut cached_until) = (None, Instant::now());
     let samples = comparison.measure(3, |side| {
         if side.is_incus {
-            pause(SCRAPE_AGE)?;
-            return timed(|| scrape(side).map(drop));
+            std::thread::sleep(cached_until.saturating_duration_since(Instant::now()));
+            let time = timed(|| scrape(side).map(|text| theirs = Some(text)));
+            cached_until = Instant::now() + SCRAPE_AGE;
+            return time;
         }
+        // Or the first scrapes would be those of fewer instances.
+        wait::until_true("the metrics have the newest instance", SCRAPE_AGE * 2, || {
+            Ok(scrape(side)?.contains(&format!("name=\"r{}\"", RUNNING - 1)))
+        })?;
         // Basalt caches nothing: each scrape does the full work, and a few samples would say little.
         let mut times = Vec::new();
         for _ in 0..SCRAPES {
@@ -159,7 +167,20 @@ fn many_running(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> 
         Ok(times)
     })?;
     samples.check(report, comparison, (figure, "ms"), Some(Target::AtMost(200.0)));
-    lists(report, comparison, "list of 40 running, recursion 2", None)?;
+    if let Some(theirs) = theirs {
+        comparison.run_only(false)?;
+        // Ours was mostly frozen, and may not have sampled all figures of the newest instances yet.
+        let mut lacking = None;
+        let complete = wait::until_true("the metrics are complete", SCRAPE_AGE, || {
+            lacking = parity::metrics(&scrape(&comparison.ours)?, &theirs).err();
+            Ok(lacking.is_none())
+        });
+        match lacking {
+            Some(missing) => report.not_comparable(figure, &missing),
+            None => complete?,
+        }
+    }
+    lists(report, comparison, ("list of 40 running, recursion 2", RUNNING), None)?;
     for side in sides(comparison) {
         comparison.run_only(side.is_incus)?;
         (1..RUNNING).try_for_each(|n| side.api.act(&format!("r{n}"), "stop", true).map(drop))?;
@@ -179,22 +200,25 @@ fn listeners(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
 fn many_stopped(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
     for side in sides(comparison) {
         comparison.run_only(side.is_incus)?;
-        let existing = side.api.instances()?.len();
-        let begun = Instant::now();
-        in_parallel(4, STOPPED - existing, |n| {
-            side.api.create(&format!("s{n}"), "", None, &Value::Null).map(drop).with_context(|| format!("create s{n}"))
-        })?;
-        println!(
-            "  {} created in {:.1} s",
-            if side.is_incus { &comparison.label } else { "Basalt" },
-            begun.elapsed().as_secs_f64()
-        );
+        let count = STOPPED - side.api.instances()?.len();
+        let create = |n| side.api.create(&format!("s{n}"), "", None, &Value::Null).map(drop);
+        let created = side.daemons.throughput(|| in_parallel(4, count, create).map(|()| count))?;
+        let of = if side.is_incus { format!(", {}", comparison.label) } else { String::new() };
+        report.note(&format!("create up to 1,000, 4 clients{of}"), &Sample::one(created.rate), "/s");
+        report.note(&format!("create up to 1,000, 4 clients{of}: CPU of each"), &Sample::one(created.cpu), "ms");
     }
-    lists(report, comparison, "list of 1,000, recursion 2", Some(Target::AtMost(600.0)))
+    lists(report, comparison, ("list of 1,000, recursion 2", STOPPED), Some(Target::AtMost(600.0)))
 }
 
-fn lists(report: &mut Report, comparison: &Comparison<'_>, figure: &str, target: Option<Target>) -> Result<()> {
+/// `figure` is its name and the number of instances.
+fn lists(
+    report: &mut Report,
+    comparison: &Comparison<'_>,
+    figure: (&str, usize),
+    target: Option<Target>,
+) -> Result<()> {
     const PATH: &str = "/1.0/instances?recursion=2";
+    let (figure, count) = figure;
     if let Some(theirs) = &comparison.theirs {
         comparison.run_only(false)?;
         let ours = comparison.ours.api.get(PATH)?;
@@ -203,26 +227,7 @@ fn lists(report: &mut Report, comparison: &Comparison<'_>, figure: &str, target:
             report.not_comparable(figure, &missing);
         }
     }
-    let samples = comparison.measure(3, |side| timed(|| side.api.get(PATH).map(drop)))?;
+    let samples = comparison.measure(3, |side| Ok(vec![timed_list(&side.api, count)?]))?;
     samples.check(report, comparison, (figure, "ms"), target);
     Ok(())
-}
-
-fn pause(time: Duration) -> Result<()> {
-    let begun = Instant::now();
-    wait::until_true("the pause is over", time * 2, || Ok(begun.elapsed() >= time))
-}
-
-/// Runs `work` for each number below `count`, on `clients` threads.
-///
-/// # Errors
-/// The first error of `work`.
-pub fn in_parallel(clients: usize, count: usize, work: impl Fn(usize) -> Result<()> + Sync) -> Result<()> {
-    std::thread::scope(|scope| {
-        let work = &work;
-        let running: Vec<_> = (0..clients)
-            .map(|client| scope.spawn(move || (client..count).step_by(clients).try_for_each(work)))
-            .collect();
-        running.into_iter().try_for_each(|c| c.join().expect("a client does not panic"))
-    })
 }

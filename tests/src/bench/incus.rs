@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
+use super::daemons::Daemons;
 use crate::api::Api;
 use crate::testbed::{Node, Testbed};
 use crate::{host, wait};
@@ -131,6 +132,10 @@ impl Incus {
         self.members.iter().position(|m| m.name == name).context("Incus's leader is not one of ours")
     }
 
+    pub(super) fn daemons(&self) -> Daemons {
+        self.members.iter().map(|member| member.process.id()).collect()
+    }
+
     /// Freezes the daemons (SIGSTOP) or lets them continue (SIGCONT).
     ///
     /// # Errors
@@ -194,8 +199,8 @@ impl Member {
         format!("{}:{}", self.address, self.program.port)
     }
 
+    /// # Errors
     /// If its process is gone.
-    /// When it is gone.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = i32::try_from(self.process.id()).context("a process id")?;
         kill(Pid::from_raw(pid), signal).context("signal to Incus")

@@ -5,8 +5,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::comparison::timed;
-use super::front::in_parallel;
-use super::{Report, Sample, Target};
+use super::{Report, Sample, Target, in_parallel};
 use crate::testbed::{Node, Options, Testbed};
 
 const INSTANCES: usize = 100;
