@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
+use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -30,15 +31,15 @@ impl Fd {
     /// Reads available data; returns 0 at the end. A terminal whose other side is closed has ended. Cancel-safe.
     pub(crate) async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.async_io(Interest::READABLE, |fd| Ok(nix::unistd::read(fd.as_fd(), buffer)?)).await;
-        match read {
-            Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
-            other => other,
-        }
+        or_end(read)
     }
 
     /// Reads what the kernel has now, also if the runtime has not heard of it yet; 0 if there is nothing.
-    pub(crate) fn read_now(&self, buffer: &mut [u8]) -> usize {
-        nix::unistd::read(self.0.as_fd(), buffer).unwrap_or(0)
+    pub(crate) fn read_now(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        match nix::unistd::read(self.0.as_fd(), buffer) {
+            Err(Errno::EAGAIN) => Ok(0),
+            read => or_end(read.map_err(io::Error::from)),
+        }
     }
 
     /// Writes all of `bytes`.
@@ -48,5 +49,30 @@ impl Fd {
             bytes = &bytes[written..];
         }
         Ok(())
+    }
+}
+
+/// A terminal tells its end with `EIO`. After any other error, output is missing.
+fn or_end(read: io::Result<usize>) -> io::Result<usize> {
+    match read {
+        Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_read_is_not_the_end() {
+        let (reader, writer) = io::pipe().unwrap();
+        let (reader, writer) = (Fd::new(reader.into()).unwrap(), Fd::new(writer.into()).unwrap());
+        let mut buffer = [0; 8];
+        assert_eq!(reader.read_now(&mut buffer).unwrap(), 0, "there is nothing yet");
+        writer.write_all(b"last").await.unwrap();
+        assert_eq!(reader.read_now(&mut buffer).unwrap(), 4);
+        assert_eq!(writer.read_now(&mut buffer).unwrap_err().raw_os_error(), Some(nix::libc::EBADF));
+        assert_eq!(or_end(Err(Errno::EIO.into())).unwrap(), 0);
     }
 }

@@ -42,7 +42,7 @@ impl Output {
         let count = tokio::select! {
             biased;
             read = from.read(buffer) => read?,
-            () = over => from.read_now(buffer),
+            () = over => from.read_now(buffer)?,
         };
         if exited.is_cancelled() {
             *left = left.saturating_sub(count);
