@@ -1,6 +1,7 @@
 //! NUMA nodes of the host: CPUs, and the memory that is close to them.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 
 use basalt_model::hardware::{Nodes, parse_set};
@@ -20,18 +21,32 @@ struct Node {
 pub(crate) struct Topology(BTreeMap<u32, Node>);
 
 impl Topology {
-    pub(crate) fn of_host() -> Self {
-        let text = |name: &str| std::fs::read_to_string(Path::new(FOLDER).join(name)).unwrap_or_default();
-        let node = |number: u32| {
-            let figures = text(&format!("node{number}/meminfo"));
-            let kib = figures.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
-            let memory = kib.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) << 10;
-            (
-                number,
-                Node { cpus: parse_set(text(&format!("node{number}/cpulist")).trim()).unwrap_or_default(), memory },
-            )
+    /// Reads the nodes of this host.
+    ///
+    /// # Errors
+    /// The kernel does not describe one of them.
+    pub(crate) fn of_host() -> Result<Self, String> {
+        Self::read(Path::new(FOLDER))
+    }
+
+    fn read(folder: &Path) -> Result<Self, String> {
+        let unknown = |name: &str, why: &dyn Display| {
+            format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {why}")
         };
-        Topology(parse_set(text("online").trim()).unwrap_or_default().into_iter().map(node).collect())
+        let text = |name: &str| std::fs::read_to_string(folder.join(name)).map_err(|error| unknown(name, &error));
+        let set = |name: &str| match text(name)?.trim() {
+            // A node may have only memory.
+            "" => Ok(Vec::new()),
+            list => parse_set(list).ok_or_else(|| unknown(name, &"it is not a set of numbers")),
+        };
+        let node = |number: u32| {
+            let name = format!("node{number}/meminfo");
+            let figures = text(&name)?;
+            let kib = figures.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
+            let kib: u64 = kib.and_then(|kib| kib.parse().ok()).ok_or_else(|| unknown(&name, &"it has no MemTotal"))?;
+            Ok((number, Node { cpus: set(&format!("node{number}/cpulist"))?, memory: kib << 10 }))
+        };
+        set("online")?.into_iter().map(node).collect::<Result<_, String>>().map(Topology)
     }
 
     /// Chooses the nodes for a machine with this `memory`. Other machines have `used` bytes on each node.
@@ -87,5 +102,19 @@ mod tests {
         assert!(choose("1", 9, 0).unwrap_err().ends_with("name more nodes"));
         assert!(choose("3", 1, 0).unwrap_err().ends_with("no NUMA node 3, only [0, 1, 2]"));
         assert_eq!((host.cpus(&[0, 1]), host.cpus(&[2])), (Some(vec![0, 1, 2, 3]), None));
+    }
+
+    #[test]
+    fn a_node_of_unknown_size_is_not_an_empty_one() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("node0")).unwrap();
+        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+        write("online", "0\n");
+        write("node0/cpulist", "\n");
+        write("node0/meminfo", "Node 0 MemTotal:  4 kB\n");
+        assert_eq!(Topology::read(folder.path()).unwrap().0, [(0, Node { cpus: Vec::new(), memory: 4096 })].into());
+        write("node0/meminfo", "Node 0 MemTotal:  much\n");
+        let why = Topology::read(folder.path()).unwrap_err();
+        assert!(why.starts_with("limits.cpu.nodes: cannot read node0/meminfo"), "{why}");
     }
 }

@@ -19,7 +19,11 @@ impl QemuDriver {
     pub(super) fn limit_processors(&self, guest: &GuestSpec) -> Vec<Error> {
         let group = self.group(guest.id);
         let nodes = self.host.machine_record(guest.id).map(|record| record.nodes).unwrap_or_default();
-        match live_settings(&processor_limits(guest, &nodes), &self.host.layout, &group.all_cpus()) {
+        let limits = match processor_limits(guest, &nodes) {
+            Ok(limits) => limits,
+            Err(error) => return vec![error],
+        };
+        match live_settings(&limits, &self.host.layout, &group.all_cpus()) {
             Ok(settings) => {
                 let refused = group.apply_each(&settings).into_iter();
                 refused.map(|(_, why)| step(guest.id, CHANGE)(why)).collect()
@@ -30,8 +34,11 @@ impl QemuDriver {
 }
 
 /// Limits of the QEMU process, as opposed to those of the machine, which may be confined to NUMA `nodes`.
-pub(super) fn processor_limits(guest: &GuestSpec, nodes: &[u32]) -> Limits {
+pub(super) fn processor_limits(guest: &GuestSpec, nodes: &[u32]) -> Result<Limits, Error> {
     let Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, .. } = guest.limits.clone();
-    let cpu_set = cpu_set.or_else(|| (!nodes.is_empty()).then(|| Topology::of_host().cpus(nodes))?);
-    Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, ..Limits::default() }
+    let cpu_set = match cpu_set {
+        None if !nodes.is_empty() => Topology::of_host().map_err(Error::Host)?.cpus(nodes),
+        own => own,
+    };
+    Ok(Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, ..Limits::default() })
 }

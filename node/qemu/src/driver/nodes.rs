@@ -22,6 +22,6 @@ impl QemuDriver {
                 *used.entry(*node).or_default() += record.memory / record.nodes.len() as u64;
             }
         }
-        Topology::of_host().choose(wanted, hardware::memory(guest), &used).map_err(Error::Host)
+        Topology::of_host().and_then(|host| host.choose(wanted, hardware::memory(guest), &used)).map_err(Error::Host)
     }
 }

@@ -360,7 +360,7 @@ impl QemuDriver {
     fn make_group(&self, guest: &GuestSpec, nodes: &[u32]) -> Result<Vec<PathBuf>, Error> {
         let group = self.group(guest.id);
         let procs_files = group.create().map_err(step(guest.id, "create the cgroups"))?;
-        let settings = settings(&processor_limits(guest, nodes), &self.host.layout);
+        let settings = settings(&processor_limits(guest, nodes)?, &self.host.layout);
         let settings = settings.map_err(|error| Error::Host(error.to_string()))?;
         group.apply_all(&settings).map_err(step(guest.id, "apply the limits"))?;
         Ok(procs_files)
