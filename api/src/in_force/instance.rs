@@ -24,25 +24,30 @@ impl Call {
     ) -> Result<Option<String>, Error> {
         let call = self.clone();
         to_the_end(&self.api, async move {
-            match wait::configured(&call.api.tasks, before.id, generation).await? {
+            let whole = wait::configured(&call.api.tasks, before.id, generation).await?;
+            let told = match call.api.view().instances.get(&before.id) {
+                Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
+                None => whole.clone(),
+            };
+            match told {
                 Outcome::InForce => Ok(None),
-                Outcome::Late(late) => Ok(match call.api.view().instances.get(&before.id) {
-                    Some(changed) => wait::news(late, &before, &changed.spec),
-                    None => Some(late),
-                }),
+                Outcome::Late(late) => Ok(Some(late)),
                 // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
-                Outcome::Refused(why) => Err(Error::Internal(match call.take_back(&before, generation, &why).await {
-                    true => format!("{why}; the change was not saved"),
-                    false => format!("saved, but not in force: {why}"),
-                })),
+                Outcome::Refused(why) => {
+                    Err(Error::Internal(match call.take_back(&before, generation, &whole).await {
+                        true => format!("{why}; the change was not saved"),
+                        false => format!("saved, but not in force: {why}"),
+                    }))
+                }
             }
         })
         .await
     }
 
-    /// Gives an instance the configuration of `before` again if it still has `generation`, which its home cannot apply
-    /// for the reason `why`. Returns whether it has done so.
-    async fn take_back(&self, before: &Instance, generation: Generation, why: &str) -> bool {
+    /// Gives an instance the configuration of `before` again if it still has `generation`, which its home has answered
+    /// with this `outcome`. Returns whether it has done so.
+    async fn take_back(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
+        let Outcome::Refused(why) = outcome else { return false };
         // Otherwise another change lies between, and would be lost.
         if wait::is_older(why, before) || generation != before.generation.next() {
             return false;
@@ -60,7 +65,7 @@ impl Call {
         let taken_back = generation.next();
         match wait::configured(&self.api.tasks, before.id, taken_back).await {
             // An earlier change is to blame, which the home had not applied yet when this one was made.
-            Ok(Outcome::Refused(still)) if still == why => !self.replace(before, taken_back, changed).await,
+            Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
             Ok(Outcome::InForce | Outcome::Late(_) | Outcome::Refused(_)) => true,
             Err(error) => {
                 tracing::warn!(instance = %before.name, %error, "cannot tell whether its guest is as it was");

@@ -35,16 +35,17 @@ impl Call {
         // An older problem of an instance is no failure of this change. Whoever repeats a change asks for all problems.
         let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
         let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
-        let is_older = |user: &Instance, why: &str| {
-            let user = self.view.instances.get(&user.id).filter(|_| !is_repeated);
-            user.is_some_and(|user| wait::is_older(why, user))
+        let news = |user: &Instance, why: &str| match self.view.instances.get(&user.id).filter(|_| !is_repeated) {
+            Some(earlier) => wait::without_older(why, earlier, &[]),
+            None => Some(why.to_owned()),
         };
         let (mut waiting, mut failed) = (Found::new(), Found::new());
         for (id, why) in answers.into_iter().flat_map(|(_, errors)| errors) {
             let Some(user) = users.get(&id) else { continue };
-            let is_failure = !wait::waits_for_start(&why) && !is_older(user, &why);
-            let found = if is_failure { &mut failed } else { &mut waiting };
-            found.insert((&user.project, &user.name), why);
+            match news(user, &why).filter(|new| !wait::waits_for_start(new)) {
+                Some(new) => failed.insert((&user.project, &user.name), new),
+                None => waiting.insert((&user.project, &user.name), why),
+            };
         }
         if !failed.is_empty() {
             // Not a 4xx: a `PATCH` that got one would run again, see `merge`.

@@ -24,7 +24,7 @@ use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
 
-pub use configuration::{Outcome, configured, is_older, news, waits_for_start, with_hint};
+pub use configuration::{Outcome, configured, is_older, news, waits_for_start, with_hint, without_older};
 pub use failover::{Fate, taken_over};
 pub use root::{moved, rebuilt, received, refreshed, restored};
 pub use transfer::{following, rounds, transferred};

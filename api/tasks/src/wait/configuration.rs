@@ -77,24 +77,48 @@ pub fn is_older(reason: &str, before: &Instance) -> bool {
     parts(reason).all(is_same)
 }
 
-/// Leaves out of the text of [`Outcome::Late`] what the home had told already when the instance was as `before`, except
-/// about keys and devices that `after` has changed. Returns `None` if nothing is left.
-pub fn news(late: String, before: &Instance, after: &Spec) -> Option<String> {
+/// Leaves out of an outcome what the home had told already when the instance was as `before`, except about keys and
+/// devices that `after` has changed. A refusal that says nothing new stays whole: it may keep the guest from following any
+/// change.
+pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
     let old = &before.spec;
-    let Some(reason) = late.strip_prefix(WAITS).filter(|_| old.profiles == after.profiles) else { return Some(late) };
+    if old.profiles != after.profiles {
+        return outcome;
+    }
     let keys = old.config.keys().chain(after.config.keys());
     let devices = old.devices.keys().chain(after.devices.keys());
     let changed: Vec<&String> = keys
         .filter(|key| old.config.get(*key) != after.config.get(*key))
         .chain(devices.filter(|name| old.devices.get(*name) != after.devices.get(*name)))
         .collect();
-    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| part.contains(name.as_str()));
-    let (new, told): (Vec<&str>, Vec<&str>) = parts(reason).partition(is_new);
-    match (new.is_empty(), told.is_empty()) {
-        (true, _) => None,
-        (false, true) => Some(late),
-        (false, false) => Some(format!("{WAITS}{}", new.join("; "))),
+    let new = |reason: &str| without_older(reason, before, &changed);
+    match outcome {
+        Outcome::InForce => outcome,
+        Outcome::Late(late) => match late.strip_prefix(WAITS).map(new) {
+            Some(Some(new)) => Outcome::Late(format!("{WAITS}{new}")),
+            Some(None) => Outcome::InForce,
+            None => Outcome::Late(late),
+        },
+        Outcome::Refused(why) => match new(&why) {
+            Some(new) if waits_for_start(&new) => Outcome::Late(format!("{WAITS}{new}")),
+            Some(new) => Outcome::Refused(new),
+            None => Outcome::Refused(why),
+        },
     }
+}
+
+/// Leaves out of a reason what the home had told already when the instance was as `before`, except about the `changed`
+/// keys and devices. Returns `None` if nothing is left.
+pub fn without_older(reason: &str, before: &Instance, changed: &[&String]) -> Option<String> {
+    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| names(part, name));
+    let new: Vec<&str> = parts(reason).filter(is_new).collect();
+    let hint = reason.find(HINT).map_or("", |at| &reason[at..]);
+    (!new.is_empty()).then(|| format!("{}{hint}", new.join("; ")))
+}
+
+/// Whether a text has this name of a key or a device as a word: `cd` is not meant by `cd2`.
+fn names(text: &str, name: &str) -> bool {
+    text.split([' ', ':', ',', '=', '(', ')', '"']).any(|word| word == name)
 }
 
 /// Adds to a reason that only the log of `member` has the details.
@@ -159,14 +183,33 @@ mod tests {
         let told = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
-            news(format!("{WAITS}{reason}"), &before, &after)
+            news(Outcome::Late(format!("{WAITS}{reason}")), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
-        assert_eq!(told("limits.cpu", &cpu), Some(format!("{WAITS}{cpu}")));
-        assert_eq!(told("limits.memory", &cpu), None);
-        assert_eq!(told("limits.memory", &both), Some(format!("{WAITS}{memory}")));
+        assert_eq!(told("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
+        assert_eq!(told("limits.memory", &cpu), Outcome::InForce);
+        assert_eq!(told("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
         let offline = "saved, but not in force yet on node1: it applies when the member is back online".to_owned();
-        assert_eq!(news(offline.clone(), &before, &before.spec), Some(offline));
+        let offline = Outcome::Late(offline);
+        assert_eq!(news(offline.clone(), &before, &before.spec), offline);
+    }
+
+    #[test]
+    fn a_refusal_is_about_the_change_alone() {
+        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let old = "device cd2: the machine gets this disk on sata at its next start; device eth1: no bridge br9";
+        let mut before = testing::instance("v1");
+        before.placement = Placement::On { node: NodeId(1), epoch };
+        let reason = Some(old.to_owned());
+        before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
+        let mut after = before.spec.clone();
+        after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
+        let told = |reason: String| news(Outcome::Refused(reason), &before, &after);
+        let missing = "device cd: no such file (the log of member node1 has the details)";
+        assert_eq!(told(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
+        let waits = "device cd: it comes at its next start";
+        assert_eq!(told(format!("{waits}; {old}")), Outcome::Late(format!("{WAITS}{waits}")));
+        assert_eq!(told(old.to_owned()), Outcome::Refused(old.to_owned()));
     }
 
     #[test]
