@@ -26,7 +26,11 @@ pub(crate) fn plain(text: &str, own: &[String]) -> String {
     while let Some(next) = rest.chars().next() {
         let (shown, length) = match path(rest, before) {
             Some(path) if is_known(path, own) => (path, path.len()),
-            Some(path) => (last_name(path), path.len()),
+            // One of the user's may have characters that end others, as in `/srv/Windows 11 (x64).iso`.
+            Some(path) => match own.iter().find(|own| own.len() > path.len() && rest.starts_with(own.as_str())) {
+                Some(own) => (own.as_str(), own.len()),
+                None => (last_name(path), path.len()),
+            },
             None => (&rest[..next.len_utf8()], next.len_utf8()),
         };
         out.push_str(shown);
@@ -176,6 +180,8 @@ mod tests {
         let text = "the line lxc.mount.entry = /srv/my/a opt/my: no; unix:/run/web.sock: Address already in use";
         assert_eq!(plain(text, &own), text);
         assert_eq!(plain("/srv/pool/1", &own), "1");
+        let missing = "device cd: /srv/iso/Windows 11 (x64).iso: No such file or directory";
+        assert_eq!(plain(missing, &["/srv/iso/Windows 11 (x64).iso".into()]), missing);
     }
 
     #[test]

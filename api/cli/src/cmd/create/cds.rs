@@ -99,7 +99,14 @@ impl Shelf {
         }
         match self.all.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
             Some(member) => bail!("the ISO volume {name} is on member {member}: choose that with --target"),
-            None => bail!("{name} is neither a file nor an ISO volume: see `basalt storage volume list POOL`"),
+            None => {
+                let file = std::path::absolute(name).unwrap_or_else(|_| name.into());
+                bail!(
+                    "there is neither a file {} on this computer nor an ISO volume {name}: see `basalt storage volume list \
+                     POOL`",
+                    file.display()
+                )
+            }
         }
     }
 
@@ -159,7 +166,9 @@ mod tests {
         assert_eq!(shelf(&[]).drivers(Some(&cd("old", "n3"))), None);
         assert!(shelf(&[]).advice("fast", Some(&cd("old", "n3"))).contains("import fast virtio-win.iso --target n3`"));
         assert!(shelf(&["n1", "n2"]).find("old", false).unwrap_err().to_string().contains("on member n3"));
-        assert!(shelf(&[]).find("new", false).unwrap_err().to_string().contains("neither a file nor"));
+        let file = std::env::current_dir().unwrap().join("new.iso");
+        let missing = shelf(&[]).find("new.iso", false).unwrap_err().to_string();
+        assert!(missing.contains(&format!("neither a file {} on", file.display())), "{missing}");
     }
 
     #[test]
