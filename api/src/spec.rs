@@ -5,10 +5,12 @@ mod clash;
 mod complete;
 mod fixed_address;
 pub(super) mod lost_interface;
+pub(super) mod machine;
 mod nat;
 pub(super) mod root_disk;
-pub(super) mod saved_memory;
+mod saved_memory;
 pub(super) mod taken_port;
+mod unsupported;
 mod vain_failover;
 
 use std::collections::BTreeMap;
@@ -70,6 +72,7 @@ impl From<Map> for Given<'_> {
 /// Names all unknown and invalid keys.
 pub(super) fn config<'a>(state: &ClusterState, given: impl Into<Given<'a>>) -> Result<Map, Error> {
     let Given { mut config, present } = given.into();
+    unsupported::keys(&config)?;
     match present {
         Some(present) => check_new(state, instance::TABLE, &config, present)?,
         None => check(state, instance::TABLE, &config)?,
@@ -163,6 +166,7 @@ pub(super) fn devices(state: &ClusterState, mut given: Devices, present: &Device
             return Err(Error::invalid("devices", format!("{name:?} {why}")));
         }
         plain_text(&format!("devices.{name}"), properties)?;
+        unsupported::device(properties).map_err(|wrong| invalid_device(name, wrong))?;
         let checked = device::validate(properties, present.get(name), state.feature_level);
         checked.map_err(|wrong| invalid_device(name, wrong))?;
     }

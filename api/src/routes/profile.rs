@@ -143,7 +143,7 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Reply {
     let hidden = spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
     let config = config(call, &present.config, changed.config)?;
     let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
-    spec::saved_memory::check_users(&call.view, present, &after)?;
+    spec::machine::check_users(&call.view, present, &after)?;
     let mut warnings = spec::taken_port::warnings(&call.view, &devices, &present.devices);
     warnings.extend(hidden);
     warnings.extend(spec::root_disk::warning(&call.view, None, &devices, &present.devices));

@@ -13,7 +13,7 @@ use basalt_types::{Devices, Map};
 use rand::Rng;
 
 use super::{
-    changed, clash, fixed_address, invalid_device, nat, new_values, own_places, root_disk, saved_memory, taken_port,
+    changed, clash, fixed_address, invalid_device, machine, nat, new_values, own_places, root_disk, taken_port,
     vain_failover,
 };
 use crate::error::Error;
@@ -43,7 +43,7 @@ pub(crate) fn complete(
         clash::check(view, project, &spec, present)?;
         nat::check(view, project, &spec, devices)?;
     }
-    saved_memory::check(view, project, &spec, present)?;
+    machine::check(view, project, &spec, present)?;
     for (name, device) in parsed {
         if device.nic().is_some_and(|nic| nic.mac.is_none()) {
             spec.config.entry(instance::hwaddr(&name)).or_insert_with(|| free_mac(view).to_string());
@@ -71,6 +71,7 @@ pub(crate) fn warnings(
         all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));
     }
     all.extend(clash::warning(state, project, spec, present.map(|present| &present.spec)));
+    all.extend(present.and_then(|present| machine::warning(state, spec, present)));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
     all.extend(fixed_address::warnings(state, project, spec, present));
     all.extend(vain_failover::warning(state, project, spec, present.map(|present| &present.spec)));

@@ -4,7 +4,6 @@
 use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::instance::MIGRATION_STATEFUL;
-use basalt_model::profile::Profile;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Map;
@@ -28,20 +27,12 @@ pub(super) fn check(
     refuse(&before, obstacles(state, project, spec))
 }
 
-/// Checks the machines that use the `present` profile, which becomes the `changed` one.
+/// Checks a machine whose profiles are different `after` a change.
 ///
 /// # Errors
 /// Names the device.
-pub(crate) fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
-    let users = state.profile_users(&present.project, &present.name);
-    let machines: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
-    if machines.is_empty() {
-        return Ok(());
-    }
-    let mut after = state.clone();
-    after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
-    let of = |state: &ClusterState, user: &Instance| obstacles(state, &user.project, &user.spec);
-    machines.into_iter().try_for_each(|user| refuse(&of(state, user), of(&after, user)))
+pub(super) fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
+    refuse(&obstacles(before, &user.project, &user.spec), obstacles(after, &user.project, &user.spec))
 }
 
 /// Returns the names of the devices, each with what to do about it.
@@ -129,18 +120,5 @@ mod tests {
             assert!(why.ends_with(remedy), "{why}");
         }
         assert!(check(&Spec { kind: Kind::Container, ..refused }, None).is_ok());
-    }
-
-    #[test]
-    fn a_profile_gives_no_such_disk_to_its_users() {
-        let (mut state, present) = (ClusterState::default(), testing::profile("default"));
-        let mut user = testing::instance("v1");
-        user.spec = machine(&[], DISK);
-        state.instances.insert(user.id, user);
-        state.profiles.insert((present.project.clone(), present.name.clone()), present.clone());
-        let changed = Profile { config: map(&[("migration.stateful", "true")]), ..present.clone() };
-        let why = check_users(&state, &present, &changed).unwrap_err().to_string();
-        assert!(why.starts_with("devices.data: "), "{why}");
-        assert!(check_users(&state, &present, &present).is_ok());
     }
 }

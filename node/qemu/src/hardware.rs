@@ -30,6 +30,7 @@ use std::path::Path;
 
 use basalt_driver::{Error, FirmwareKind, GuestSpec, Machine};
 use basalt_model::InstanceId;
+use basalt_model::device::USB_PORTS;
 use basalt_model::instance::MACHINE_MEMORY;
 use serde_json::json;
 
@@ -47,7 +48,6 @@ pub(crate) use file_system::FileSystem;
 pub(crate) use headroom::{Headroom, MORE_MEMORY, processor_slots, processor_slots_here};
 pub(crate) use interface::Interface;
 pub(crate) use place::Devices;
-use place::USB_PORTS;
 pub(crate) use processor::Processor;
 pub(crate) use recorded::{NEWEST, Recorded};
 

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 pub use disk::{Drive, Mount, Root};
-pub use disk_io::{DiskBus, DiskCache, DiskIo};
+pub use disk_io::{DiskBus, DiskCache, DiskIo, SATA_PORTS, USB_PORTS, not_raw};
 pub use disk_limits::DiskLimits;
 pub use mount::MountOptions;
 pub use nic::{Filter, Gateway, Ipvlan, Logical, Nic, NicBus, Parent, Rates, Routed, Vlans};

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, Machine, Medium};
-use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits};
+use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nix::fcntl::OFlag;
@@ -21,8 +21,6 @@ use crate::agent::cd;
 const MAX_NAME: usize = 25;
 /// The same for disks that are not on SCSI: their serial numbers have at most 20 characters.
 const MAX_SHORT_NAME: usize = 14;
-/// Endings of images that are not raw.
-const FOREIGN: [&str; 4] = ["qcow2", "vdi", "vhdx", "vmdk"];
 /// Name of the root disk.
 pub(super) const ROOT: &str = "root";
 
@@ -63,10 +61,7 @@ impl Drive {
             return Err(Error::Unsupported(format!("device {device}: only the root disk can have this name")));
         }
         let ends_in = |wanted: &str| disk.source.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted));
-        // By its name: a guest can make the content of a raw image look like anything.
-        if let Some(format) = FOREIGN.into_iter().find(|format| ends_in(format)) {
-            let why =
-                format!("the machine would see the {format} file itself: convert it with `qemu-img convert -O raw`");
+        if let Some(why) = not_raw(&disk.source) {
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
         let medium = if revision > 0 && ends_in("iso") { Medium::Cd } else { disk.medium };

@@ -5,6 +5,7 @@ use std::mem::discriminant;
 use std::ops::RangeInclusive;
 
 use basalt_driver::Error;
+use basalt_model::device::{SATA_PORTS, USB_PORTS};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -17,10 +18,6 @@ const FIRST_INTERFACE: usize = 4;
 const FREE_PORTS: usize = 4;
 /// No port or LUN that is recorded lies beyond this: the record may be from elsewhere.
 const LAST_PLACE: usize = 127;
-/// Number of ports of the USB controller.
-pub(super) const USB_PORTS: usize = 8;
-/// Number of ports of the SATA controller.
-const SATA_PORTS: usize = 6;
 /// Revision of what machines get if nobody asks for something else. They keep that of their first start. From 1 on, images
 /// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
 const REVISION: u32 = 1;

@@ -1,10 +1,17 @@
 //! How a virtual machine is connected to a disk, whatever the disk is made from.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Properties, bad};
 use crate::keys::InvalidKey;
 use crate::keys::disk::{IO_BUS, IO_CACHE, TYPE};
+
+/// Number of ports of a machine's SATA controller.
+pub const SATA_PORTS: usize = 6;
+/// Number of ports of its USB controller.
+pub const USB_PORTS: usize = 8;
 
 /// What a machine sees a disk on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -58,6 +65,14 @@ impl DiskIo {
         };
         DiskIo { bus, cache }
     }
+}
+
+/// Says why a file cannot be a disk, if it is an image of another format than raw. Only its name tells: a guest can make the
+/// content of a raw image look like anything.
+pub fn not_raw(source: &Path) -> Option<String> {
+    let ending = source.extension()?;
+    let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;
+    Some(format!("the machine would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
 }
 
 /// Refuses such settings for a folder or file, which no guest sees as a disk.

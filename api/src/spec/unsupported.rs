@@ -1,0 +1,87 @@
+//! What LXD and Incus offer virtual machines, and Basalt does not. Whoever asks for it has not mistyped, and is told what to
+//! use instead. No release has accepted any of it.
+
+use basalt_model::keys::InvalidKey;
+use basalt_model::keys::disk::IO_BUS;
+use basalt_types::Map;
+
+use crate::error::Error;
+
+/// Keys of instances, with those below them.
+const KEYS: [(&str, &str); 4] = [
+    ("security.sev", "encrypted memory (SEV) is not supported"),
+    ("raw.qemu.conf", RAW),
+    ("raw.qemu.qmp", RAW),
+    ("raw.qemu.scriptlet", RAW),
+];
+const RAW: &str = "is not supported: give QEMU arguments with raw.qemu";
+const PART_OF_CARD: &str = "parts of graphics cards are not supported: give the machine a whole card, or a virtual function \
+                            that you have created as a device of type pci";
+
+/// Type of the device, key, and value.
+const VALUES: [(&str, &str, &str, &str); 5] = [
+    ("disk", IO_BUS.name(), "9p", "9p is not supported: without io.bus, a machine gets a folder through virtiofs"),
+    ("gpu", "gputype", "mdev", PART_OF_CARD),
+    ("gpu", "gputype", "mig", PART_OF_CARD),
+    ("gpu", "gputype", "sriov", PART_OF_CARD),
+    (
+        "nic",
+        "nictype",
+        "sriov",
+        "SR-IOV is not supported: create the virtual function yourself, and add it as a device of type pci",
+    ),
+];
+
+/// Checks the keys of an instance or a profile.
+///
+/// # Errors
+/// Names the key.
+pub(super) fn keys(config: &Map) -> Result<(), Error> {
+    for key in config.keys() {
+        let is_below = |name: &str| key.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
+        if let Some((_, why)) = KEYS.iter().find(|(name, _)| is_below(name)) {
+            return Err(Error::invalid(format!("config.{key}"), why));
+        }
+    }
+    Ok(())
+}
+
+/// Checks one device.
+///
+/// # Errors
+/// Names the key.
+pub(super) fn device(properties: &Map) -> Result<(), InvalidKey> {
+    let has = |key: &str, value: &str| properties.get(key).is_some_and(|found| found == value);
+    match VALUES.into_iter().find(|(kind, key, value, _)| has("type", kind) && has(key, value)) {
+        Some((_, key, _, why)) => Err(InvalidKey { key: key.to_owned(), why: why.to_owned() }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::ClusterState;
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::testing::map;
+    use basalt_types::Devices;
+
+    use crate::spec::{config, devices};
+
+    #[test]
+    fn what_is_not_supported_is_called_so() {
+        let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        for key in ["security.sev", "security.sev.policy.es", "raw.qemu.conf", "raw.qemu.qmp.early"] {
+            let why = config(&state, map(&[(key, "true")])).unwrap_err().to_string();
+            assert!(why.starts_with(&format!("config.{key}: ")) && why.contains("not supported"), "{why}");
+        }
+        assert!(config(&state, map(&[("raw.qemu", "-S")])).is_ok());
+        for (device, key) in [
+            (map(&[("type", "gpu"), ("gputype", "mdev"), ("mdev", "i915-GVTg_V5_4")]), "gputype"),
+            (map(&[("type", "nic"), ("nictype", "sriov"), ("parent", "eno1")]), "nictype"),
+            (map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv"), ("io.bus", "9p")]), "io.bus"),
+        ] {
+            let why = devices(&state, [("a".to_owned(), device)].into(), &Devices::new()).unwrap_err().to_string();
+            assert!(why.starts_with(&format!("devices.a.{key}: ")) && why.contains("not supported"), "{why}");
+        }
+    }
+}
