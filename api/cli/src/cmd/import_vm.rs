@@ -43,7 +43,7 @@ use crate::context::Context;
 use crate::{output, pairs, progress, reference, terminal};
 
 use self::image::Image;
-use self::machine::{Bus, Firmware, Machine};
+use self::machine::{Bus, Firmware, Machine, PROTECTED};
 use self::manifest::Sum;
 use self::plan::{Cluster, Plan, Wanted};
 use self::reader::Reader;
@@ -92,6 +92,8 @@ pub(crate) struct ImportVm {
 #[derive(Debug, Default)]
 struct Made {
     instance: Option<String>,
+    /// Whether that is protected from being deleted.
+    is_protected: bool,
     /// With the member that has them.
     volumes: Vec<(Client, Path)>,
 }
@@ -209,7 +211,7 @@ async fn create(
     let mut disks = disks.into_iter();
     let first = disks.next().context("the machine has no disk")?;
     Box::pin(send(client, (Path::of("instances"), pool), (plan.index(), first), interrupt)).await?;
-    made.instance = Some(plan.name.clone());
+    (made.instance, made.is_protected) = (Some(plan.name.clone()), plan.is_protected());
     go_on(interrupt)?;
     if plan.volumes.is_empty() {
         return Ok(());
@@ -294,7 +296,15 @@ impl Made {
     async fn remove(self, context: &Context, client: &Client) {
         let client = client.at(None);
         if let Some(name) = self.instance {
-            let deleted = async { client.wait(&client.delete_instance(&name, false).await?).await };
+            let deleted = async {
+                if self.is_protected {
+                    let unset = serde_json::json!({ "config": { PROTECTED: "" } });
+                    client
+                        .apply(basalt_client::Method::PATCH, Path::of("instances").segment(&name), Some(&unset))
+                        .await?;
+                }
+                client.wait(&client.delete_instance(&name, false).await?).await
+            };
             if let Err(error) = deleted.await {
                 context.warn(&format!("the incomplete instance {name} is still there: {error}"));
             }

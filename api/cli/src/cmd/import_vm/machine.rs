@@ -1,12 +1,17 @@
 //! A virtual machine as its old home describes it, in the words that all descriptions share.
 
+use basalt_types::Map;
 use clap::ValueEnum;
+
+/// The key that keeps an instance from being deleted.
+pub(super) const PROTECTED: &str = "security.protection.delete";
 
 /// What a description says of a machine.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Machine {
     /// As people wrote it.
     pub(super) name: String,
+    pub(super) description: String,
     pub(super) cpus: Option<u64>,
     /// In bytes.
     pub(super) memory: Option<u64>,
@@ -14,6 +19,11 @@ pub(super) struct Machine {
     /// Whether its firmware started only signed systems.
     pub(super) secure_boot: bool,
     pub(super) is_windows: bool,
+    pub(super) has_tpm: bool,
+    /// Whether it is known to have no interfaces.
+    pub(super) is_isolated: bool,
+    /// More keys for its instance.
+    pub(super) config: Map,
     /// The one that it starts from comes first.
     pub(super) disks: Vec<Disk>,
     pub(super) nics: Vec<Nic>,
@@ -22,7 +32,7 @@ pub(super) struct Machine {
 }
 
 /// A disk with content.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Disk {
     /// What the description calls it.
     pub(super) id: String,
@@ -30,6 +40,8 @@ pub(super) struct Disk {
     pub(super) source: String,
     /// Its bus, if there is the same one here.
     pub(super) bus: Option<Bus>,
+    /// More keys for its device.
+    pub(super) keys: Map,
 }
 
 /// A network interface.
@@ -38,6 +50,10 @@ pub(super) struct Nic {
     pub(super) mac: Option<String>,
     /// The network that it was on.
     pub(super) network: String,
+    /// Whether its cable was pulled.
+    pub(super) is_down: bool,
+    /// More keys for its device.
+    pub(super) keys: Map,
 }
 
 /// What starts the system of a machine.
@@ -70,6 +86,11 @@ impl Bus {
 }
 
 impl Machine {
+    /// Gives its instance a key.
+    pub(super) fn set(&mut self, key: &str, value: impl std::fmt::Display) {
+        self.config.insert(key.to_owned(), value.to_string());
+    }
+
     /// Adds something that the machine had, unless that is known.
     pub(super) fn leave_out(&mut self, what: impl Into<String>) {
         let what = what.into();

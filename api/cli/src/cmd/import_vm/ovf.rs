@@ -56,7 +56,7 @@ pub(super) fn read(text: &str) -> Result<Machine> {
             }
             NIC => {
                 let network = item.text_of("Connection").to_owned();
-                machine.nics.push(Nic { mac: mac(item.text_of("Address")), network });
+                machine.nics.push(Nic { mac: mac(item.text_of("Address")), network, ..Nic::default() });
             }
             DISK => add_disk(&mut machine, &envelope, &items, item)?,
             other => {
@@ -137,7 +137,7 @@ fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item:
     let is_plain = ["", "identity"].contains(&known.attribute("compression"));
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
     ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} in pieces: export it in one");
-    machine.disks.push(Disk { id: id.to_owned(), source: href.to_owned(), bus: bus(items, item) });
+    machine.disks.push(Disk { id: id.to_owned(), source: href.to_owned(), bus: bus(items, item), ..Disk::default() });
     Ok(())
 }
 

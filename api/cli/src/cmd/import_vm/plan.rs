@@ -6,11 +6,14 @@ use basalt_types::metadata::Configuration;
 use basalt_types::{Devices, Map, instance, volume};
 use serde::Serialize;
 
-use super::machine::{Bus, Firmware, Machine, Nic};
+use super::machine::{Bus, Disk, Firmware, Machine, Nic, PROTECTED};
 use crate::reference::{self, INSTANCE, Objects};
 
 const DISK: Objects = &["device-disk"];
 const NIC: Objects = &["device-nic"];
+const TPM: Objects = &["device-tpm"];
+const READONLY: &str = "readonly";
+const UNKNOWN: &str = "left out, as this server does not know it";
 const BUS: &str = "io.bus";
 const BIOS: &str = "security.csm";
 const SIGNED: &str = "security.secureboot";
@@ -49,6 +52,8 @@ pub(super) struct Cluster {
 #[derive(Debug, Serialize)]
 pub(super) struct Plan {
     pub(super) name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    description: String,
     profiles: Vec<String>,
     config: Map,
     devices: Devices,
@@ -65,6 +70,9 @@ pub(super) struct Extra {
     size: String,
     #[serde(rename = "io.bus", skip_serializing_if = "Option::is_none")]
     bus: Option<String>,
+    /// More keys of its device.
+    #[serde(flatten)]
+    keys: Map,
 }
 
 impl Plan {
@@ -78,29 +86,40 @@ impl Plan {
         let Wanted { name, profiles, pool, networks, bus } = wanted;
         let name = name.or_else(|| instance_name(&machine.name));
         let name = name.context("the machine has no name: give one with --name")?;
-        let config = config(machine, firmware, &cluster.keys)?;
+        let mut config = config(machine, firmware, &cluster.keys)?;
+        config.extend(known(machine.config.clone(), (&cluster.keys, INSTANCE), warnings));
         let buses = buses(machine, bus, &cluster.keys, warnings);
-        let mut disks = buses.into_iter().zip(sizes.iter().map(|bytes| size(*bytes)));
-        let (bus, size) = disks.next().context("the machine has no disk")?;
+        let mut disks = Vec::new();
+        for (number, ((disk, bus), bytes)) in (1..).zip(machine.disks.iter().zip(buses).zip(sizes)) {
+            let keys = known(disk_keys(disk, number == 1, bus.as_deref(), warnings), (&cluster.keys, DISK), warnings);
+            let device = format!("disk{number}");
+            disks.push(Extra { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
+        }
+        let mut disks = disks.into_iter();
+        let Extra { bus, size, keys, .. } = disks.next().context("the machine has no disk")?;
         let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
+        let root = root.filter_map(|(key, value)| Some((key.to_owned(), value?))).chain(keys);
         let mut devices = nics(machine, &networks, &cluster.devices)?;
-        if machine.is_windows && !has_virtio && has_bus(&cluster.keys, NIC, INTEL) {
-            for nic in devices.values_mut() {
-                nic.insert(BUS.to_owned(), INTEL.to_owned());
-            }
+        for nic in devices.values_mut().filter(|nic| **nic != hidden()) {
+            adapt(nic, machine.is_windows && !has_virtio, &cluster.keys, warnings);
         }
-        devices.insert("root".to_owned(), root.filter_map(|(key, value)| Some((key.to_owned(), value?))).collect());
-        let mut volumes = Vec::new();
-        for (number, (bus, size)) in (2..).zip(disks) {
-            let device = format!("disk{number}");
-            volumes.push(Extra { volume: format!("{name}-{device}"), device, size, bus });
+        devices.insert("root".to_owned(), root.collect());
+        match (machine.has_tpm, reference::find(&cluster.keys, TPM, "type")) {
+            (true, Some(_)) => _ = devices.insert("tpm".to_owned(), [("type".to_owned(), "tpm".to_owned())].into()),
+            (true, None) => warnings.push(format!("{UNKNOWN}: the TPM")),
+            (false, _) => {}
         }
         if !machine.left_out.is_empty() {
             warnings.push(format!("left out: {}", machine.left_out.join(", ")));
         }
-        Ok(Self { name, profiles, config, devices, volumes })
+        Ok(Self { name, description: machine.description.clone(), profiles, config, devices, volumes: disks.collect() })
+    }
+
+    /// Whether the instance cannot be deleted as it is.
+    pub(super) fn is_protected(&self) -> bool {
+        self.config.contains_key(PROTECTED)
     }
 
     /// The index of a backup file with the instance.
@@ -109,6 +128,7 @@ impl Plan {
         let instance = instance::Instance {
             name: self.name.clone(),
             kind: kind.clone(),
+            description: self.description.clone(),
             architecture: "x86_64".to_owned(),
             config: self.config.clone(),
             devices: self.devices.clone(),
@@ -139,8 +159,43 @@ impl Extra {
     pub(super) fn disk(&self, pool: &str) -> Map {
         let keys = [("type", "disk"), ("pool", pool), ("source", self.volume.as_str())];
         let keys = keys.into_iter().chain(self.bus.as_deref().map(|bus| (BUS, bus)));
-        keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+        keys.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(self.keys.clone()).collect()
     }
+}
+
+/// Keeps the keys that the server knows for such objects.
+fn known(mut keys: Map, (all, objects): (&Configuration, Objects), warnings: &mut Vec<String>) -> Map {
+    keys.retain(|key, _| {
+        let is_known = reference::find(all, objects, key).is_some();
+        warnings.extend((!is_known).then(|| format!("{UNKNOWN}: {key}")));
+        is_known
+    });
+    keys
+}
+
+/// The keys that a disk can keep in its new place.
+fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<String>) -> Map {
+    let mut keys = disk.keys.clone();
+    if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY).is_some() {
+        let what = if is_root { "a root disk" } else { "a disk on sata" };
+        warnings.push(format!("disk {} is no longer read-only: {what} cannot be", disk.id));
+    }
+    keys
+}
+
+/// Leaves an interface its old model if the server has that. Otherwise, one whose system `lacks_virtio` gets Intel's.
+fn adapt(nic: &mut Map, lacks_virtio: bool, keys: &Configuration, warnings: &mut Vec<String>) {
+    let bus = nic.remove(BUS).or_else(|| lacks_virtio.then(|| INTEL.to_owned()));
+    match bus.filter(|bus| bus != "virtio") {
+        Some(bus) if has_bus(keys, NIC, &bus) => _ = nic.insert(BUS.to_owned(), bus),
+        Some(bus) => warnings.push(format!("{UNKNOWN}: {BUS}={bus}")),
+        None => {}
+    }
+}
+
+/// A device that only hides the one of the same name in a profile.
+fn hidden() -> Map {
+    [("type".to_owned(), "none".to_owned())].into()
 }
 
 fn config(machine: &Machine, firmware: Firmware, keys: &Configuration) -> Result<Map> {
@@ -199,6 +254,7 @@ fn has_bus(keys: &Configuration, devices: Objects, bus: &str) -> bool {
 }
 
 /// The interfaces with their old addresses, each on the network that the user has chosen for it, or on that of the profiles.
+/// One that was not connected may have been a danger to others: only its name is kept.
 fn nics(machine: &Machine, networks: &Map, profiles: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && machine.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
@@ -212,8 +268,12 @@ fn nics(machine: &Machine, networks: &Map, profiles: &Devices) -> Result<Devices
     let is_unsaid = machine.nics.is_empty() && !networks.is_empty();
     let nics = if is_unsaid { unsaid.as_slice() } else { machine.nics.as_slice() };
     let mut devices = Devices::new();
+    if machine.is_isolated && nics.is_empty() && usual.is_some() {
+        devices.insert(first.to_owned(), hidden());
+    }
     for nic in nics {
         let mut device = match (networks.get(&nic.network).or_else(|| networks.get("")), usual) {
+            _ if nic.is_down => hidden(),
             (Some(network), _) => {
                 Map::from([("type".to_owned(), "nic".to_owned()), ("network".to_owned(), network.clone())])
             }
@@ -221,7 +281,9 @@ fn nics(machine: &Machine, networks: &Map, profiles: &Devices) -> Result<Devices
             (None, None) => bail!("the profiles have no network interface: choose a network with --network NAME"),
         };
         device.retain(|key, _| !OWN.contains(&key.as_str()));
-        device.extend(nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)));
+        if !nic.is_down {
+            device.extend(nic.mac.clone().map(|mac| ("hwaddr".to_owned(), mac)).into_iter().chain(nic.keys.clone()));
+        }
         let mut name = first.to_owned();
         let mut number = 1;
         while devices.contains_key(&name) {

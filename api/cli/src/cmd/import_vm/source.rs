@@ -71,7 +71,7 @@ impl Source {
         } else if FOREIGN.iter().any(|ending| has_ending(ending)) {
             bail!("{shown} is no disk: import an export of the machine (.ova), or its disk");
         } else {
-            let disk = Disk { id: "disk".to_owned(), source: stem.clone(), bus: None };
+            let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
             let machine = Machine { disks: vec![disk], ..Machine::default() };
             Ok(Self { machine, disks: vec![file.clone()], sums: Vec::new() })
         };

@@ -4,11 +4,11 @@ const VMWARE: &str = include_str!("vmware.ovf");
 const VIRTUALBOX: &str = include_str!("virtualbox.ovf");
 
 fn disk(id: &str, source: &str, bus: Option<Bus>) -> Disk {
-    Disk { id: id.into(), source: source.into(), bus }
+    Disk { id: id.into(), source: source.into(), bus, ..Disk::default() }
 }
 
 fn nic(mac: Option<&str>, network: &str) -> Nic {
-    Nic { mac: mac.map(str::to_owned), network: network.into() }
+    Nic { mac: mac.map(str::to_owned), network: network.into(), ..Nic::default() }
 }
 
 #[test]
@@ -26,6 +26,7 @@ fn exports_of_vmware() {
         ],
         nics: vec![nic(Some("00:50:56:9a:00:01"), "VM Network"), nic(None, "Storage")],
         left_out: vec!["an empty disk of 8.00GiB".into()],
+        ..Machine::default()
     };
     // Editors on Windows add a mark and change the ends of lines.
     for text in [VMWARE.to_owned(), format!("\u{feff}{}", VMWARE.replace('\n', "\r\n"))] {

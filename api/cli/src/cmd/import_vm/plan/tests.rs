@@ -8,11 +8,11 @@ fn map(pairs: &[(&str, &str)]) -> Map {
 }
 
 fn disk(bus: Option<Bus>) -> Disk {
-    Disk { id: "d".into(), source: "f".into(), bus }
+    Disk { id: "d".into(), source: "f".into(), bus, ..Disk::default() }
 }
 
 fn nic(mac: &str, network: &str) -> Nic {
-    Nic { mac: Some(mac.into()), network: network.into() }
+    Nic { mac: Some(mac.into()), network: network.into(), ..Nic::default() }
 }
 
 /// A cluster with these keys, and a profile with one interface.
@@ -118,6 +118,40 @@ fn windows_gets_hardware_that_it_has_drivers_for() {
     assert_eq!(many.devices["net0"][BUS], "e1000e");
     assert_eq!([4, 5].map(|volume| many.volumes[volume].bus.as_deref()), [Some("sata"), Some("nvme")]);
     assert_eq!(plan(vec![disk(Some(Bus::VirtioScsi))]).devices["net0"].get(BUS), None, "it has those of virtio");
+}
+
+#[test]
+fn an_interface_that_was_not_connected_is_on_no_network() {
+    let found = |machine: &Machine| nics(machine, &Map::new(), &cluster(true).devices).unwrap();
+    let mut machine = machine();
+    machine.nics[0].is_down = true;
+    // It hides that of the profile.
+    assert_eq!(found(&machine)["net0"], map(&[("type", "none")]));
+    assert_eq!(found(&machine)["eth1"]["hwaddr"], "00:50:56:00:00:02");
+    let isolated = Machine { is_isolated: true, ..Machine::default() };
+    assert_eq!(found(&isolated), [("net0".to_owned(), map(&[("type", "none")]))].into());
+}
+
+#[test]
+fn keys_are_carried_over_or_named() {
+    let mut cluster = cluster(true);
+    let readonly = serde_json::from_value(json!({"readonly": {}})).unwrap();
+    cluster.keys.configs.get_mut("device-disk").unwrap().get_mut("common").unwrap().keys.push(readonly);
+    let disk = |id: &str, bus| Disk { id: id.into(), keys: map(&[("readonly", "true")]), ..disk(bus) };
+    let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
+    let machine = Machine { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..machine() };
+    let mut warnings = Vec::new();
+    let plan = Plan::new((&machine, Firmware::Uefi, &[1; 3]), Wanted::default(), &cluster, &mut warnings).unwrap();
+    let readonly = |device: &Map| device.contains_key("readonly");
+    let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
+    assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
+    let told = [
+        "left out, as this server does not know it: boot.autostart",
+        "disk a is no longer read-only: a root disk cannot be",
+        "disk c is no longer read-only: a disk on sata cannot be",
+        "left out, as this server does not know it: the TPM",
+    ];
+    assert_eq!(warnings, told);
 }
 
 #[test]

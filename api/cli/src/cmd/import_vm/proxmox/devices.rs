@@ -1,0 +1,108 @@
+//! Lines of drives and network interfaces.
+
+use basalt_types::Map;
+
+use super::super::machine::{Bus, Disk, Machine, Nic, mac};
+use super::options::{Options, times};
+
+/// Options of disks that say what holds here anyway.
+const USUAL_DISK: &[(&str, &str)] = &[
+    ("backup", "1"),
+    ("cache", "none"),
+    ("discard", "on"),
+    ("iothread", "0"),
+    ("media", "disk"),
+    ("replicate", "1"),
+    ("shared", "0"),
+    ("snapshot", "0"),
+    ("ssd", "0"),
+];
+/// Models of interfaces, each with the `io.bus` that the same driver works with.
+const MODELS: [(&str, &str); 6] = [
+    ("virtio", "virtio"),
+    ("e1000", "e1000"),
+    ("e1000-82540em", "e1000"),
+    ("e1000-82544gc", "e1000"),
+    ("e1000-82545em", "e1000"),
+    ("e1000e", "e1000e"),
+];
+/// What Proxmox calls a megabyte.
+const MEGABYTE: u32 = 1 << 20;
+
+/// Reads a disk or a CD drive: `VOLUME,size=32G`.
+pub(super) fn drive(machine: &mut Machine, (key, line): (&str, &str), bus: Option<Bus>) {
+    let mut options = Options::parse(line, "file");
+    let volume = options.take("file").or_else(|| options.take("volume")).unwrap_or("none");
+    let is_cd = options.take_as("media", |media| (media == "cdrom").then_some(())).is_some();
+    let stem = volume.rsplit_once('.').map_or(volume, |(stem, _)| stem);
+    if stem.ends_with("-cloudinit") || stem.ends_with(":cloudinit") {
+        return machine.leave_out(format!("the cloud-init drive {key}"));
+    }
+    if volume == "none" {
+        return machine.leave_out(format!("the empty drive {key}"));
+    }
+    if is_cd || volume == "cdrom" || volume.to_lowercase().ends_with(".iso") {
+        return machine.leave_out(format!("the CD in {key} ({volume})"));
+    }
+    // The disk itself tells these.
+    let _ = (options.take("size"), options.take("format"));
+    options.skip(USUAL_DISK);
+    let mut keys = limits(&mut options);
+    if options.is_on("ro") {
+        keys.insert("readonly".to_owned(), "true".to_owned());
+    }
+    let cache = options.take_as("cache", |cache| matches!(cache, "writeback" | "unsafe").then(|| cache.to_owned()));
+    keys.extend(cache.map(|cache| ("io.cache".to_owned(), cache)));
+    options.leave_out(machine, key);
+    machine.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), bus, keys });
+}
+
+/// Takes the limits of a disk. Here, each direction has only one: in bytes or in requests.
+fn limits(options: &mut Options<'_>) -> Map {
+    let mut take = |ending: &str| {
+        let mut rate = |name: &str, unit| options.take_as(&format!("{name}{ending}"), |value| times(value, unit));
+        let bytes = rate("mbps", MEGABYTE).or_else(|| rate("bps", 1)).map(|bytes| format!("{bytes}B"));
+        bytes.or_else(|| rate("iops", 1).map(|count| format!("{count}iops")))
+    };
+    let mut limits = vec![("limits.read", take("_rd")), ("limits.write", take("_wr"))];
+    // It would override the others.
+    if limits.iter().all(|(_, limit)| limit.is_none()) {
+        limits.push(("limits.max", take("")));
+    }
+    limits.into_iter().filter_map(|(key, limit)| Some((key.to_owned(), limit?))).collect()
+}
+
+/// Reads an interface: `MODEL=ADDRESS,bridge=BRIDGE`, or `model=MODEL,macaddr=ADDRESS,bridge=BRIDGE`.
+pub(super) fn nic(machine: &mut Machine, (key, line): (&str, &str)) {
+    let mut options = Options::parse(line, "model");
+    let network = options.take("bridge").unwrap_or_default().to_owned();
+    let (model, mac) = match options.take_any(|name, value| Some((name, mac(value)?))) {
+        Some(("macaddr", mac)) => (options.take("model"), Some(mac)),
+        Some((model, mac)) => (Some(model), Some(mac)),
+        None => (options.take("model"), None),
+    };
+    if options.is_on("link_down") {
+        let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
+        machine.leave_out(format!("the disconnected interface {key}{address}"));
+        return machine.nics.push(Nic { mac, network, is_down: true, keys: Map::new() });
+    }
+    let bus = MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
+    if let Some(model) = model.filter(|_| bus.is_none()) {
+        machine.leave_out(format!("model {model} of {key}"));
+    }
+    if let Some(tag) = options.take("tag") {
+        machine.leave_out(format!("VLAN {tag} of {key}"));
+    }
+    if options.is_on("firewall") {
+        machine.leave_out(format!("the firewall of {key}"));
+    }
+    // The MTU of the bridge, and no limit.
+    options.skip(&[("mtu", "1"), ("rate", "0")]);
+    let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
+    let bits = |rate| times(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
+    let rate = options.take_as("rate", bits).map(|bits| format!("{bits}bit"));
+    options.leave_out(machine, key);
+    let keys = [("io.bus", bus), ("mtu", mtu.map(|mtu| mtu.to_string())), ("limits.max", rate)];
+    let keys = keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
+    machine.nics.push(Nic { mac, network, is_down: false, keys });
+}

@@ -1,0 +1,69 @@
+//! The lines and sections of a configuration file.
+
+use std::collections::BTreeMap;
+
+pub(super) type Keys<'a> = BTreeMap<&'a str, &'a str>;
+
+/// The configuration that a machine runs with.
+#[derive(Debug, Default)]
+pub(super) struct File<'a> {
+    pub(super) description: String,
+    /// Of lines with the same key, the last one counts.
+    pub(super) keys: Keys<'a>,
+    /// Other sections, and lines that say nothing.
+    pub(super) left_out: Vec<String>,
+}
+
+impl<'a> File<'a> {
+    pub(super) fn parse(text: &'a str) -> Self {
+        let mut file = File::default();
+        let (mut section, mut notes, mut pending) = (None, Vec::new(), Vec::new());
+        let is_pending = |section: &str| section.eq_ignore_ascii_case("pending");
+        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        for (number, line) in (1..).zip(lines).filter(|(_, line)| !line.is_empty()) {
+            if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+                section = Some(name);
+                // Proxmox keeps its own records in those.
+                if !is_pending(name) && !name.starts_with("special:") {
+                    file.left_out.push(format!("snapshot {name}"));
+                }
+                continue;
+            }
+            match (section, line.strip_prefix('#'), pair(line)) {
+                // A backup adds these.
+                (None, Some(note), _) if note.starts_with("qmdump#") || note.starts_with("vzdump#") => {}
+                (None, Some(note), _) | (None, None, Some(("description", note))) => {
+                    notes.push(basalt_types::unescaped(note));
+                }
+                (None, None, Some(("cdrom", value))) => _ = file.keys.insert("ide2", value),
+                (None, None, Some((key, value))) => _ = file.keys.insert(key, value),
+                (None, None, None) => file.left_out.push(format!("line {number}, which is not KEY: VALUE")),
+                (Some(name), None, Some((key, value))) if is_pending(name) => {
+                    pending.push(if key == "delete" { value } else { key });
+                }
+                (Some(_), ..) => {}
+            }
+        }
+        if !pending.is_empty() {
+            file.left_out.push(format!("changes that waited for its next start ({})", pending.join(", ")));
+        }
+        file.description = notes.join("\n").trim().to_owned();
+        file
+    }
+}
+
+fn pair(line: &str) -> Option<(&str, &str)> {
+    let (key, value) = line.split_once(':')?;
+    let is_word = |key: &&str| !key.is_empty() && key.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
+    Some((Some(key.trim()).filter(is_word)?, value.trim()))
+}
+
+/// Takes out the keys that are this word and a number, in the order of their numbers.
+pub(super) fn take_numbered<'a>(keys: &mut Keys<'a>, word: &str) -> Vec<(&'a str, &'a str)> {
+    let number = |key: &str| key.strip_prefix(word)?.parse::<u32>().ok();
+    let mut taken: Vec<_> =
+        keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| number(key).is_some()).collect();
+    taken.sort_by_key(|(key, _)| number(key));
+    keys.retain(|key, _| number(key).is_none());
+    taken
+}
