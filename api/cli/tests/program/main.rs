@@ -1,0 +1,13 @@
+//! The program `basalt` against a small test server: output, requests, exit codes, completion and terminal handling.
+
+#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test may panic, and runs its own programs")]
+
+mod cluster;
+mod completion;
+mod edit;
+mod instances;
+mod output;
+mod remotes;
+mod server;
+mod storage;
+mod streams;

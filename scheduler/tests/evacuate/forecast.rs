@@ -1,0 +1,147 @@
+//! What is foretold of evacuations and restores.
+
+use basalt_model::evacuation::{Mode, Task};
+use basalt_model::instance::Kind;
+use basalt_model::member::Health;
+use basalt_model::{NodeId, Timestamp, testing};
+use basalt_scheduler::{Guest, forecast, forecast_return};
+use serde_json::json;
+
+use crate::world::{Idle, NODES, World, no};
+
+#[test]
+fn a_forecast_comes_true() {
+    let mut world = World::new();
+    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    for (name, runs, config, devices) in [
+        ("runs", true, no(), no()),
+        ("rests", false, no(), no()),
+        ("bound", true, no(), folder.clone()),
+        ("kept", true, json!({"cluster.evacuate": "stop"}), no()),
+        ("held", true, json!({"cluster.evacuate": "migrate"}), folder),
+    ] {
+        world.add(name, 1, runs, config, devices);
+    }
+    world.add("other", 2, true, no(), no());
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert_eq!(told.len(), 5);
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    for told in told {
+        let name = world.0.instances.get(&told.id).unwrap().name.clone();
+        let (home, runs) = world.at(name.as_str());
+        assert_eq!(told.to.is_some(), home != 1, "{name}");
+        let expected = match told.guest {
+            Guest::RunsOn => true,
+            Guest::Stops => told.to.is_some(),
+            Guest::Down => false,
+        };
+        assert_eq!(runs, expected, "{name}: {told:?}");
+        let is_bound = ["bound", "held"].contains(&name.as_str());
+        assert_eq!(told.why.is_some_and(|why| why.contains("srv")), is_bound, "{name}");
+    }
+}
+
+#[test]
+fn a_restore_is_foretold() {
+    let mut world = World::new();
+    world.add("away", 1, true, no(), no());
+    world.add("rests", 1, false, no(), no());
+    world.add("kept", 1, true, json!({"cluster.evacuate": "stop"}), no());
+    world.add("other", 2, true, no(), no());
+    assert_eq!(forecast_return(&world.0, NodeId(1)), []);
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    let told = forecast_return(&world.0, NodeId(1));
+    assert_eq!(told.len(), 3, "{told:?}");
+    let of = |name: &str| told.iter().find(|told| told.id == world.get(name).id).unwrap();
+    assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), Guest::RunsOn));
+    assert_eq!((of("rests").to, of("rests").guest), (Some(NodeId(1)), Guest::Down));
+    assert_eq!((of("kept").to, of("kept").why.as_deref()), (None, Some("it starts again")));
+    let (home, _) = world.at("away");
+    world.set_health(home, Health::Offline { since: Timestamp(world.1) });
+    let told = forecast_return(&world.0, NodeId(1));
+    let away = told.iter().find(|told| told.id == world.get("away").id).unwrap();
+    assert!(away.to.is_none() && away.why.as_ref().is_some_and(|why| why.contains("offline")), "{away:?}");
+}
+
+#[test]
+fn an_evacuation_keeps_to_its_forecast_while_it_can() {
+    for (memory, home) in [("1GiB", 2), ("7GiB", 3)] {
+        let mut world = World::new();
+        world.add("a", 1, true, json!({"limits.memory": "2GiB"}), no());
+        assert_eq!(forecast(&world.0, &Idle, NodeId(1), Mode::Own)[0].to, Some(NodeId(2)));
+        world.order(1, Task::Evacuate(Mode::Own));
+        world.steps();
+        // The third member would be the better choice now.
+        world.add("late", 2, true, json!({"limits.memory": memory}), no());
+        world.work();
+        assert_eq!(world.at("a"), (home, true), "{memory}");
+    }
+}
+
+#[test]
+fn a_forecast_says_that_machines_may_have_to_restart() {
+    let mut world = World::new();
+    let [container, machine] = ["container", "machine"].map(|name| world.add(name, 1, true, no(), no()));
+    world.0.instances.get_mut(&machine).unwrap().spec.kind = Kind::VirtualMachine;
+    for node in NODES {
+        let drivers = testing::map(&[("container", "1"), ("virtual-machine", "1")]);
+        world.0.members.get_mut(&node).unwrap().announced.drivers = drivers;
+    }
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    for (id, may_restart) in [(container, false), (machine, true)] {
+        let told = told.iter().find(|told| told.id == id).unwrap();
+        assert!(told.to.is_some() && told.guest == Guest::RunsOn, "{told:?}");
+        assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("started again")), may_restart, "{told:?}");
+    }
+}
+
+#[test]
+fn a_forecast_says_that_what_is_paused_will_run() {
+    let mut world = World::new();
+    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    for (name, devices) in [("free", no()), ("bound", folder)] {
+        let id = world.add(name, 1, true, no(), devices);
+        world.pause(id);
+    }
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert_eq!(told.len(), 2);
+    for told in told {
+        assert!(told.guest == Guest::Stops && told.why.as_ref().is_some_and(|why| why.contains("paused")), "{told:?}");
+    }
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    let (home, runs) = world.at("free");
+    assert!(home != 1 && runs, "it is on {home}, running: {runs}");
+    assert_eq!(world.at("bound"), (1, false));
+    world.order(1, Task::Restore);
+    world.work();
+    assert_eq!(["free", "bound"].map(|name| world.at(name)), [(1, true); 2]);
+}
+
+#[test]
+fn a_forecast_does_not_promise_the_same_memory_twice() {
+    let mut world = World::new();
+    let memory = |size: &str| json!({"limits.memory": size});
+    world.add("full", 2, true, memory("6GiB"), no());
+    let first = world.add("first", 1, true, memory("5GiB"), no());
+    let second = world.add("second", 1, true, memory("5GiB"), no());
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Migrate);
+    assert_eq!((told[0].id, told[0].to, told[0].guest), (first, Some(NodeId(3)), Guest::RunsOn));
+    assert_eq!((told[1].id, told[1].to, told[1].guest), (second, None, Guest::RunsOn));
+    assert!(told[1].why.as_ref().unwrap().contains("not enough memory"), "{told:?}");
+}
+
+#[test]
+fn a_forecast_knows_of_standby_copies() {
+    let mut world = World::new();
+    let id = world.add("a", 1, true, no(), no());
+    let to = |world: &World| forecast(&world.0, &Idle, NodeId(1), Mode::Own)[0].to;
+    assert_eq!(to(&world), Some(NodeId(2)));
+    world.0.standbys.insert(id, [NodeId(3)].into());
+    assert_eq!(to(&world), Some(NodeId(3)));
+    world.order(1, Task::Evacuate(Mode::Own));
+    world.work();
+    assert_eq!(world.at("a"), (3, true));
+}

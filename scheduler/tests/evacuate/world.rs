@@ -1,0 +1,224 @@
+//! A cluster whose homes do what is asked of them.
+
+use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, PoolCommand, VolumeCommand};
+use basalt_model::evacuation::{Mode, Order, Task};
+use basalt_model::instance::{Instance, Intent, LiveStage, Phase, Placement, Report, StopMode};
+use basalt_model::member::{Health, Member};
+use basalt_model::pool::{Pool, PoolStatus};
+use basalt_model::port::{Liveness, Load};
+use basalt_model::target::Target;
+use basalt_model::volume::{Origin, Volume};
+use basalt_model::{
+    ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NodeId, Rejected, Timestamp,
+    VolumeId, testing,
+};
+use basalt_scheduler::{Destinations, evacuations, give_up_move, next_home};
+use serde_json::{Value, json};
+
+pub(crate) struct Idle;
+
+impl Liveness for Idle {
+    fn load(&self, _: NodeId) -> Option<Load> {
+        None
+    }
+}
+
+/// Three members with a pool, a clock, and what the leader remembers.
+pub(crate) struct World(pub(crate) ClusterState, pub(crate) u64, pub(crate) Destinations);
+
+pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+fn member(id: u64) -> Member {
+    let mut member = testing::member(NodeId(id), &format!("node{id}"));
+    member.announced.cpus = 4;
+    member.announced.memory = 8 << 30;
+    member.announced.drivers = testing::map(&[("container", "1")]);
+    member
+}
+
+impl World {
+    pub(crate) fn new() -> Self {
+        let init = Init { member: member(1), ..testing::init() };
+        let mut world = World(ClusterState::default(), 10, Destinations::default());
+        world.ok(Command::Cluster(ClusterCommand::Init(Box::new(init))));
+        for id in 2..=3 {
+            world.0.members.insert(NodeId(id), member(id));
+        }
+        let status = NODES.map(|id| (id, PoolStatus::Ready { total: 1 << 40 })).into();
+        world.ok(Command::Pool(PoolCommand::Add(Pool { status, ..testing::pool("p") })));
+        world.ok(testing::set_default_profile(testing::root_disk("p")));
+        world
+    }
+
+    pub(crate) fn ok(&mut self, command: Command) {
+        self.0.apply(&command).unwrap_or_else(|e| panic!("{command:?}: {e}"));
+    }
+
+    /// An instance on a member, running or not.
+    #[expect(clippy::too_many_arguments, reason = "all in which the instances of these tests differ")]
+    pub(crate) fn add(&mut self, name: &str, node: u64, runs: bool, config: Value, devices: Value) -> InstanceId {
+        let id = InstanceId(uuid::Uuid::from_u128(self.0.instances.len() as u128 + 1));
+        let mut instance = Instance { id, ..testing::instance(name) };
+        instance.target = Target::Member(MemberName::new(format!("node{node}")).unwrap());
+        instance.run.intent = if runs { Intent::Running } else { Intent::Stopped };
+        instance.spec.config = serde_json::from_value(config).unwrap();
+        instance.spec.devices = serde_json::from_value(devices).unwrap();
+        self.ok(Command::Instance(InstanceCommand::Create(Box::new(instance))));
+        let place = InstanceCommand::Place { id, node: NodeId(node), epoch: Epoch(1) };
+        self.0.apply(&Command::Instance(place)).unwrap();
+        self.homes();
+        id
+    }
+
+    /// A storage volume on a member, and the devices of an instance that has it.
+    pub(crate) fn volume(&mut self, (pool, name): (&str, &str), node: u64) -> Value {
+        let id = VolumeId(uuid::Uuid::from_u128(self.0.volumes.len() as u128 + 1000));
+        let volume = Volume { id, home: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
+        self.ok(Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }));
+        json!({"data": {"type": "disk", "pool": pool, "source": name, "path": "/data"}})
+    }
+
+    /// The guest of a running instance has ended by itself, or does what was asked.
+    pub(crate) fn report(&mut self, id: InstanceId, phase: Phase) {
+        let instance = self.0.instances.get(&id).unwrap();
+        let (epoch, request) = (instance.placement.home().unwrap().1, instance.run.request);
+        let (generation, at) = (Generation(1), Timestamp(self.1));
+        let report = Report { epoch, generation, phase, made: true, request, reason: None, at };
+        self.ok(Command::Instance(InstanceCommand::Report { id, report }));
+    }
+
+    pub(crate) fn pause(&mut self, id: InstanceId) {
+        let (intent, stop, at) = (Intent::Frozen, StopMode::default(), Timestamp(self.1));
+        self.ok(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at }));
+        self.report(id, Phase::Frozen);
+    }
+
+    pub(crate) fn get(&self, name: &str) -> &Instance {
+        self.0.instances.values().find(|i| i.name == InstanceName::new(name).unwrap()).unwrap()
+    }
+
+    pub(crate) fn order(&mut self, node: u64, task: Task) {
+        self.1 += 1;
+        let order = Order { task, at: Timestamp(self.1) };
+        self.0.apply(&Command::Member(MemberCommand::Order { id: NodeId(node), order })).unwrap();
+    }
+
+    /// Each home does what is asked of it; those called `stubborn` stop by force only, `lost…` cannot be moved,
+    /// `unstartable` ones do not start but at `node1`, and `stiff` ones stay paused elsewhere.
+    pub(crate) fn homes(&mut self) {
+        let all: Vec<Instance> = self.0.instances.values().cloned().collect();
+        let is_up = |instance: &Instance| instance.placement.home().is_none_or(|(node, _)| self.0.online(node));
+        let all: Vec<Instance> = all.into_iter().filter(is_up).collect();
+        for instance in all {
+            let (id, name) = (instance.id, instance.name.as_str());
+            let command = match &instance.placement {
+                Placement::Moving(m) if name.starts_with("lost") => {
+                    InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: "no space".into() }
+                }
+                Placement::Moving(m) => match m.to {
+                    Some(_) => match m.stage().filter(|stage| !stage.is_last()) {
+                        Some(now) => {
+                            let stage =
+                                if now == LiveStage::Copying { LiveStage::Stopping } else { LiveStage::Stopped };
+                            InstanceCommand::AdvanceMove { id, target_epoch: m.target_epoch, stage }
+                        }
+                        None => InstanceCommand::CommitMove { id, target_epoch: m.target_epoch, at: Timestamp(self.1) },
+                    },
+                    None => match next_home(&self.0, &Idle, &instance).unwrap() {
+                        Ok(node) => InstanceCommand::AssignMove { id, target_epoch: m.target_epoch, node },
+                        Err(reason) => InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason },
+                    },
+                },
+                Placement::On { node, epoch } if !instance.settled() => {
+                    let (phase, reason) = match instance.run.intent {
+                        Intent::Running if name.starts_with("unstartable") && *node != NodeId(1) => {
+                            (Phase::Stopped, Some("no such init".to_owned()))
+                        }
+                        Intent::Running if name.starts_with("stiff") && *node != NodeId(1) => {
+                            (Phase::Frozen, Some("no such bridge".to_owned()))
+                        }
+                        Intent::Running => (Phase::Running, None),
+                        _ if name.starts_with("stubborn") && !instance.run.stop.force && instance.made() => {
+                            (Phase::Running, Some("it does not listen".to_owned()))
+                        }
+                        _ => (Phase::Stopped, None),
+                    };
+                    let (request, at) = (instance.run.request, Timestamp(self.1));
+                    let generation = Generation(1);
+                    let report = Report { epoch: *epoch, generation, phase, made: true, request, reason, at };
+                    InstanceCommand::Report { id, report }
+                }
+                Placement::On { .. } | Placement::Unplaced { .. } => continue,
+            };
+            self.0.apply(&Command::Instance(command)).unwrap();
+        }
+    }
+
+    /// The steps that are planned now.
+    pub(crate) fn steps(&mut self) -> Vec<Command> {
+        self.1 += 1;
+        evacuations(&self.0, &Idle, &mut self.2, Timestamp(self.1))
+    }
+
+    /// Takes these steps. What has changed since the plan may refuse one.
+    pub(crate) fn plan(&mut self) {
+        for command in self.steps() {
+            let _ = self.0.apply(&command);
+        }
+    }
+
+    pub(crate) fn set_health(&mut self, node: u64, health: Health) {
+        self.ok(Command::Member(MemberCommand::SetHealth { id: NodeId(node), health }));
+    }
+
+    /// Evacuates a member until an instance is copied while it runs.
+    pub(crate) fn copy(&mut self, node: u64, name: &str) {
+        self.order(node, Task::Evacuate(Mode::Own));
+        while self.get(name).placement.moving().is_none() {
+            self.plan();
+        }
+        assert_eq!(self.get(name).placement.moving().unwrap().stage(), Some(LiveStage::Copying));
+    }
+
+    /// Works until no member is being emptied or filled. Every second step is planned twice, as two leaders would.
+    pub(crate) fn work(&mut self) {
+        for round in 0..100 {
+            let commands = self.steps();
+            for _ in 0..=round % 2 {
+                for command in &commands {
+                    match self.0.apply(command) {
+                        Ok(()) | Err(Rejected::Busy(_) | Rejected::Stale(_) | Rejected::Changed { .. }) => {}
+                        Err(why) => {
+                            let Command::Instance(
+                                InstanceCommand::Move { id, .. } | InstanceCommand::MoveRunning { id, .. },
+                            ) = command
+                            else {
+                                panic!("{why}")
+                            };
+                            let up = give_up_move(&self.0, *id, &why.to_string(), Timestamp(self.1)).unwrap();
+                            self.0.apply(&up).unwrap();
+                        }
+                    }
+                }
+            }
+            self.homes();
+            if self.0.members.values().all(|m| m.order.is_none()) {
+                return;
+            }
+        }
+        panic!("it never ends: {:?}", self.0.instances.values().map(|i| &i.pending).collect::<Vec<_>>());
+    }
+
+    pub(crate) fn at(&self, name: &str) -> (u64, bool) {
+        let instance = self.get(name);
+        (instance.placement.home().unwrap().0.0, instance.phase() == Some(Phase::Running))
+    }
+
+    pub(crate) fn failed(&self, name: &str) -> Option<&str> {
+        self.get(name).pending.evacuation.as_ref()?.failed.as_deref()
+    }
+}
+
+pub(crate) fn no() -> Value {
+    json!({})
+}
