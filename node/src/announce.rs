@@ -1,6 +1,8 @@
 //! Announces this machine's facts to the cluster, at start and when they change. Telemetry is not included.
 
 pub mod host_warnings;
+mod offer;
+pub mod soft_limits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +10,16 @@ use std::time::Duration;
 
 use basalt_model::command::MemberCommand;
 use basalt_model::instance::Kind;
-use basalt_model::level::{FEATURE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL};
-use basalt_model::member::Announcement;
+use basalt_model::level::{FEATURE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, OFFER_LEVEL};
+use basalt_model::member::{Announcement, Offer};
 use basalt_model::{Cluster, Command, NodeId};
 use basalt_runtime::{Backoff, Shutdown};
 use tokio::sync::watch;
 
 use crate::fact::Machine;
+
+/// Time between two looks at what the host offers virtual machines.
+const LOOK: Duration = Duration::from_secs(2);
 
 /// Abilities of this machine, known before its addresses are.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +30,8 @@ pub struct Abilities {
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.
     pub emulates: bool,
+    /// Whether the kernel discards soft limits on memory.
+    pub discards_soft_limits: bool,
 }
 
 impl Abilities {
@@ -42,15 +49,28 @@ impl Abilities {
             storage_drivers: self.storage_drivers.clone(),
             // Unknown until the switch has been queried.
             chassis: None,
-            // Clusters of a lower level do not know this.
+            // Clusters of a lower level do not know these.
             emulates: false,
+            offer: None,
+        }
+    }
+
+    /// Returns what virtual machines can have here now, if there can be any.
+    fn offer(&self) -> Option<Offer> {
+        self.drivers.contains_key(Kind::VirtualMachine.as_str()).then(|| offer::read(self.emulates))
+    }
+
+    /// Waits until the host offers something else than this.
+    async fn offers_other(&self, offer: Option<Offer>) {
+        while self.offer() == offer {
+            tokio::time::sleep(LOOK).await;
         }
     }
 }
 
-/// Announces changes since this member's last announcement: at start, when it becomes a chassis, and when the cluster
-/// reaches a level at which members say more. Its addresses stay the same, and so does the chassis while the switch cannot be
-/// queried.
+/// Announces changes since this member's last announcement: at start, when it becomes a chassis, when it offers virtual
+/// machines something else, and when the cluster reaches a level at which members say more. Its addresses stay the same, and
+/// so does the chassis while the switch cannot be queried.
 pub async fn run(
     cluster: Arc<dyn Cluster>,
     me: NodeId,
@@ -62,17 +82,19 @@ pub async fn run(
     loop {
         let known = chassis.borrow_and_update().clone();
         let level = cluster.view().feature_level;
-        if !tell(&*cluster, me, &abilities, known, &shutdown).await {
+        let offer = abilities.offer();
+        if !tell(&*cluster, me, &abilities, (known, offer), &shutdown).await {
             return;
         }
-        let waits_for_level = level < LIVE_LEVEL;
-        if !chassis_may_change && !waits_for_level {
+        let waits_for_level = level < OFFER_LEVEL;
+        if !chassis_may_change && !waits_for_level && offer.is_none() {
             return;
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = chassis.changed(), if chassis_may_change => chassis_may_change = changed.is_ok(),
             () = raised(&*cluster, level), if waits_for_level => {}
+            () = abilities.offers_other(offer), if offer.is_some() => {}
         }
     }
 }
@@ -90,7 +112,7 @@ async fn tell(
     cluster: &dyn Cluster,
     me: NodeId,
     abilities: &Abilities,
-    chassis: Option<String>,
+    (chassis, offer): (Option<String>, Option<Offer>),
     shutdown: &Shutdown,
 ) -> bool {
     let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
@@ -111,6 +133,7 @@ async fn tell(
                     now.drivers.remove(Kind::VirtualMachine.as_str());
                 }
                 now.emulates = abilities.emulates && view.feature_level >= LIVE_LEVEL;
+                now.offer = offer.filter(|_| view.feature_level >= OFFER_LEVEL);
                 if now == told && !awaited {
                     return true;
                 }

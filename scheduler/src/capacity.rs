@@ -22,6 +22,8 @@ pub(crate) struct Seat<'a> {
     pub(crate) instances: u64,
     /// Sum of `limits.memory` over the instances that set it, in bytes.
     pub(crate) memory: u64,
+    /// The part of that which is in huge pages.
+    pub(crate) huge_pages: u64,
     /// Number of instances without `limits.memory`.
     pub(crate) unlimited: u64,
     /// Total size of root disks, by pool. Storage volumes reserve nothing: what they hold is not free.
@@ -43,11 +45,14 @@ impl Seat<'_> {
         u64::try_from(u128::from(bytes) * u128::from(percent) / 100).unwrap_or(u64::MAX)
     }
 
-    fn promise(&mut self, wanted: Option<Memory>) -> u64 {
+    fn promise(&mut self, wanted: Option<Memory>, in_huge_pages: bool) -> u64 {
         let bytes = self.memory_of(wanted);
         self.instances += 1;
         self.unlimited += u64::from(wanted.is_none());
         self.memory = self.memory.saturating_add(bytes);
+        if in_huge_pages {
+            self.huge_pages = self.huge_pages.saturating_add(bytes);
+        }
         bytes
     }
 }
@@ -119,6 +124,7 @@ impl<'a> Board<'a> {
                 domain,
                 instances: 0,
                 memory: 0,
+                huge_pages: 0,
                 unlimited: 0,
                 disk: BTreeMap::new(),
                 fresh_memory: 0,
@@ -134,6 +140,7 @@ impl<'a> Board<'a> {
             let Some(promised) = sums.on(seat.member.id) else { continue };
             seat.instances = narrow(promised.instances);
             seat.memory = narrow(promised.memory);
+            seat.huge_pages = narrow(promised.huge_pages);
             seat.unlimited = narrow(promised.unlimited);
             seat.disk = promised.disk.iter().map(|(pool, size)| (pool.clone(), narrow(*size))).collect();
             for (project, stem) in &families {
@@ -145,8 +152,10 @@ impl<'a> Board<'a> {
     /// Books `request` on the member at index `at`, so that later requests in the batch take it into account.
     pub(crate) fn book(&mut self, at: usize, request: &Request) {
         let seat = &mut self.seats[at];
-        let bytes = seat.promise(request.memory);
-        seat.fresh_memory = seat.fresh_memory.saturating_add(bytes);
+        let bytes = seat.promise(request.memory, request.huge_pages);
+        if !request.huge_pages {
+            seat.fresh_memory = seat.fresh_memory.saturating_add(bytes);
+        }
         if let (Some(pool), Some(size)) = (&request.pool, request.disk) {
             for sums in [&mut seat.disk, &mut seat.fresh_disk] {
                 promise_disk(sums, pool, size);

@@ -45,6 +45,8 @@ pub enum Reason {
     NoKvm,
     #[error("has KVM, and the running machine is emulated")]
     Kvm,
+    #[error("has no nested virtualisation (hardware.nested)")]
+    NotNested,
     #[error("its QEMU {has} lacks the machine type {wants}")]
     MachineType { has: String, wants: String },
     #[error("storage pool {0} does not exist")]
@@ -73,6 +75,10 @@ pub enum Reason {
     NoSuchCpu { cpu: u32, has: u32 },
     #[error("not enough memory: {} free of {}, {} needed", bytes(*.free), bytes(*.total), bytes(*.needed))]
     Memory { free: u64, total: u64, needed: u64 },
+    #[error(
+        "not enough huge pages (vm.nr_hugepages): {} free of {}, {} needed", bytes(*.free), bytes(*.total), bytes(*.needed)
+    )]
+    HugePages { free: u64, total: u64, needed: u64 },
 }
 
 impl Reason {
@@ -93,6 +99,7 @@ impl Reason {
             | Reason::Kind { .. }
             | Reason::NoKvm
             | Reason::Kvm
+            | Reason::NotNested
             | Reason::MachineType { .. }
             | Reason::NoPool(_)
             | Reason::PoolNotReady { .. }
@@ -103,7 +110,8 @@ impl Reason {
             | Reason::NoNetwork(_)
             | Reason::Cpus { .. }
             | Reason::NoSuchCpu { .. }
-            | Reason::Memory { .. } => false,
+            | Reason::Memory { .. }
+            | Reason::HugePages { .. } => false,
         }
     }
 }
@@ -129,6 +137,7 @@ pub(crate) fn check(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> 
         return Err(Reason::NoNetwork(missing.name.clone()));
     }
     cpu(seat.member, request)?;
+    huge_pages(seat, request)?;
     memory(seat, request)
 }
 
@@ -169,6 +178,9 @@ fn machine(member: &Member, request: &Request) -> Result<(), Reason> {
         (Some(false), true) => return Err(Reason::NoKvm),
         (Some(true), false) => return Err(Reason::Kvm),
         (Some(_) | None, _) => {}
+    }
+    if request.nested && member.announced.offer.is_some_and(|offer| !offer.nested) {
+        return Err(Reason::NotNested);
     }
     match &request.machine_type {
         Some(wants) if is_newer(wants, engine) => {
@@ -252,13 +264,25 @@ fn cpu(member: &Member, request: &Request) -> Result<(), Reason> {
     }
 }
 
+/// Huge pages cannot be overcommitted. A member that does not announce them says at the start whether it has enough.
+fn huge_pages(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
+    let Some(offer) = seat.member.announced.offer.filter(|_| request.huge_pages) else { return Ok(()) };
+    let (total, needed) = (offer.huge_pages, seat.memory_of(request.memory));
+    let free = total.saturating_sub(seat.huge_pages);
+    match needed > free {
+        true => Err(Reason::HugePages { free, total, needed }),
+        false => Ok(()),
+    }
+}
+
 fn memory(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
     let needed = seat.memory_of(request.memory);
     let total = seat.overcommitted(seat.member.announced.memory);
     let promised = total.saturating_sub(seat.memory);
     // What instances have not used yet is promised, and still available.
     let available = |load: &Load| seat.overcommitted(load.memory_available).saturating_sub(seat.fresh_memory);
-    let live = seat.load.as_ref().map(available);
+    // The kernel does not count huge pages as available.
+    let live = seat.load.as_ref().filter(|_| !request.huge_pages).map(available);
     let free = live.map_or(promised, |live| live.min(promised));
     match needed > free {
         true => Err(Reason::Memory { free, total, needed }),

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use basalt_model::device::Root;
 use basalt_model::instance::{Instance, Intent};
+use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
 
 use crate::layers::Profiles;
-use crate::request::{memory, stem};
+use crate::request::{memory, stem, wants};
 
 /// Sums that are kept from one call to the next. Any state may follow any other: they only save time.
 #[derive(Debug, Default)]
@@ -53,6 +54,7 @@ pub(crate) struct Sums(BTreeMap<NodeId, Promised>);
 pub(crate) struct Promised {
     pub(crate) instances: i128,
     pub(crate) memory: i128,
+    pub(crate) huge_pages: i128,
     pub(crate) unlimited: i128,
     pub(crate) disk: BTreeMap<PoolName, i128>,
     /// Number of instances by project and stem of their names.
@@ -97,7 +99,13 @@ impl Sums {
             }
             promised.instances += sign;
             match memory(instance.spec.kind, &layers) {
-                Some(wanted) => promised.memory += sign * i128::from(wanted.on_host(member.announced.memory)),
+                Some(wanted) => {
+                    let bytes = sign * i128::from(wanted.on_host(member.announced.memory));
+                    promised.memory += bytes;
+                    if wants(instance.spec.kind, &layers, &LIMITS_MEMORY_HUGEPAGES) {
+                        promised.huge_pages += bytes;
+                    }
+                }
                 None => promised.unlimited += sign,
             }
             if kin {

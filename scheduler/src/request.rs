@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Config, Instance, Kind, MACHINE_MEMORY};
-use basalt_model::keys::instance;
+use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::restriction;
 use basalt_model::target::Target;
@@ -37,6 +37,10 @@ pub struct Request {
     pub carried: BTreeSet<VolumeId>,
     /// `limits.memory`.
     pub memory: Option<Memory>,
+    /// Whether that is in huge pages.
+    pub huge_pages: bool,
+    /// Whether a virtual machine needs nested virtualisation.
+    pub nested: bool,
     /// `limits.cpu`.
     pub cpu: Option<Cpu>,
     /// Machine type that a virtual machine keeps.
@@ -76,6 +80,8 @@ impl Request {
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
             carried: BTreeSet::new(),
             memory: memory(instance.spec.kind, layers),
+            huge_pages: wants(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
+            nested: wants(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
             emulated: None,
@@ -103,6 +109,11 @@ pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
         Kind::VirtualMachine => Some(Memory::Bytes(MACHINE_MEMORY)),
     };
     instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(usual)
+}
+
+/// Whether an instance is a virtual machine that has this key set. Containers ignore it in their profiles.
+pub(crate) fn wants(kind: Kind, layers: &Layers<'_>, key: &Key<bool>) -> bool {
+    kind == Kind::VirtualMachine && key.read(layers.value(key.name()))
 }
 
 /// Returns the machine type that a virtual machine keeps, unless it is to get new hardware for this `hardware.version`.

@@ -59,7 +59,9 @@ fn stays_down(board: &mut Board<'_>, id: InstanceId, request: &Request) -> bool 
         return false;
     }
     let mut keepers = board.seats.iter().filter(|seat| kept.iter().any(|(keeper, _)| *keeper == seat.member.id));
-    keepers.any(|seat| matches!(filter::check(board.view, seat, request), Err(Reason::Memory { .. })))
+    keepers.any(|seat| {
+        matches!(filter::check(board.view, seat, request), Err(Reason::Memory { .. } | Reason::HugePages { .. }))
+    })
 }
 
 #[cfg(test)]

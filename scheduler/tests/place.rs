@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use basalt_model::instance::{Instance, Intent, Kind, Live, Move, MovePlan, Placement};
 use basalt_model::limit::{Cpu, parse_bytes, parse_cpu, parse_memory};
-use basalt_model::member::{Duty, Health, Member};
+use basalt_model::member::{Duty, Health, Member, Offer};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -391,6 +391,44 @@ fn machines_go_where_they_can_run_well() {
     machine.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
     let refused = next_home(&state, &Heard::default(), &machine).unwrap().unwrap_err();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");
+}
+
+#[test]
+fn machines_go_where_they_are_offered_what_they_need() {
+    let offering = |id, offer| {
+        let mut member = member(id);
+        member.announced.drivers = map(&[("virtual-machine", "7.2.22")]);
+        member.announced.offer = offer;
+        member
+    };
+    let machine = |number, key: &str| {
+        let mut machine = instance(number, &format!("v{number}"));
+        machine.spec.kind = Kind::VirtualMachine;
+        set(&mut machine, key, "true");
+        machine
+    };
+    let rich = Offer { nested: true, huge_pages: GIB };
+    let mut state = cluster([offering(1, Some(Offer::default())), offering(2, Some(rich))]);
+    // What is set aside in huge pages is not available for anything else.
+    let heard = Heard([(NodeId(2), Load { memory_available: GIB / 2, ..Load::default() })].into());
+    let chosen = |state: &ClusterState, heard: &Heard, machine: &Instance| {
+        let found = choice(state, heard, &Request::of(state, machine));
+        found.map(|found| (found.node.0, found.why)).map_err(|refusal| refusal.to_string())
+    };
+    let lacks = "no other member can take it (node1: has no nested virtualisation (hardware.nested))";
+    assert_eq!(chosen(&state, &Heard::default(), &machine(1, "hardware.nested")), Ok((2, lacks.to_owned())));
+    let [mut first, second] = [2, 3].map(|number| machine(number, "limits.memory.hugepages"));
+    assert_eq!(chosen(&state, &heard, &first).unwrap().0, 2);
+    first.placement = Placement::On { node: NodeId(2), epoch: Epoch(1) };
+    state.instances.insert(first.id, first);
+    let refused = chosen(&state, &heard, &second).unwrap_err();
+    let full = "node2: not enough huge pages (vm.nr_hugepages): 0 B free of 1 GiB, 1 GiB needed";
+    assert!(refused.ends_with(full), "{refused}");
+
+    // A member of an earlier release announces nothing.
+    state.members.insert(NodeId(3), offering(3, None));
+    assert_eq!(chosen(&state, &heard, &second).unwrap().0, 3);
+    assert_eq!(chosen(&state, &heard, &machine(1, "hardware.nested")).unwrap().0, 3);
 }
 
 #[test]

@@ -253,15 +253,19 @@ fn limits_and_kernel_settings() {
     let bytes = (64 << 20).to_string();
     // Weights are those of the whole instance, one group above.
     one_of(("../cpu.shares", "1018"), ("../cpu.weight", "94"));
-    // Newer kernels accept a soft limit on version 1 and discard it. Tried with another value than the expected one.
-    let soft = "memory.soft_limit_in_bytes";
-    let discarded = value(soft).is_some_and(|before| {
-        let write = |folder: &str| std::fs::write(format!("{folder}/{soft}"), (32 << 20).to_string()).is_ok();
-        before != bytes && folders.lines().any(write) && value(soft) == Some(before)
-    });
-    if !discarded {
-        one_of((soft, &bytes), ("memory.high", &bytes));
-    }
+    // Newer kernels accept a soft limit on version 1 and discard it: then a warning says so.
+    let soft = [value("memory.soft_limit_in_bytes"), value("memory.high")].contains(&Some(bytes.clone()));
+    let is_warned = || {
+        let all = api.get("/1.0/warnings?recursion=1")?;
+        let is_open = |warning: &Value| {
+            let told = warning["last_message"].to_string();
+            let is_about = warning["entity_url"] == "/1.0/instances/k1" && told.contains("limits.memory.enforce=hard");
+            is_about && warning["status"] != "resolved"
+        };
+        Ok(all.as_array().unwrap().iter().any(is_open))
+    };
+    wait::until_true("a soft limit holds, or is warned of", TIMEOUT, || is_warned().map(|warned| warned != soft))
+        .unwrap();
     one_of(("memory.swappiness", "0"), ("memory.swap.max", "0"));
     // Limits of a running guest change at once.
     api.run(
@@ -274,7 +278,7 @@ fn limits_and_kernel_settings() {
         let hard = [value("memory.limit_in_bytes"), value("memory.max")].into_iter().flatten().any(|v| v == bytes);
         let weights = [value("../cpu.shares"), value("../cpu.weight")];
         let even = weights.into_iter().flatten().any(|v| v == "1024" || v == "100");
-        Ok(hard && even)
+        Ok(hard && even && !is_warned()?)
     })
     .unwrap();
 

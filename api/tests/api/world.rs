@@ -166,6 +166,7 @@ fn announcement(number: u64) -> Announcement {
         storage_drivers: [("dir".to_owned(), "1".to_owned())].into_iter().collect(),
         chassis: None,
         emulates: false,
+        offer: None,
     }
 }
 

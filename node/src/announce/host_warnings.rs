@@ -1,6 +1,6 @@
 //! Warnings about this host, recorded and resolved by the member itself: one that lists everything the host cannot do,
-//! one for each network that another firewall on the host blocks, and those about the disks of its storage pools and about
-//! its standby copies.
+//! one for each network that another firewall on the host blocks, and those about the disks of its storage pools, about its
+//! standby copies, and about limits that its kernel discards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, W
 use basalt_runtime::Shutdown;
 use tokio::sync::watch;
 
+use super::soft_limits;
 use crate::agent::Networks;
 use crate::controller::warnings::LEVEL;
 use crate::fact::Clock;
@@ -55,6 +56,8 @@ pub struct HostWarnings {
     pub me: NodeId,
     /// What the host cannot do, each with the remedy.
     pub lacks: Vec<String>,
+    /// Whether its kernel discards soft limits on memory.
+    pub discards_soft_limits: bool,
     pub networks: Arc<Networks>,
     /// Pools that were looked at.
     pub pools: watch::Receiver<BTreeMap<PoolName, Health>>,
@@ -134,6 +137,13 @@ impl HostWarnings {
             let entity = format!("/1.0/cluster/members/{}", member.name);
             causes.insert(cause(Kind::HostLacks, entity), self.lacks.join("; "));
         }
+        if self.discards_soft_limits {
+            for instance in view.assigned_to(self.me) {
+                let Some(why) = soft_limits::warning(view, instance) else { continue };
+                let lack = cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
+                causes.insert(Cause { project: Some(instance.project.clone()), ..lack }, why);
+            }
+        }
         // A leader of an older release would resolve these at once.
         if view.feature_level >= MACHINES_LEVEL {
             let network = |(name, why): (&NetworkName, &String)| {
@@ -203,7 +213,16 @@ mod tests {
         let networks = Arc::new(Networks::new(Arc::new(host)));
         let (sender, pools) = watch::channel(BTreeMap::new());
         let (me, lacks, clock, copies) = (NodeId(1), Vec::new(), Clock::default(), watch::channel(None).1);
-        let warnings = HostWarnings { cluster: cluster.clone(), me, lacks, networks, pools, copies, clock };
+        let warnings = HostWarnings {
+            cluster: cluster.clone(),
+            me,
+            lacks,
+            discards_soft_limits: false,
+            networks,
+            pools,
+            copies,
+            clock,
+        };
         let ill = Health { fault: Some("a disk is missing".into()), ..Health::default() };
         let entity = |name: &str| format!("/1.0/storage-pools/{name}");
         let [first, second] = ["default", "fast"].map(|name| PoolName::new(name).unwrap());
@@ -240,7 +259,16 @@ mod tests {
         let lacks = vec!["no lxcfs".to_owned()];
         let (pools, copies, clock) = (watch::channel(BTreeMap::new()).1, watch::channel(None).1, Clock::default());
         let me = NodeId(1);
-        let warnings = HostWarnings { cluster: cluster.clone(), me, lacks, networks, pools, copies, clock };
+        let warnings = HostWarnings {
+            cluster: cluster.clone(),
+            me,
+            lacks,
+            discards_soft_limits: false,
+            networks,
+            pools,
+            copies,
+            clock,
+        };
         let told = || open(&cluster);
         let lacking = ("/1.0/cluster/members/node1".to_owned(), "no lxcfs".to_owned());
         let blocked = ("/1.0/networks/lab".to_owned(), "a table drops DHCP requests".to_owned());

@@ -16,7 +16,7 @@ use basalt_qemu::{QemuDriver, QemuOptions};
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
 
 use crate::agent::HostBoot;
-use crate::announce::Abilities;
+use crate::announce::{Abilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
 use crate::fact::Machine;
 use crate::lease::guard;
@@ -111,7 +111,8 @@ pub(super) async fn abilities(
     let drivers = able.map(|(engine, version)| (engine.kind().as_str().to_owned(), version)).collect();
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
     let emulates = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);
-    let abilities = Abilities { machine: Machine::read(), drivers, storage_drivers, emulates };
+    let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
+    let abilities = Abilities { machine: Machine::read(), drivers, storage_drivers, emulates, discards_soft_limits };
     let facts = host_facts(&abilities, probes);
     (abilities, facts)
 }

@@ -186,12 +186,14 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     let Services { abilities, image_cache, lacks, overlay, links, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis = overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.chassis());
+    let discards_soft_limits = abilities.discards_soft_limits;
     let announcing = announce::run(cluster.clone(), me, abilities, chassis, shutdown.clone());
     supervisor.spawn("announce", OnExit::Log, announcing);
     let warnings = HostWarnings {
         cluster: cluster.clone(),
         me,
         lacks,
+        discards_soft_limits,
         networks: telemetry.networks.clone(),
         pools: pools.health(),
         copies: pools.copies.late(),

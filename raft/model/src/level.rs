@@ -37,3 +37,6 @@ pub const CARRY_LEVEL: u32 = 6;
 
 /// Feature level from which one command can create an instance and place it.
 pub const PLACED_LEVEL: u32 = 7;
+
+/// Feature level from which members announce what they offer virtual machines: nested virtualisation and huge pages.
+pub const OFFER_LEVEL: u32 = 7;

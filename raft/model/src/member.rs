@@ -38,6 +38,18 @@ pub struct Announcement {
     /// Level 5: whether virtual machines are emulated here, which is about ten times slower.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub emulates: bool,
+    /// Level 7: what virtual machines can have here. `None` if the member does not say: then it may have anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offer: Option<Offer>,
+}
+
+/// What a member offers virtual machines, and others may lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Offer {
+    /// Whether they can use KVM themselves.
+    pub nested: bool,
+    /// Bytes that are set aside in huge pages of the default size, used or not.
+    pub huge_pages: u64,
 }
 
 /// Whether the operator allows new instances on a member.

@@ -87,6 +87,10 @@ fn samples() -> Vec<Command> {
             r#"{{"Member":{{"Announce":{{"id":1,"announcement":{}}}}}}}"#,
             announcement.replace(r#"{"zfs":"2.1"}}"#, r#"{"zfs":"2.1"},"emulates":true}"#)
         ),
+        format!(
+            r#"{{"Member":{{"Announce":{{"id":1,"announcement":{}}}}}}}"#,
+            announcement.replace(r#"{"zfs":"2.1"}}"#, r#"{"zfs":"2.1"},"offer":{"nested":true,"huge_pages":2097152}}"#)
+        ),
         r#"{"Member":{"Update":{"id":1,"failure_domain":"f","description":"d","groups":["g"],"config":{"user.a":"b"}}}}"#.into(),
         r#"{"Member":{"Rename":{"id":1,"name":"node9"}}}"#.into(),
         r#"{"Member":{"SetDuty":{"id":1,"duty":"Evacuated"}}}"#.into(),

@@ -12,6 +12,7 @@ mod disk;
 mod files;
 mod limits;
 pub mod samples;
+mod soft_limit;
 mod throttle;
 mod usage;
 mod weights;

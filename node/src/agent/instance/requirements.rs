@@ -6,24 +6,33 @@ use std::path::Path;
 use basalt_model::ClusterState;
 use basalt_model::instance::{Config, Instance, Kind};
 use basalt_model::keys::instance::{
-    IMAGE, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_NESTING, SECURITY_PRIVILEGED,
-    SECURITY_SECUREBOOT,
+    HARDWARE_NESTED, IMAGE, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_NESTING,
+    SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
 };
 use basalt_model::keys::parse::{is_false, is_true};
+use basalt_model::member::Offer;
 
 use crate::agent::error::StepError;
 
 /// Exists if the host has control groups of version 1 for systemd.
 const SYSTEMD_GROUPS: &str = "/sys/fs/cgroup/systemd";
 
+/// What the instance's member has.
+#[derive(Debug, Clone, Copy)]
+struct Host {
+    old_groups: bool,
+    offer: Option<Offer>,
+}
+
 /// Refuses to start an instance that lacks something.
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
-    let lack = lack(instance.spec.kind, &config, Path::new(SYSTEMD_GROUPS).exists());
+    let offer = instance.placement.home().and_then(|(home, _)| view.members.get(&home)?.announced.offer);
+    let lack = lack(instance.spec.kind, &config, Host { old_groups: Path::new(SYSTEMD_GROUPS).exists(), offer });
     lack.map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
 }
 
-fn lack(kind: Kind, config: &Config, old_groups: bool) -> Option<String> {
+fn lack(kind: Kind, config: &Config, Host { old_groups, offer }: Host) -> Option<String> {
     let needs = |name: &str, wanted: fn(&str) -> bool| {
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
@@ -36,6 +45,12 @@ fn lack(kind: Kind, config: &Config, old_groups: bool) -> Option<String> {
         }
         Kind::VirtualMachine if LIMITS_MEMORY_MERGE.of(config) && LIMITS_MEMORY_HUGEPAGES.of(config) => {
             Some(format!("a member cannot merge huge pages: unset {LIMITS_MEMORY_MERGE} or {LIMITS_MEMORY_HUGEPAGES}"))
+        }
+        Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
+            Some(format!(
+                "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with nested=1, or \
+             move the machine"
+            ))
         }
         Kind::Container if needs("cgroup", |version| version == "v1") && !old_groups => Some(
             "its image needs control groups of version 1, which this member does not have: use a newer release of the \
@@ -75,16 +90,19 @@ mod tests {
             (machine, ("image.requirements.secureboot", "false"), ("user.x", ""), "set security.secureboot=false"),
             (machine, ("image.requirements.secureboot", "false"), ("security.secureboot", "false"), ""),
             (machine, ("image.requirements.cgroup", "v1"), ("user.x", ""), ""),
+            (machine, ("hardware.nested", "true"), ("user.x", ""), "nested=1"),
             (machine, ("security.csm", "true"), ("user.x", ""), "set security.secureboot=false"),
             (machine, ("security.csm", "true"), ("security.secureboot", "false"), ""),
             (machine, ("limits.memory.merge", "true"), ("limits.memory.hugepages", "true"), "cannot merge huge pages"),
             (machine, ("limits.memory.merge", "true"), ("user.x", ""), ""),
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
-            let lack = lack(kind, &map(&[needs, given]), false);
+            let lack = lack(kind, &map(&[needs, given]), Host { old_groups: false, offer: Some(Offer::default()) });
             assert_eq!(lack.is_none(), told.is_empty(), "{needs:?} {given:?}");
             assert!(lack.unwrap_or_default().contains(told), "{needs:?} {given:?}");
         }
-        assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), true), None);
+        let host = Host { old_groups: true, offer: None };
+        assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
+        assert_eq!(lack(machine, &map(&[("hardware.nested", "true")]), host), None);
     }
 }

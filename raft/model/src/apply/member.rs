@@ -7,7 +7,7 @@ use crate::change::{Change, Held, Scope};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
 use crate::instance::Intent;
-use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, VOLUMES_LEVEL};
+use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
 use crate::member::{Group, Health, Member};
 use crate::{
     ClusterState, Fingerprint, GroupName, InstanceId, MemberName, NodeId, ProjectName, Rejected, Timestamp, TokenId,
@@ -69,6 +69,7 @@ impl Change for MemberCommand {
             MemberCommand::Update { roles: Some(_), .. }
             | MemberCommand::Order { .. }
             | MemberCommand::OrderDone { .. } => 2,
+            MemberCommand::Announce { announcement, .. } if announcement.offer.is_some() => OFFER_LEVEL,
             MemberCommand::Announce { announcement, .. } if announcement.emulates => LIVE_LEVEL,
             MemberCommand::Join { .. }
             | MemberCommand::Announce { .. }

@@ -12,7 +12,7 @@ use crate::VaultName;
 use crate::hardware::Nodes;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
-use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
 use crate::limit::Allowance;
 use crate::limit::Cpu;
 use crate::limit::Memory;
@@ -61,6 +61,9 @@ table! {
          force-stop), or moves if another member can take it, and is stopped otherwise (auto).", live;
     ENVIRONMENT: Family = "environment.*", VARIABLE, "",
         "Environment variables of the guest's init and of programs run in it.", checked_since(MACHINES_LEVEL);
+    HARDWARE_NESTED: Key<bool> = "hardware.nested", BOOL, "false",
+        "Whether the machine needs KVM for machines of its own. It then runs only on members with nested virtualisation.",
+        since(OFFER_LEVEL), only(VirtualMachine);
     HARDWARE_VERSION: OptionalKey<String> = "hardware.version", TEXT, "",
         "Changing it gives the machine new hardware at its next start. Otherwise it keeps the machine type, the \
          processor and the device slots that it was first started with.", since(LIVE_LEVEL), only(VirtualMachine);

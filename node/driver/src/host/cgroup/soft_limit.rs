@@ -1,0 +1,42 @@
+//! Whether the kernel has soft limits on memory. Newer ones accept them on version 1, and discard them.
+
+use std::io;
+use std::path::Path;
+
+use super::Layout;
+
+const FILE: &str = "memory.soft_limit_in_bytes";
+/// A whole number of pages, whatever their size.
+const TRIED: &str = "1073741824";
+
+impl Layout {
+    /// Whether `limits.memory.enforce=soft` limits nothing on this host. Only trying tells, with an empty group of its own.
+    pub fn discards_soft_limits(&self) -> io::Result<bool> {
+        let Some(mount) = self.v1.get("memory") else { return Ok(false) };
+        // Several nodes may run on one host.
+        let group = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
+        std::fs::create_dir(&group)?;
+        let discards = discards(&group.join(FILE));
+        std::fs::remove_dir(&group)?;
+        discards
+    }
+}
+
+fn discards(file: &Path) -> io::Result<bool> {
+    std::fs::write(file, TRIED)?;
+    Ok(std::fs::read_to_string(file)?.trim() != TRIED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::samples::unified;
+    use super::*;
+
+    #[test]
+    fn a_limit_counts_if_it_can_be_read_back() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(!discards(&folder.path().join(FILE)).unwrap());
+        assert!(discards(Path::new("/dev/null")).unwrap());
+        assert!(!unified().discards_soft_limits().unwrap());
+    }
+}
