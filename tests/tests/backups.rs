@@ -132,3 +132,18 @@ fn containers_of_lxd_and_incus_start_here() {
         node.basalt(&["delete", "--force", &name]).unwrap();
     }
 }
+
+#[test]
+fn an_instance_is_imported_where_its_storage_volume_is() {
+    require!(facility::containers());
+    let bed = Testbed::cluster(&Options::fake(2)).unwrap();
+    let (here, there) = (&bed.nodes[0], bed.nodes[1].name.as_str());
+    let file = bed.dir().join("c1.tar.gz");
+    let file = file.to_str().unwrap();
+    here.basalt(&["storage", "volume", "create", "default", "data", "--target", there]).unwrap();
+    here.basalt(&["create", "c1", "--empty", "--target", there]).unwrap();
+    here.basalt(&["storage", "volume", "attach", "default", "data", "c1", "/data"]).unwrap();
+    here.basalt(&["export", "c1", file]).unwrap();
+    here.basalt(&["import", file, "c2"]).unwrap();
+    assert_eq!(here.api().get("/1.0/instances/c2").unwrap()["location"], there);
+}

@@ -26,7 +26,7 @@ use crate::operation::Handle;
 
 pub use configuration::{Outcome, configured, is_older, news, waits_for_start, with_hint, without_older};
 pub use failover::{Fate, taken_over};
-pub use root::{moved, rebuilt, received, refreshed, restored};
+pub use root::{moved, not_started, rebuilt, received, refreshed, restored};
 pub use transfer::{following, rounds, transferred};
 
 /// Interval between quorum checks.

@@ -8,6 +8,7 @@
 
 pub(in crate::routes) mod home;
 mod translate;
+mod volumes;
 
 use axum::extract::Request;
 use basalt_model::instance::{Instance, Kind, Placement, Run};
@@ -47,7 +48,11 @@ pub(in crate::routes) struct Wanted {
 pub(super) async fn post(call: Call, request: Request) -> Reply {
     let project = call.project()?;
     let target = create::target(&call, &project)?;
-    let home = home::choose(&call, &project, &target)?;
+    let (request, with_volumes) = match target {
+        Target::Any => volumes::member(&call, &project, request).await,
+        Target::Member(_) | Target::Group(_) => (request, None),
+    };
+    let home = home::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
     if home != call.me() {
         return call.forward(home, request).await;
     }

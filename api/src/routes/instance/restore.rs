@@ -33,6 +33,13 @@ pub(super) async fn restore(call: &Call, instance: &Instance, given: &str, state
     if stateful && memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));
     }
+    if stateful
+        && let Some((device, missing)) = lost_devices(&call.view, &instance.project, &wanted.spec).first_key_value()
+    {
+        let why =
+            format!("its memory depends on device {device}, which needs {missing}: restore it without --stateful");
+        return Err(Error::invalid("stateful", why));
+    }
     let (mut spec, left_out) = spec(&call.view, instance, &wanted);
     if memory.is_some() || instance.spec.saved_memory().is_some() {
         // An empty value replaces what was saved with the disk until now.
@@ -72,7 +79,7 @@ async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
     let (intent, stop, at) = (Intent::Running, StopMode::default(), clock::now());
     call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
     let request = call.api.view().instances.get(&id).map_or(0, |instance| instance.run.request);
-    Ok(wait::settled(&call.api.tasks, id, request, Phase::Running).await?)
+    Ok(wait::settled(&call.api.tasks, id, request, Phase::Running).await.map_err(wait::not_started)?)
 }
 
 /// Returns the spec of the snapshot, except for what must not change: the kind, the origin and the current pool. Also

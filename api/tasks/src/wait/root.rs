@@ -155,10 +155,22 @@ pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, wanted:
     // The guest starts again in any case.
     let settled = settled(tasks, id, request, wanted).await;
     let view = tasks.view();
-    match view.instances.get(&id).and_then(|instance| instance.pending.restore_failed.as_ref()) {
+    let Some(instance) = view.instances.get(&id) else { return settled };
+    match &instance.pending.restore_failed {
         Some(why) => {
             Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
         }
+        None if wanted == Phase::Running && instance.pending.restore.is_none() => settled.map_err(not_started),
         None => settled,
+    }
+}
+
+/// Says of a start that failed after a restore that the content has been replaced all the same.
+pub fn not_started(error: Error) -> Error {
+    match error {
+        Error::Refused(why) => {
+            Error::Refused(format!("The snapshot was restored, but the instance did not start: {why}"))
+        }
+        other => other,
     }
 }

@@ -1,9 +1,11 @@
 //! Devices of a machine that goes on with saved memory. Its system knows those that it had then, so it gets the same. What has
 //! changed in its configuration since then follows once it runs, as for any running machine.
 
+use std::ffi::OsStr;
 use std::path::Path;
 
 use basalt_driver::Error;
+use uuid::Uuid;
 
 use super::drive::ROOT;
 use super::{Device, Devices, Drive, Interface, Plugged};
@@ -16,7 +18,9 @@ impl Devices {
     /// One was removed since then, or is another disk.
     pub(crate) fn as_saved(saved: &Self, mut own: Vec<Device>, (then, now): (&Path, &Path)) -> Result<Self, Error> {
         let is_same_file = |own: &Path, known: &Path| {
-            own == known || own.strip_prefix(now).is_ok_and(|rest| known.strip_prefix(then) == Ok(rest))
+            own == known
+                || own.strip_prefix(now).is_ok_and(|rest| known.strip_prefix(then) == Ok(rest))
+                || from_volume_id(own).is_some_and(|rest| from_volume_id(known) == Some(rest))
         };
         let mut plugged = Vec::new();
         for Plugged { place, device } in &saved.plugged {
@@ -28,6 +32,14 @@ impl Devices {
         }
         Ok(Devices { plugged, refused: Vec::new(), ..saved.clone() })
     }
+}
+
+/// The path of a file in a storage volume, from the folder that is named after the volume's id. That part is the same on every
+/// member to which the volume moves.
+fn from_volume_id(path: &Path) -> Option<&Path> {
+    let is_id =
+        |folder: &&Path| folder.file_name().and_then(OsStr::to_str).is_some_and(|name| Uuid::try_parse(name).is_ok());
+    path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
 /// Returns a device as a machine remembers it. `None` if it remembers another one.
@@ -94,6 +106,15 @@ mod tests {
             let refused = as_saved(other).unwrap_err().to_string();
             assert!(refused.starts_with("device cd was removed or replaced"), "{refused}");
         }
+    }
+
+    #[test]
+    fn a_storage_volume_is_the_same_on_another_member() {
+        let cd = |pool: &str, id: u128| vec![drive("cd", &format!("{pool}/{}/root.img", Uuid::from_u128(id)), 1)];
+        let saved = Devices::at_start(cd("/srv/pool/instances", 1));
+        let known = |own| Devices::as_saved(&saved, own, (Path::new("/v/a"), Path::new("/v/b"))).is_ok();
+        assert!(known(cd("/tank/basalt/instances", 1)));
+        assert!(!known(cd("/srv/pool/instances", 2)));
     }
 
     #[test]
