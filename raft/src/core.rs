@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use basalt_model::{NodeId, StateView, Version};
+use basalt_model::{NodeId, StateView};
 use openraft::Config;
 use openraft::ReadPolicy;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::metrics::Metrics;
 use crate::store::machine::Snapshots;
-use crate::store::{Log, Machine, recovery};
+use crate::store::{Channels, Log, Machine, recovery};
 use crate::transport::client::NetworkFactory;
 use crate::transport::dialer::Dialer;
 use crate::transport::proto::{ReadIndexReply, read_index_reply};
@@ -50,9 +50,7 @@ pub struct Leadership {
 /// Values that outlive a core, for the rest of the program to watch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Published {
-    pub(crate) view: watch::Sender<StateView>,
-    /// Version of the last change that was not about a single instance. Sent after the `view` that has it.
-    pub(crate) settings: watch::Sender<Version>,
+    pub(crate) state: Channels,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) removed: watch::Sender<bool>,
 }
@@ -86,7 +84,7 @@ impl Core {
         metrics: &Metrics,
     ) -> Result<Arc<Self>, Error> {
         let dir = &options.raft_dir;
-        let machine = Machine::open(dir.clone(), published.view.clone(), published.settings.clone(), metrics.clone())?;
+        let machine = Machine::open(dir.clone(), published.state.clone(), metrics.clone())?;
         let log = Log::open(dir, options.segment_bytes, metrics.clone());
         let log = log.map_err(|error| recovery::advise(error, dir, identity.node_id))?;
         if log.purged().as_ref() > machine.applied() {
@@ -94,7 +92,7 @@ impl Core {
         }
         let snapshots = machine.snapshots();
         let tls = tls::client_config(&identity)?;
-        let dialer = Dialer::new(identity.node_id, published.view.subscribe(), &tls, published.removed.clone());
+        let dialer = Dialer::new(identity.node_id, published.state.view.subscribe(), &tls, published.removed.clone());
         let dialer = Arc::new(dialer);
         let config = config(options, &identity)?;
         let links = NetworkFactory(Arc::clone(&dialer));

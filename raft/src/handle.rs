@@ -119,8 +119,9 @@ impl RaftCluster {
         let stored = initialised.and_then(|()| identity.store(&self.options.identity_dir));
         if stored.is_err() {
             self.stop(State::Fresh).await;
-            self.published.view.send_replace(StateView::default());
-            self.published.settings.send_replace(Version::default());
+            self.published.state.view.send_replace(StateView::default());
+            self.published.state.applied.send_replace(Version::default());
+            self.published.state.settings.send_replace(Version::default());
         }
         stored
     }
@@ -154,11 +155,6 @@ impl RaftCluster {
     /// Changes when a leader is found, lost or replaced.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.published.leadership.subscribe()
-    }
-
-    /// Changes with every applied batch.
-    pub fn watch(&self) -> watch::Receiver<StateView> {
-        self.published.view.subscribe()
     }
 
     /// Becomes true once the cluster has removed this member.
@@ -202,7 +198,7 @@ impl RaftCluster {
     }
 
     pub(crate) fn current(&self) -> StateView {
-        self.published.view.borrow().clone()
+        self.published.state.view.borrow().clone()
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
@@ -266,13 +262,13 @@ impl Cluster for RaftCluster {
     }
 
     async fn changed_since(&self, version: Version) -> StateView {
-        let mut views = self.published.view.subscribe();
+        let mut views = self.published.state.view.subscribe();
         let changed = views.wait_for(|view| view.version > version).await;
         changed.expect("the sender lives as long as self").clone()
     }
 
     async fn settings_changed_since(&self, version: Version) -> StateView {
-        let mut settings = self.published.settings.subscribe();
+        let mut settings = self.published.state.settings.subscribe();
         let changed = settings.wait_for(|settings| *settings > version).await;
         changed.expect("the sender lives as long as self");
         self.current()

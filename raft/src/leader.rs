@@ -32,7 +32,7 @@ pub(crate) struct LeaderTasks {
 impl LeaderTasks {
     pub(crate) async fn run(self) -> Result<(), BoxError> {
         let mut leadership = self.core.published.leadership.subscribe();
-        let mut settings = self.core.published.settings.subscribe();
+        let mut settings = self.core.published.state.settings.subscribe();
         let (mut transferred, mut preconnected) = (None, None::<Instant>);
         loop {
             if preconnected.is_none_or(|at| at.elapsed() > PRECONNECT_INTERVAL) {
@@ -41,7 +41,7 @@ impl LeaderTasks {
             }
             if leadership.borrow_and_update().mine {
                 settings.mark_unchanged();
-                let view = self.core.published.view.borrow().clone();
+                let view = self.core.published.state.view.borrow().clone();
                 // Errors are logged where they happen; the next round starts from the situation it finds.
                 self.round(&view, &mut transferred).await;
             }

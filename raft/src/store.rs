@@ -10,11 +10,13 @@ mod reserve;
 mod segment;
 pub(crate) mod snapshot;
 mod spare;
+mod watchers;
 mod writer;
 
 pub(crate) use log::Log;
 pub(crate) use machine::Machine;
 pub(crate) use snapshot::{Snapshot, SnapshotFile};
+pub(crate) use watchers::Channels;
 
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,7 @@ impl Core {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping = pin!(self.stopping.cancelled());
         let mut changes = self.raft.metrics();
-        let mut settings = self.published.settings.subscribe();
+        let mut settings = self.published.state.settings.subscribe();
         let mut group = None;
         loop {
             {
@@ -46,7 +46,7 @@ impl Core {
                 }
             }
             settings.mark_unchanged();
-            let view = self.published.view.borrow().clone();
+            let view = self.published.state.view.borrow().clone();
             self.check_removal(&view);
             // All arms are cancel-safe: they only signal a change.
             tokio::select! {

@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tracing::debug;
 
-/// Ahead of guests and host commands, which run at 0: the other members replace a leader that cannot get a processor.
+/// Ahead of the agent's other threads and its host commands: the other members replace a leader that cannot get a processor.
 const NICE: i32 = -10;
 
 /// A runtime on a thread of its own. Dropping this ends the thread and its tasks.

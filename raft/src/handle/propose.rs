@@ -141,11 +141,12 @@ impl RaftCluster {
 
     /// Waits until this member has applied `version`.
     async fn applied(&self, version: Version) -> Result<StateView, String> {
-        let mut views = self.watch();
+        let mut applied = self.published.state.applied.subscribe();
         let limit = self.options.commit_wait;
-        let reached = timeout(limit, views.wait_for(|view| view.version >= version)).await;
+        let reached =
+            timeout(limit, applied.wait_for(|applied| *applied >= version)).await.map(|found| found.map(drop));
         match reached {
-            Ok(Ok(view)) => Ok(view.clone()),
+            Ok(Ok(())) => Ok(self.current()),
             Ok(Err(_)) => Err("this member has stopped".into()),
             Err(_) => Err(format!("it is in the log at {version}, but was not applied here within {limit:?}")),
         }

@@ -8,15 +8,16 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use basalt_model::command::InstanceCommand;
 use basalt_model::{Applied, ClusterState, Command, StateView, Version, invariant};
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use tokio::sync::watch;
 use tracing::error;
 
 use super::snapshot::{self, Snapshot, SnapshotFile};
+use super::watchers::{Channels, Watchers};
 use crate::Error;
 use crate::metrics::Metrics;
 use crate::types::{Entry, LogId, Outcome, Request, SnapshotMeta, StoredMembership, TypeConfig};
@@ -39,8 +40,6 @@ impl AppliedState {
 #[derive(Debug)]
 pub(crate) struct Shared {
     dir: PathBuf,
-    view: watch::Sender<StateView>,
-    settings: watch::Sender<Version>,
     metrics: Metrics,
     latest: Mutex<AppliedState>,
     /// Index of the last entry in the snapshot on disk.
@@ -60,6 +59,9 @@ pub(crate) struct Machine {
     state: ClusterState,
     /// Last entry that was not about a single instance.
     settings: Version,
+    /// Whether the batch so far has only changed configurations of instances.
+    only_edits: bool,
+    watchers: Watchers,
 }
 
 /// Writes snapshots while the machine keeps applying.
@@ -67,33 +69,27 @@ pub(crate) struct Machine {
 pub(crate) struct Snapshots(Arc<Shared>);
 
 impl Machine {
-    /// Loads the state from the snapshot in `dir`, or starts with an empty one; publishes it through `view`, and
-    /// through `settings` the version of its last change that was not about a single instance.
-    pub(crate) fn open(
-        dir: PathBuf,
-        view: watch::Sender<StateView>,
-        settings: watch::Sender<Version>,
-        metrics: Metrics,
-    ) -> Result<Self, Error> {
+    /// Loads the state from the snapshot in `dir`, or starts with an empty one, and publishes it.
+    pub(crate) fn open(dir: PathBuf, channels: Channels, metrics: Metrics) -> Result<Self, Error> {
         snapshot::remove_unfinished(&dir)?;
         let (meta, state) = snapshot::load(&dir)?.unwrap_or_default();
         let saved = meta.last_log_id.as_ref().map_or(0, |id| id.index());
         let shared = Shared {
             dir,
-            view,
-            settings,
             metrics,
             latest: Mutex::default(),
             saved: Mutex::new(saved),
             prepared: AtomicBool::new(false),
             writing: tokio::sync::Mutex::default(),
         };
-        let machine = Machine {
+        let mut machine = Machine {
             shared: Arc::new(shared),
             applied: meta.last_log_id,
             membership: meta.last_membership,
             state,
             settings: Version(saved),
+            only_edits: false,
+            watchers: Watchers::new(channels),
         };
         machine.publish();
         Ok(machine)
@@ -118,6 +114,7 @@ impl Machine {
                 None
             }
         };
+        self.only_edits &= answer.is_some();
         self.applied = Some(entry.log_id);
         Ok(Outcome(answer))
     }
@@ -128,12 +125,13 @@ impl Machine {
         if !matches!(command, Command::Instance(_)) {
             self.settings = Version(index);
         }
+        self.only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
         Ok(self.state.apply(&command).map(|()| Applied { version: Version(index) }))
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
         self.store_view();
-        self.wake_watchers();
+        self.watchers.wake(self.settings, false);
     }
 
     /// Makes the state visible to readers without waking those who wait for it.
@@ -154,19 +152,11 @@ impl Machine {
         let previous =
             std::mem::replace(&mut *self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner), latest);
         debug_assert!(
-            *self.shared.settings.borrow() != self.settings || same_settings(&previous.state, &state),
+            *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
             "a command about an instance changed a setting at {index}, and who waits for that is not woken"
         );
         self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
-        self.shared.view.send_if_modified(|view| {
-            *view = StateView::new(Version(index), state);
-            false
-        });
-    }
-
-    fn wake_watchers(&self) {
-        self.shared.view.send_modify(|_| {});
-        self.shared.settings.send_if_modified(|told| std::mem::replace(told, self.settings) != self.settings);
+        self.watchers.store(StateView::new(Version(index), state));
     }
 }
 
@@ -201,6 +191,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut answers = Vec::new();
+        self.only_edits = true;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let outcome = self.apply_entry(entry)?;
@@ -214,7 +205,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
-        self.wake_watchers();
+        self.watchers.wake(self.settings, self.only_edits);
         Ok(())
     }
 

@@ -3,9 +3,8 @@
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
-use tokio::sync::watch;
 
-use super::{Log, Machine};
+use super::{Channels, Log, Machine};
 use crate::metrics::Metrics;
 use crate::types::TypeConfig;
 
@@ -17,8 +16,7 @@ impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
         let metrics = Metrics::register(&prometheus::Registry::new()).expect("an empty registry");
         Log::create(dir.path(), 256 << 10).expect("an empty log");
         let log = Log::open(dir.path(), 256 << 10, metrics.clone()).expect("the log opens");
-        let machine = Machine::open(dir.path().to_owned(), watch::Sender::default(), watch::Sender::default(), metrics)
-            .expect("no snapshot");
+        let machine = Machine::open(dir.path().to_owned(), Channels::default(), metrics).expect("no snapshot");
         Ok((dir, log, machine))
     }
 }

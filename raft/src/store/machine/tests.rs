@@ -22,7 +22,7 @@ fn large() -> ClusterState {
 
 fn machine(dir: &TempDir) -> Machine {
     let metrics = Metrics::register(&prometheus::Registry::new()).unwrap();
-    Machine::open(dir.path().to_owned(), watch::Sender::default(), watch::Sender::default(), metrics).unwrap()
+    Machine::open(dir.path().to_owned(), Channels::default(), metrics).unwrap()
 }
 
 /// The engine purges the log up to the installed snapshot: an older one on disk would leave a gap.

@@ -1,0 +1,99 @@
+//! Wakes the tasks that wait for the state to change.
+//!
+//! The agent and a dozen controllers look at each change, which takes a fifth of the processor time of a commit. When edits
+//! of instances' configurations follow each other closely, they look once for several. Any other command wakes them at
+//! once, so the steps of a creation, a start or a move never wait.
+
+use std::time::Duration;
+
+use basalt_model::{StateView, Version};
+use basalt_runtime::Task;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+/// Shortest time between two wake-ups for a series of edits.
+const INTERVAL: Duration = Duration::from_millis(5);
+
+/// Where the state is published.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Channels {
+    /// Always holds the last applied state, even while its watchers have not been woken yet.
+    pub(crate) view: watch::Sender<StateView>,
+    /// Version of `view`, for callers who wait for one entry. They are always woken at once.
+    pub(crate) applied: watch::Sender<Version>,
+    /// Version of the last change that was not about a single instance. Sent after the `view` that has it.
+    pub(crate) settings: watch::Sender<Version>,
+}
+
+#[derive(Debug)]
+pub(super) struct Watchers {
+    pub(super) channels: Channels,
+    /// Until then, a further edit wakes nobody.
+    quiet_until: Option<Instant>,
+    /// Wakes them after that.
+    late: Option<Task<()>>,
+}
+
+impl Watchers {
+    pub(super) fn new(channels: Channels) -> Self {
+        Watchers { channels, quiet_until: None, late: None }
+    }
+
+    /// Makes a state visible to readers, without waking anybody.
+    pub(super) fn store(&self, state: StateView) {
+        self.channels.view.send_if_modified(|view| {
+            *view = state;
+            false
+        });
+    }
+
+    /// Tells of the stored state. `only_edits` says that nothing but configurations of instances changed since the last call.
+    pub(super) fn wake(&mut self, settings: Version, only_edits: bool) {
+        let version = self.channels.view.borrow().version;
+        self.channels.applied.send_replace(version);
+        let now = Instant::now();
+        match self.quiet_until.filter(|until| only_edits && *until > now) {
+            Some(_) if self.late.as_ref().is_some_and(|late| !late.is_finished()) => {}
+            Some(until) => {
+                let view = self.channels.view.clone();
+                self.quiet_until = Some(until + INTERVAL);
+                self.late = Some(basalt_runtime::spawn("raft-watchers", async move {
+                    sleep_until(until).await;
+                    view.send_modify(|_| {});
+                }));
+            }
+            None => {
+                (self.quiet_until, self.late) = (only_edits.then_some(now + INTERVAL), None);
+                self.channels.view.send_modify(|_| {});
+            }
+        }
+        self.channels.settings.send_if_modified(|told| std::mem::replace(told, settings) != settings);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_series_of_edits_is_told_late_and_anything_else_at_once() {
+        let mut watchers = Watchers::new(Channels::default());
+        let (mut view, applied) = (watchers.channels.view.subscribe(), watchers.channels.applied.subscribe());
+        let mut apply = |version, only_edits| {
+            watchers.store(StateView::new(Version(version), Default::default()));
+            watchers.wake(Version(0), only_edits);
+            assert_eq!(*applied.borrow(), Version(version));
+        };
+        // After another command, an edit is the first of its series again.
+        for (version, only_edits, woken) in [(1, true, true), (2, true, false), (3, false, true), (4, true, true)] {
+            apply(version, only_edits);
+            assert_eq!(view.has_changed().unwrap(), woken, "{version}");
+            assert_eq!(view.borrow_and_update().version, Version(version));
+        }
+        apply(5, true);
+        apply(6, true);
+        let begun = Instant::now();
+        view.changed().await.unwrap();
+        assert_eq!((begun.elapsed(), view.borrow().version), (INTERVAL, Version(6)));
+    }
+}
