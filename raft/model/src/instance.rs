@@ -12,6 +12,7 @@
 //! ```
 
 pub(crate) mod address;
+mod anchor;
 mod changes;
 mod engine;
 mod former;

@@ -75,16 +75,17 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
 }
 
 fn foretell(view: &ClusterState, instance: &Instance, way: Way<NodeId>) -> Forecast {
+    let anchor = view.memory_anchor(instance).filter(|_| runs(instance));
     let guest = match &way {
         _ if !runs(instance) => Guest::Down,
-        Way::Moves(_) if runs_on(view, instance) => Guest::RunsOn,
+        Way::Moves(_) if runs_on(view, instance) && anchor.is_none() => Guest::RunsOn,
         Way::Moves(_) | Way::Stays { .. } => Guest::Stops,
         Way::Not(_) => Guest::RunsOn,
     };
     let (to, why) = match way {
         Way::Moves(to) => {
             let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
-            (Some(to), may_restart.then(|| MAY_RESTART.to_owned()))
+            (Some(to), anchor.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
         Way::Stays { why, .. } => (None, why),
         Way::Not(why) => (None, Some(why)),

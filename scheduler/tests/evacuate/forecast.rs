@@ -95,6 +95,11 @@ fn a_forecast_says_that_machines_may_have_to_restart() {
         assert!(told.to.is_some() && told.guest == Guest::RunsOn, "{told:?}");
         assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("started again")), may_restart, "{told:?}");
     }
+    // With a TPM, that is certain.
+    world.0.instances.get_mut(&machine).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|told| told.id == machine).unwrap();
+    assert!(told.to.is_some() && told.guest == Guest::Stops, "{told:?}");
+    assert!(told.why.unwrap().starts_with("device tpm is a TPM"));
 }
 
 #[test]
