@@ -56,7 +56,8 @@ pub enum Reason {
     #[error("storage pool {pool} is not ready: {why}")]
     PoolNotReady { pool: PoolName, why: String },
     #[error(
-        "not enough room in storage pool {pool}: {} free of {}, {} needed", bytes(*.free), bytes(*.total), bytes(*.needed)
+        "not enough room in storage pool {pool}: {} of {} is neither used nor promised, {} needed",
+        bytes(*.free), bytes(*.total), bytes(*.needed)
     )]
     Disk { pool: PoolName, free: u64, total: u64, needed: u64 },
     #[error("storage volume {0} does not exist")]

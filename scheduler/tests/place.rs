@@ -277,7 +277,7 @@ fn the_refusal_names_every_member_with_its_reason() {
         node4: scheduler.instance=group: takes only instances that name it or one of its groups as target; \
         node5: architecture is aarch64, not x86_64; node6: cannot run instances of type container; \
         node7: storage pool default is not ready: the member has not made it yet; \
-        node8: not enough room in storage pool default: 1 GiB free of 1 GiB, 10 GiB needed; \
+        node8: not enough room in storage pool default: 1 GiB of 1 GiB is neither used nor promised, 10 GiB needed; \
         node9: has no CPU 2: it has 2; node10: not enough memory: 1 GiB free of 1 GiB, 2 GiB needed; \
         node11: not enough memory: 512 MiB free of 8 GiB, 2 GiB needed";
     assert_eq!(text, wanted);
@@ -426,7 +426,7 @@ fn machines_go_where_they_are_offered_what_they_need() {
     assert!(refused.ends_with(full), "{refused}");
 
     // A member of an earlier release announces nothing.
-    state.members.insert(NodeId(3), offering(3, None));
+    let state = cluster([offering(1, Some(Offer::default())), offering(3, None)]);
     assert_eq!(chosen(&state, &heard, &second).unwrap().0, 3);
     assert_eq!(chosen(&state, &heard, &machine(1, "hardware.nested")).unwrap().0, 3);
 }

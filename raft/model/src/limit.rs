@@ -25,6 +25,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, String> {
         "TiB" => 1 << 40,
         "PiB" => 1 << 50,
         "EiB" => 1 << 60,
+        other if other.starts_with(['.', ',']) => {
+            return Err(format!("{text:?} is not a size: use a whole number of a smaller unit, such as 1536MiB"));
+        }
         other => return Err(format!("{other:?} is not a size suffix: use kB, MB, GB, KiB, MiB, GiB, ...")),
     };
     number.checked_mul(factor).ok_or_else(|| format!("{text:?} is larger than 16 EiB"))
@@ -198,6 +201,7 @@ mod tests {
         assert_eq!(parse_bytes("10"), Ok(10));
         assert_eq!(parse_bytes("1kB"), Ok(1000));
         assert_eq!(parse_bytes("3GiB"), Ok(3 << 30));
+        assert!(parse_bytes("1.5GiB").unwrap_err().contains("whole number"));
         for bad in ["", "GiB", "1.5GiB", "-1", "1gib", "99999999999EiB", "1 GiB"] {
             assert!(parse_bytes(bad).is_err(), "{bad}");
         }

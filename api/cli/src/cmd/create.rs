@@ -84,13 +84,22 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     // Users who name the system themselves also choose its hardware.
     let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(SYSTEM));
     let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
-    if iso.is_some() || windows.is_some() {
-        Box::pin(machine::equip(context, &mut wanted, &Extras { iso, windows, target })).await?;
+    let notes = match iso.is_some() || windows.is_some() {
+        true => Box::pin(machine::equip(context, &mut wanted, &Extras { iso, windows, target })).await?,
+        false => machine::Notes::default(),
+    };
+    let created = Box::pin(async {
+        let operation = client.create_instance(&wanted).await?;
+        let name = instance_name(&operation).unwrap_or_else(|| wanted.name.clone());
+        let doing = if start { format!("Launching {name}") } else { format!("Creating {name}") };
+        context.follow(&client, &operation, &doing).await?;
+        anyhow::Ok(name)
+    })
+    .await;
+    if let Some(warning) = notes.warning(created.as_deref().ok()) {
+        context.warn(&warning);
     }
-    let operation = client.create_instance(&wanted).await?;
-    let name = instance_name(&operation).unwrap_or_else(|| wanted.name.clone());
-    let doing = if start { format!("Launching {name}") } else { format!("Creating {name}") };
-    context.follow(&client, &operation, &doing).await?;
+    let name = created?;
     context.say(format!("{} {name}", if start { "Launched" } else { "Created" }))
 }
 

@@ -160,6 +160,9 @@ async fn run(
     let plan = Plan::new((&source.machine, firmware, &sizes), wanted, &cluster, &mut warnings)?;
     warnings.iter().for_each(|text| context.warn(text));
     if args.plan {
+        if let Some(target) = &args.target {
+            check_target(&any, target).await?;
+        }
         return output::print(&output::yaml(&plan)?);
     }
     verify(source.sums).await?;
@@ -173,6 +176,10 @@ async fn look(machine: &mut Machine, wanted: Option<Firmware>, disks: &mut [Read
     let head = disk.head(boot::HEAD).await?;
     machine.is_windows |= boot::is_windows(&head);
     let found = wanted.or(machine.firmware).or_else(|| boot::firmware(&head));
+    ensure!(
+        found.is_some() || !boot::is_cd(&head),
+        "this is an ISO image, not a disk: install from it with `basalt create NAME --iso FILE`"
+    );
     found.context("nothing can start from the first disk: if that is wrong, add --firmware uefi or --firmware bios")
 }
 
@@ -192,6 +199,13 @@ async fn check(client: &Client, networks: &Map) -> Result<()> {
         ensure!(found.value.managed, "--network {name}: this is an interface of a member, not a network");
     }
     Ok(())
+}
+
+/// Checks that a member or @GROUP exists.
+async fn check_target(client: &Client, target: &str) -> Result<()> {
+    let (kind, name) = target.strip_prefix('@').map_or(("members", target), |group| ("groups", group));
+    let found = client.get::<serde_json::Value>(Path::of("cluster").segment(kind).segment(name)).await;
+    found.map(drop).with_context(|| format!("--target {target}"))
 }
 
 async fn verify(sums: Vec<Sum>) -> Result<()> {

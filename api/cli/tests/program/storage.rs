@@ -113,6 +113,8 @@ fn a_disk_becomes_a_virtual_machine() {
     let words = [&words[..], &["--firmware", "uefi"]].concat();
     let unknown = running.run(&[&words[..], &["--network", "a=lam"]].concat());
     assert!(text(&unknown.stderr).contains("--network lam"), "{}", text(&unknown.stderr));
+    let nowhere = running.run(&[&words[..], &["--plan", "--target", "node9"]].concat());
+    assert!(text(&nowhere.stderr).contains("--target node9"), "{}", text(&nowhere.stderr));
     let plan = text(&running.run(&[&words[..], &["--plan"]].concat()).stdout);
     assert!(plan.contains("name: old-server\n") && plan.contains("size: 4MiB\n"), "{plan}");
     assert!(running.requests().iter().all(|(method, ..)| method == "GET"));

@@ -54,7 +54,7 @@ impl Drive {
     pub(crate) fn of_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
         if disk.source.is_dir() {
-            let why = "a folder is no disk: attach a block device or disk image";
+            let why = "path is missing: it says where the machine mounts the folder";
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
         if device == ROOT {

@@ -28,8 +28,30 @@ pub(super) struct Extras {
     pub(super) target: Option<String>,
 }
 
+/// What the user has to know once it is clear whether there is a machine.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    /// The volume that was made of a file.
+    uploaded: Option<String>,
+    /// How the machine NAME gets the drivers that it lacks.
+    advice: Option<String>,
+}
+
+impl Notes {
+    /// Returns the warning for a machine that was created with this name, or for none.
+    pub(super) fn warning(self, created: Option<&str>) -> Option<String> {
+        match created {
+            Some(name) => self.advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
+            // It may have taken long to send.
+            None => {
+                self.uploaded.map(|volume| format!("the ISO volume {volume} is kept: try again with --iso {volume}"))
+            }
+        }
+    }
+}
+
 /// Adds the extras to a request. A file is uploaded.
-pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<()> {
+pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<Notes> {
     let Extras { iso, windows, target } = extras;
     let is_windows = windows.is_some();
     let client = context.client()?;
@@ -42,9 +64,12 @@ pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras)
     let pool = root(&devices(wanted, &inherited)).and_then(|(_, root)| root.get("pool").cloned());
     let pool = pool.context("the machine has no root disk: choose a storage pool with --storage")?;
     let shelf = Shelf::read(&client, &pool, target.as_deref()).await?;
+    let mut notes = Notes::default();
     let setup = match iso {
         Some(file) if Path::new(file).is_file() => {
-            Some(shelf.upload(context, Path::new(file), &pool, is_windows).await?)
+            let cd = shelf.upload(context, Path::new(file), &pool, is_windows).await?;
+            notes.uploaded = Some(cd.name.clone());
+            Some(cd)
         }
         Some(name) => Some(shelf.find(name, is_windows)?),
         None => None,
@@ -57,10 +82,10 @@ pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras)
         suit_windows(wanted, &inherited, system);
         match shelf.drivers(setup.as_ref()) {
             Some(drivers) => _ = insert(wanted, "drivers", drivers, true),
-            None => context.warn(&shelf.advice(&pool, setup.as_ref())),
+            None => notes.advice = Some(shelf.advice(&pool, setup.as_ref())),
         }
     }
-    Ok(())
+    Ok(notes)
 }
 
 /// All devices that the machine would have.
@@ -142,5 +167,12 @@ mod tests {
         assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "8"}));
         assert_eq!(json!(wanted.devices), devices);
         assert_eq!(json!(suited(json!({"instance_type": "c4-m8"}), &json!({})).config), json!({"image.os": "Windows"}));
+    }
+
+    #[test]
+    fn notes_depend_on_whether_there_is_a_machine() {
+        let notes = || Notes { uploaded: Some("u".into()), advice: Some("add NAME drivers".into()) };
+        assert_eq!(notes().warning(Some("win")).unwrap(), "add win drivers");
+        assert!(notes().warning(None).unwrap().ends_with("try again with --iso u"));
     }
 }

@@ -37,6 +37,11 @@ pub(super) fn is_windows(head: &[u8]) -> bool {
         || boot_record(head).is_some_and(|mbr| mbr[446..510].chunks(16).any(starts))
 }
 
+/// Whether a file with this beginning is the image of a CD.
+pub(super) fn is_cd(head: &[u8]) -> bool {
+    head.get(0x8001..).is_some_and(|rest| rest.starts_with(b"CD001"))
+}
+
 fn boot_record(head: &[u8]) -> Option<&[u8; 512]> {
     head.first_chunk::<512>().filter(|mbr| mbr.ends_with(b"\x55\xaa"))
 }

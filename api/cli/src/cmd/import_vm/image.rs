@@ -97,7 +97,10 @@ fn tail(file: &Stored) -> Result<Vec<u8>> {
 fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
     let number =
         |at: usize| head.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |bytes| u64::from_be_bytes(*bytes));
-    ensure!(!PACKED.iter().any(|magic| head.starts_with(magic)), "is compressed: unpack it first");
+    ensure!(
+        !PACKED.iter().any(|magic| head.starts_with(magic)),
+        "is compressed: unpack it first, or use `basalt import` if it is the backup of an instance"
+    );
     ensure!(!head.starts_with(b"VMA\0"), "is a backup of Proxmox: unpack it there with `vma extract FILE FOLDER`");
     let known = KNOWN.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
     let format = match known {
