@@ -1,6 +1,7 @@
 //! The running consensus engine with its log, connections and status: created when a member starts, dropped when it
 //! stops.
 
+mod batch;
 mod campaign;
 mod removals;
 mod size;
@@ -29,6 +30,7 @@ use crate::transport::proto::{ReadIndexReply, read_index_reply};
 use crate::types::TypeConfig;
 use crate::{Error, NodeIdentity, Options, tls, transport};
 
+use batch::Batcher;
 pub(crate) use removals::PendingRemovals;
 use size::Limits;
 pub(crate) use size::Refusal;
@@ -59,6 +61,7 @@ pub(crate) struct Published {
 pub(crate) struct Core {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) raft: Raft,
+    pub(crate) batcher: Batcher,
     pub(crate) thread: EngineThread,
     pub(crate) log: Log,
     pub(crate) dialer: Arc<Dialer>,
@@ -101,6 +104,7 @@ impl Core {
         let raft = starting.join().await.map_err(|e| Error::Engine(e.to_string()))?;
         let raft = raft.map_err(|e| Error::Engine(e.to_string()))?;
         Ok(Arc::new(Core {
+            batcher: Batcher::start(&thread, raft.clone()),
             raft,
             thread,
             identity: Arc::new(identity),

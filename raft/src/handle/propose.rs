@@ -102,7 +102,7 @@ impl RaftCluster {
             Err(attempt) => return attempt,
         };
         let limit = self.options.commit_wait;
-        let Ok(written) = timeout(limit, core.raft.client_write(request)).await else {
+        let Ok(written) = timeout(limit, core.batcher.write(request)).await else {
             return Attempt::Unknown(format!("no quorum confirmed it within {limit:?}"));
         };
         match written {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basalt_model::Cluster;
+use basalt_model::{Cluster, ProposeError};
 use basalt_raft::tls;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -83,4 +83,18 @@ async fn frames_that_are_forged_or_malformed_are_refused() {
         assert!(answer.contains(refusal), "{answer:?}");
     }
     write_with_retry(&nodes[1].cluster, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_are_committed_together_get_their_own_answers() {
+    logging();
+    let nodes = group(3).await;
+    let leading = &nodes[leader(&nodes).await].cluster;
+    // More than the queue holds. Each project is asked for twice, and only one of the two can get it.
+    let proposals = (0..300).map(|i| leading.propose(write(&format!("p{}", i / 2))));
+    let answers = futures_util::future::join_all(proposals).await;
+    let refused = |answer: &&Result<_, _>| matches!(answer, Err(ProposeError::Rejected(_)));
+    for pair in answers.chunks(2) {
+        assert!(pair.iter().any(Result::is_ok) && pair.iter().filter(refused).count() == 1, "{pair:?}");
+    }
 }
