@@ -3,7 +3,8 @@
 //!
 //! The bench's own processes are the descendants of one *keeper*. It adopts orphans, such as the monitors of
 //! containers, which would otherwise become children of init and look like strangers. Threads of the kernel count for
-//! nobody, as they mostly work for the bench. Processes outside our PID namespace cannot be seen.
+//! nobody, as they mostly work for the bench. Processes outside our PID namespace cannot be seen. In a virtual
+//! machine, the time that its host gives to others counts too.
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
@@ -96,8 +97,14 @@ impl Reading {
     fn now() -> Self {
         let read = |pid| Process::parse(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?);
         let processes = host::pids().into_iter().filter_map(|pid| Some((pid, read(pid)?))).collect();
-        Self { at: Instant::now(), ticks: ticks_of_others(&processes, getppid().as_raw()) }
+        let stolen = stolen(&std::fs::read_to_string("/proc/stat").unwrap_or_default()).unwrap_or(0);
+        Self { at: Instant::now(), ticks: ticks_of_others(&processes, getppid().as_raw()).saturating_add(stolen) }
     }
+}
+
+/// The steal time of all cores in `/proc/stat`, see `proc_stat(5)`.
+fn stolen(stat: &str) -> Option<u32> {
+    stat.split_whitespace().nth(8)?.parse().ok()
 }
 
 /// The largest share of a core in the stretches that end after `since`, or less than one stretch before it.
@@ -149,6 +156,11 @@ mod tests {
         let user = "7 (a) b) S 3 7 7 0 -1 4194560 10 20 0 0 1 20 300 4000 20 0 1 0 5";
         assert_eq!(Process::parse(user), Some(Process { parent: 3, ticks: 4321 }));
         assert_eq!(Process::parse("14 (ksoftirqd/0) S 2 0 0 0 -1 69238848 0 0 0 0 9 9 0 0 20 0 1 0 5"), None);
+    }
+
+    #[test]
+    fn steal_time_is_the_eighth_number() {
+        assert_eq!(stolen("cpu  1 2 3 4 5 6 7 8 9 10\ncpu0 0 0 0 0 0 0 0 0 0 0\n"), Some(8));
     }
 
     #[test]
