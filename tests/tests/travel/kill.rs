@@ -77,7 +77,15 @@ impl Run {
     pub(super) fn perform(self, subject: &Subject<'_>) {
         for attempt in 0..TRIES {
             let begun = Instant::now();
-            let is_hit = self.once(subject, attempt).unwrap_or_else(|error| panic!("{self}: {error:#}"));
+            // After the last run's fault, the leader refuses a move to a member that it has not heard again yet.
+            let is_early = |error: &anyhow::Error| {
+                let error = format!("{error:#}");
+                error.contains("failed by itself") && error.contains("silent for")
+            };
+            let ran = wait::until("the leader hears all members", 30 * SECOND, || {
+                Ok(Some(self.once(subject, attempt)).filter(|ran| !ran.as_ref().is_err_and(is_early)))
+            });
+            let is_hit = ran.and_then(|ran| ran).unwrap_or_else(|error| panic!("{self}: {error:#}"));
             println!("{self}: all is well after {:?}", begun.elapsed());
             if is_hit {
                 return;
