@@ -31,11 +31,11 @@ use tokio::sync::mpsc;
 use crate::LxcOptions;
 use crate::cgroup::Group;
 use crate::config::Host;
-use crate::exec::SealedProgram;
 use crate::probe;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::record::{Folder, Stamp, ignore_missing};
+use crate::sealed::SealedProgram;
 use crate::staged;
 use crate::watch::Watcher;
 

@@ -8,7 +8,6 @@
 //! interpreted once, in the guest. The kernel notifies LXC of a new size, and LXC resizes the guest's terminal.
 
 mod detach;
-mod sealed;
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -27,10 +26,9 @@ use tokio::sync::watch;
 
 use crate::driver::{LxcDriver, step};
 use crate::process::{PidFd, Process};
+use crate::sealed::{Sealed, lacks_host_root};
 use crate::seccomp;
 use detach::detach_after;
-pub(crate) use sealed::SealedProgram;
-use sealed::{Sealed, lacks_host_root};
 
 /// Time limit from the start of LXC's program to the process inside the guest.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(30);

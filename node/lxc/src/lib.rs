@@ -41,6 +41,7 @@ mod process;
 mod programs;
 pub mod proxy;
 mod reboot;
+mod sealed;
 mod seccomp;
 mod staged;
 

@@ -12,7 +12,6 @@
 //! ```
 
 pub(crate) mod address;
-mod anchor;
 mod changes;
 mod engine;
 mod former;

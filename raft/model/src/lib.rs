@@ -39,6 +39,7 @@ pub mod keys;
 pub mod kind;
 pub mod level;
 pub mod limit;
+mod live_move;
 pub mod member;
 pub mod mount;
 pub mod network;

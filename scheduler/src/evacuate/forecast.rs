@@ -75,7 +75,7 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
 }
 
 fn foretell(view: &ClusterState, instance: &Instance, way: Way<NodeId>) -> Forecast {
-    let anchor = view.memory_anchor(instance).filter(|_| runs(instance));
+    let anchor = view.live_move_obstacle(instance).filter(|_| runs(instance));
     let guest = match &way {
         _ if !runs(instance) => Guest::Down,
         Way::Moves(_) if runs_on(view, instance) && anchor.is_none() => Guest::RunsOn,

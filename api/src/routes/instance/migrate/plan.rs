@@ -53,7 +53,7 @@ fn tried(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> R
     let mut state = ClusterState::clone(&call.view);
     let known = render::plan(&call.view, instance, live);
     let (known, hindrance) = match proposal.guest {
-        Guest::RunsOn => match call.view.memory_anchor(instance) {
+        Guest::RunsOn => match call.view.live_move_obstacle(instance) {
             Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..known }, Some(why)),
             None => (render::on_its_way(known, instance, live), None),
         },

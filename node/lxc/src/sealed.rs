@@ -49,16 +49,16 @@ fn identity(file: &Metadata) -> Identity {
 
 /// A sealed copy.
 #[derive(Debug)]
-pub(super) struct Sealed {
+pub(crate) struct Sealed {
     /// Leads to the copy only while this value lives. It names our process, so that no child has to inherit the
     /// descriptor.
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     _file: File,
 }
 
 impl SealedProgram {
     /// Returns a copy of `program` as it is now, or `None` if the program itself has to be run.
-    pub(super) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
+    pub(crate) async fn of(&self, program: &Path, runner: &dyn CommandRunner) -> Option<Arc<Sealed>> {
         let of = identity(&std::fs::metadata(program).ok()?);
         if let Some(last) = self.lock().as_ref().filter(|last| last.holds_for(of)) {
             return last.copy.clone();
@@ -98,7 +98,7 @@ fn seal(program: &Path) -> io::Result<Sealed> {
 }
 
 /// Whether no user in a guest with this config of LXC is the host's root.
-pub(super) fn lacks_host_root(config: &str) -> bool {
+pub(crate) fn lacks_host_root(config: &str) -> bool {
     let maps = config.lines().filter_map(|line| line.strip_prefix("lxc.idmap = u "));
     let mut on_host = maps.map(|map| map.split(' ').nth(1).and_then(|first| first.parse::<u32>().ok())).peekable();
     on_host.peek().is_some() && on_host.all(|first| first.is_some_and(|first| first > 0))

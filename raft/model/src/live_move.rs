@@ -1,13 +1,13 @@
 //! What in the configuration of a virtual machine keeps it from being moved while it runs.
 
-use super::{Instance, Kind};
 use crate::ClusterState;
 use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
+use crate::instance::{Instance, Kind};
 
 impl ClusterState {
     /// Says why an instance cannot take its memory to another member. This is for plans: the move itself goes by the
     /// hardware that the machine was started with, which only its member knows.
-    pub fn memory_anchor(&self, instance: &Instance) -> Option<String> {
+    pub fn live_move_obstacle(&self, instance: &Instance) -> Option<String> {
         if instance.spec.kind != Kind::VirtualMachine {
             return None;
         }
