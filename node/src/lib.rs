@@ -43,4 +43,4 @@ pub mod vault;
 pub mod wiring;
 
 pub use config::Config;
-pub use wiring::{guard, recover_log, run};
+pub use wiring::{guard, recover_log, run, stop_all_guests};

@@ -71,6 +71,9 @@ fn start() -> anyhow::Result<()> {
         .map_err(|_| anyhow::anyhow!("a TLS provider was installed before ours"))?;
     raise_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    if flags.stop_guests {
+        return runtime.block_on(basalt_node::stop_all_guests(&config));
+    }
     runtime.block_on(async {
         let shutdown = Shutdown::new();
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);

@@ -13,10 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use basalt_model::{Cluster, StateView};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 
-use crate::agent::instance::shutdown::{host_is_stopping, keep_at_home, stop_guests};
+use crate::agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_at_home, stop_guests};
 use crate::config::Config;
 use crate::lease::guard;
 use build::{Built, build, raft_options};
@@ -72,6 +73,33 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
         }
     }
     listeners.remove_socket();
+    Ok(())
+}
+
+/// Stops the guests of this host like [`run`] does at its shutdown, for a host whose agent has been stopped or has failed.
+///
+/// # Errors
+/// The agent runs, or the host cannot run guests.
+pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
+    let _lock = state_dir::prepare(&config.state_dir)?;
+    let drivers = engine::build(config, Arc::new(HostRunner), &Supervisor::new(Shutdown::new()))?.drivers;
+    if !any_guest_runs(&drivers).await {
+        return Ok(());
+    }
+    let (supervisor, registry) = (Supervisor::new(Shutdown::new()), prometheus::Registry::new());
+    let state = match RaftCluster::open(raft_options(config), &supervisor, &registry).await {
+        Ok(raft) => {
+            let state = raft.view();
+            raft.shutdown().await;
+            state
+        }
+        // That may be why the agent does not run.
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the settings of the guests: stopping all at once");
+            StateView::default()
+        }
+    };
+    stop_guests(&drivers, &state).await;
     Ok(())
 }
 

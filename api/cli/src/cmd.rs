@@ -17,6 +17,7 @@ pub(crate) mod import_vm;
 pub(crate) mod info;
 pub(crate) mod init;
 pub(crate) mod list;
+pub(crate) mod manpage;
 mod metadata;
 pub(crate) mod migration;
 pub(crate) mod monitor;
@@ -172,14 +173,17 @@ pub(crate) enum Command {
     ///
     /// For bash, add this line to ~/.bashrc: source <(basalt completion bash)
     Completion(completion::Completion),
+    /// Write a manual page for each command
+    #[command(hide = true)]
+    Manpage(manpage::Manpage),
     /// Send a request to the API
     Query(query::Query),
     /// Show the versions of client and server
     Version(version::Version),
 }
 
-/// Runs a command and returns the exit code.
-pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
+/// Runs a command and returns the exit code. `grammar` describes the whole command line.
+pub(crate) async fn run(context: &Context, command: Command, grammar: fn() -> clap::Command) -> Result<u8> {
     match command {
         Command::Exec(args) => return Box::pin(exec::exec(context, args)).await,
         Command::Shell(args) => return Box::pin(exec::shell(context, args)).await,
@@ -223,6 +227,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
         Command::Remote(command) => Box::pin(remote::run(context, command)).await,
         Command::Trust(command) => Box::pin(trust::run(context, command)).await,
         Command::Completion(args) => completion::completion(&args),
+        Command::Manpage(args) => manpage::write(&args, grammar()),
         Command::Version(args) => version::version(context, args).await,
     }?;
     Ok(0)

@@ -62,7 +62,7 @@ fn main() -> ExitCode {
     };
     let context = Context::new(environment, cli.selection);
     let context = remote.map_or(context.clone(), |remote| context.at_remote(&remote));
-    let result = runtime.block_on(Box::pin(cmd::run(&context, cli.command)));
+    let result = runtime.block_on(Box::pin(cmd::run(&context, cli.command, Cli::command)));
     // Do not wait for the thread that may still be blocked in a read of standard input.
     runtime.shutdown_background();
     context.print_warnings();

@@ -16,6 +16,8 @@ pub struct Raw {
     pub listen: Option<String>,
     /// Node-to-node traffic, `address:port`.
     pub cluster_listen: Option<String>,
+    /// Group whose users may use the unix socket, beside root.
+    pub socket_group: Option<String>,
     /// `lxc`, or `fake` for a node that runs nothing.
     pub engine: Option<String>,
     /// A filter in the syntax of `tracing`, e.g. `info,basalt_raft=debug`.
@@ -49,6 +51,9 @@ pub struct Flags {
     /// Address and port of node-to-node traffic (default: the address of the API, port 8444)
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub cluster_listen: Option<String>,
+    /// Group whose users may use the unix socket, which gives them the power of root [default: none]
+    #[arg(long, value_name = "GROUP")]
+    pub socket_group: Option<String>,
     /// Engine that runs guests: lxc, or fake for tests without real guests [default: lxc]
     #[arg(long, alias = "driver", value_name = "ENGINE")]
     pub engine: Option<String>,
@@ -70,6 +75,9 @@ pub struct Flags {
     /// Truncate a damaged replicated log after its last good entry, and exit (only for a single-member cluster)
     #[arg(long, conflicts_with = "check_config")]
     pub recover_log: bool,
+    /// Stop the guests of this host as at its shutdown, and exit (only while the agent does not run)
+    #[arg(long, conflicts_with_all = ["check_config", "recover_log"])]
+    pub stop_guests: bool,
 }
 
 impl Flags {
@@ -79,6 +87,7 @@ impl Flags {
             state_dir: self.state_dir.clone().or(file.state_dir),
             listen: self.listen.clone().or(file.listen),
             cluster_listen: self.cluster_listen.clone().or(file.cluster_listen),
+            socket_group: self.socket_group.clone().or(file.socket_group),
             engine: self.engine.clone().or(file.engine),
             log: self.log.clone().or(file.log),
             cgroup_prefix: self.cgroup_prefix.clone().or(file.cgroup_prefix),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use nix::unistd::{Gid, Group};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
@@ -24,6 +25,7 @@ pub struct Config {
     pub state_dir: PathBuf,
     pub listen: SocketAddr,
     pub cluster_listen: SocketAddr,
+    pub socket_group: Option<Gid>,
     pub engine: Engine,
     pub log: String,
     pub cgroup_prefix: String,
@@ -62,6 +64,7 @@ impl TryFrom<Raw> for Config {
         if !state_dir.is_absolute() {
             mistakes.push(format!("state_dir: {} is not an absolute path", state_dir.display()));
         }
+        let socket_group = raw.socket_group.and_then(|name| group(&name, &mut mistakes));
         let engine = match raw.engine.as_deref() {
             None | Some("lxc") => Engine::Lxc,
             Some("fake") => Engine::Fake,
@@ -94,6 +97,7 @@ impl TryFrom<Raw> for Config {
                 state_dir,
                 listen,
                 cluster_listen,
+                socket_group,
                 engine,
                 log,
                 cgroup_prefix,
@@ -124,6 +128,14 @@ fn address(key: &str, text: &str, mistakes: &mut Vec<String>) -> Option<SocketAd
         mistakes.push(format!("{key}: {text:?} is not an address with a port, such as 10.0.0.1:8443 or [::]:8443"));
     }
     parsed
+}
+
+fn group(name: &str, mistakes: &mut Vec<String>) -> Option<Gid> {
+    let found = Group::from_name(name).ok().flatten();
+    if found.is_none() {
+        mistakes.push(format!("socket_group: this host has no group {name:?}"));
+    }
+    found.map(|group| group.gid)
 }
 
 /// Examples of log filters, for messages.
@@ -160,10 +172,11 @@ mod tests {
             listen: Some("nowhere".into()),
             engine: Some("docker".into()),
             state_dir: Some("relative".into()),
+            socket_group: Some("no-such-group".into()),
             ..Raw::default()
         };
         let mistakes = Config::try_from(raw).unwrap_err().0;
-        assert_eq!(mistakes.len(), 3, "{mistakes:?}");
+        assert_eq!(mistakes.len(), 4, "{mistakes:?}");
     }
 
     #[test]

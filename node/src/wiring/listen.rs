@@ -54,6 +54,8 @@ pub(super) async fn open(
     let socket = config.state_dir.join("unix.socket");
     let _ = std::fs::remove_file(&socket);
     let unix = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
+    nix::unistd::chown(&socket, None, config.socket_group)
+        .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     std::fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
     let router = basalt_api::router(api).merge(control::routes(services));
     supervisor.spawn("api unix", OnExit::Fatal, {

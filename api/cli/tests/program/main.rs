@@ -6,6 +6,7 @@ mod cluster;
 mod completion;
 mod edit;
 mod instances;
+mod manpage;
 mod output;
 mod remotes;
 mod server;

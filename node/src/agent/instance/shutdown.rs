@@ -81,6 +81,12 @@ async fn release(cluster: &dyn Cluster) -> bool {
     false
 }
 
+/// Whether a guest runs on this host, or may do so because its engine does not say.
+pub async fn any_guest_runs(drivers: &Drivers) -> bool {
+    let lists = join_all(drivers.values().map(|driver| driver.list())).await;
+    !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
+}
+
 /// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; among equals, those that start
 /// last. Each has its `boot.host_shutdown_timeout`, and is ended after that, or at once if it is so configured. One whose memory
 /// is saved instead goes on with it after the boot.

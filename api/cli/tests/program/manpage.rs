@@ -1,0 +1,14 @@
+//! Manual pages.
+
+use crate::server::Running;
+
+#[test]
+fn each_command_has_a_page_with_its_options() {
+    let (running, scratch) = (Running::start(true), tempfile::tempdir().unwrap());
+    let folder = scratch.path().join("man1");
+    assert_eq!(running.run(&["manpage", folder.to_str().unwrap()]).status.code(), Some(0));
+    let page = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
+    assert!(page("basalt.1").contains(r"basalt\-cluster(1)"));
+    assert!(page("basalt-cluster-evacuate.1").contains(r"\-\-action"));
+    assert!(!folder.join("basalt-manpage.1").exists());
+}
