@@ -32,6 +32,7 @@ pub mod fact;
 pub mod guest;
 mod https;
 pub mod lease;
+pub mod log;
 pub mod metrics;
 pub mod peer;
 mod plain;

@@ -1,7 +1,5 @@
 //! `basaltd`: the Basalt agent.
 
-use std::io::IsTerminal;
-
 use anyhow::Context;
 use basalt_lxc::proxy;
 use basalt_node::Config;
@@ -61,11 +59,7 @@ fn start() -> anyhow::Result<()> {
         println!("{}", basalt_node::recover_log(&config)?);
         return Ok(());
     }
-    tracing_subscriber::fmt()
-        .with_env_filter(&config.log)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_writer(std::io::stderr)
-        .init();
+    let _log = basalt_node::log::start(&config.log);
     rustls::crypto::ring::default_provider()
         .install_default()
         .map_err(|_| anyhow::anyhow!("a TLS provider was installed before ours"))?;

@@ -110,7 +110,7 @@ pub async fn stop_all_guests(config: &Config) -> anyhow::Result<()> {
 pub fn guard(arguments: &[String]) -> anyhow::Result<()> {
     let settings = arguments.first().context("its settings are missing")?;
     let settings: guard::Settings = serde_json::from_str(settings)?;
-    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
+    let _log = crate::log::start("info");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let drivers = engine::guarded(&settings, &Supervisor::new(Shutdown::new()))?;

@@ -357,6 +357,44 @@ fn an_agent_with_a_damaged_log_refuses_to_start() {
     writes_on(bed.nodes.iter().find(|n| n.name != victim.name).unwrap(), "after");
 }
 
+#[test]
+fn a_member_without_a_vote_shows_what_was_just_written() {
+    require!(facility::testbed());
+    let bed = cluster(4);
+    let learner = wait::until("three members vote", 30 * SECOND, || {
+        let members = bed.nodes[0].api().members()?;
+        let others: Vec<&Value> = members.iter().filter(|member| member["database"] == false).collect();
+        Ok(bed.nodes.iter().find(|node| others.len() == 1 && others[0]["server_name"] == node.name))
+    });
+    let (reader, writer) = (learner.unwrap().api(), bed.leader().unwrap().api());
+    let is_missed = |n: &u32| {
+        // The leader begins to send batches after a few changes.
+        (0..10).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
+        write(&writer, "n", &n.to_string()).unwrap();
+        read(&reader, "n") != Some(n.to_string())
+    };
+    // On a busy machine, the member may give up waiting now and then.
+    let missed = (0..20).filter(is_missed).count();
+    assert!(missed <= 2, "{missed} of 20 reads were old");
+}
+
+#[test]
+fn an_agent_works_while_nobody_reads_its_log() {
+    require!(facility::testbed());
+    let bed = cluster(1);
+    let node = &bed.nodes[0];
+    node.stop().unwrap();
+    let (_reader, mut full) = std::io::pipe().unwrap();
+    let size = nix::fcntl::fcntl(&full, nix::fcntl::FcntlArg::F_GETPIPE_SZ).unwrap();
+    full.write_all(&vec![b'\n'; size.try_into().unwrap()]).unwrap();
+    let line = node.command_line();
+    let mut agent = node.inside(Path::new(&line[0])).args(&line[1..]).stderr(full).spawn().unwrap();
+    let wrote = wait::until_true("it takes a write", 30 * SECOND, || Ok(write(&node.api(), "n", "1").is_ok()));
+    agent.kill().unwrap();
+    agent.wait().unwrap();
+    wrote.unwrap();
+}
+
 /// Flips a bit in every 512 bytes of the first megabyte of each file, and returns the number of files.
 fn damage(folder: &Path) -> usize {
     let mut count = 0;

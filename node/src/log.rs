@@ -1,0 +1,19 @@
+//! The log, on standard error.
+
+use std::io::{IsTerminal, stderr};
+
+use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
+
+/// Lines that may wait to be written. Further ones are dropped.
+const BACKLOG: usize = 10_000;
+
+/// Starts the log of this process. What is still waiting is written when the result is dropped.
+///
+/// A thread of its own writes the lines. A write can block for seconds, on a busy disk or behind a reader that hangs; that
+/// must not hold up the heartbeats of a leader, or a guard that has to kill guests in time.
+pub fn start(filter: &str) -> WorkerGuard {
+    let (writer, flush) =
+        NonBlockingBuilder::default().buffered_lines_limit(BACKLOG).thread_name("log").finish(stderr());
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(stderr().is_terminal()).with_writer(writer).init();
+    flush
+}
