@@ -20,6 +20,8 @@ use crate::route::{Access, Consistency, Feature, Rules};
 
 /// Time that a quorum may take to confirm the state.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
+/// Time that a member without a vote waits for the leader, before it answers from its own copy.
+const CATCH_UP: Duration = Duration::from_millis(250);
 
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
@@ -81,9 +83,19 @@ async fn view_for(api: &Api, parts: &Parts, consistency: Consistency) -> Result<
     };
     match local.initialised() {
         false => Ok(fresh::state(&local)),
-        true if enough => Ok(local),
+        true if enough => Ok(caught_up(api).await.unwrap_or(local)),
         true => confirmed(api).await,
     }
+}
+
+/// On a member without a vote, returns the state with what the leader is holding back for its next batch: a client may
+/// just have changed it through another member.
+async fn caught_up(api: &Api) -> Option<StateView> {
+    let standing = api.tasks.cluster.standing();
+    if standing.stale || !standing.learners.contains(&standing.me) {
+        return None;
+    }
+    tokio::time::timeout(CATCH_UP, api.tasks.cluster.linearizable()).await.ok()?.ok()
 }
 
 /// Returns the state as confirmed by a quorum.
