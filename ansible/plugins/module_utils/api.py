@@ -53,6 +53,8 @@ def path_of(*segments):
 class Api:
     def __init__(self, path):
         self.path = path
+        # Whether the last answer came from a member that is cut off from the majority.
+        self.was_stale = False
 
     def get(self, path):
         return self.request("GET", path)
@@ -96,6 +98,7 @@ class Api:
             connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
             response = connection.getresponse()
             answer = json.load(response)
+            self.was_stale = response.getheader("X-Basalt-Stale") is not None
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise ApiError(None, "basaltd does not answer at %s: %s" % (self.path, error)) from error
         finally:

@@ -1,0 +1,97 @@
+#!/usr/bin/python
+# Copyright The Basalt developers
+# SPDX-License-Identifier: Apache-2.0
+
+from __future__ import absolute_import, division, print_function
+
+__metaclass__ = type
+
+DOCUMENTATION = r"""
+module: member_info
+short_description: Tell whether a host is a member of a Basalt cluster
+description:
+  - Also works on hosts where Basalt is not installed, or does not run.
+author: The Basalt developers (!UNKNOWN)
+extends_documentation_fragment: basalt.cluster.socket
+"""
+
+EXAMPLES = r"""
+- name: Wait until the host is a member again
+  basalt.cluster.member_info:
+  register: agent
+  until: agent.state == "member"
+"""
+
+RETURN = r"""
+state:
+  description:
+    - C(member) if its agent answers as a member of a cluster.
+    - C(down) if it has been made a member, but its agent does not answer as one.
+    - C(new) otherwise.
+  type: str
+  returned: always
+error:
+  description: Why the agent does not answer.
+  type: str
+  returned: if the state is C(down)
+name:
+  description: Its name in the cluster.
+  type: str
+  returned: for a member
+cluster:
+  description: Fingerprint of the cluster's certificate, which all members share.
+  type: str
+  returned: for a member
+members:
+  description: All members of its cluster by name, as the API shows them.
+  type: dict
+  returned: for a member
+running:
+  description: The instances that run on it, as C(project/name).
+  type: list
+  elements: str
+  returned: for a member
+stale:
+  description: Whether the member is cut off from the majority, so that what it says may be out of date.
+  type: bool
+  returned: for a member
+"""
+
+import os
+
+from ansible.module_utils.basic import AnsibleModule
+from ansible_collections.basalt.cluster.plugins.module_utils import api
+
+
+def has_identity(socket):
+    folder = os.path.join(os.path.dirname(socket), "identity")
+    return os.path.isdir(folder) and bool(os.listdir(folder))
+
+
+def look(module, agent):
+    try:
+        members = agent.get("/1.0/cluster/members?recursion=1")
+        stale = agent.was_stale
+        environment = agent.get("/1.0")["environment"]
+        instances = agent.get("/1.0/instances?recursion=1&all-projects=true")
+    except api.ApiError as error:
+        if error.is_uninitialised or not has_identity(module.params["socket"]):
+            return {"state": "new"}
+        return {"state": "down", "error": str(error)}
+    own = [one for one in instances if one["location"] == environment["server_name"]]
+    return {
+        "state": "member",
+        "name": environment["server_name"],
+        "cluster": environment["certificate_fingerprint"],
+        "members": {member["server_name"]: member for member in members},
+        "running": sorted("%(project)s/%(name)s" % one for one in own if one["status"] == "Running"),
+        "stale": stale,
+    }
+
+
+def main():
+    api.run(AnsibleModule(api.SOCKET_SPEC, supports_check_mode=True), look)
+
+
+if __name__ == "__main__":
+    main()

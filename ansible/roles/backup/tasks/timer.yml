@@ -1,0 +1,33 @@
+---
+- name: Set up {{ backup_unit }}
+  when: backup_time != ''
+  block:
+    - name: Write the units of {{ backup_unit }}
+      ansible.builtin.template:
+        src: unit.{{ item }}.j2
+        dest: /etc/systemd/system/{{ backup_unit }}.{{ item }}
+        mode: "0644"
+      loop: [service, timer]
+      register: backup_units_written
+
+    - name: Start at each boot the timer {{ backup_unit }}
+      ansible.builtin.file:
+        src: /etc/systemd/system/{{ backup_unit }}.timer
+        dest: /etc/systemd/system/timers.target.wants/{{ backup_unit }}.timer
+        state: link
+        # In check mode, the unit may be missing.
+        force: true
+        follow: false
+
+    - name: Run the timer {{ backup_unit }}
+      basalt.cluster.service:
+        name: "{{ backup_unit }}.timer"
+        files: ["/etc/systemd/system/{{ backup_unit }}.*"]
+        pending: "{{ backup_units_written is changed }}"
+
+- name: Take away {{ backup_unit }}
+  ansible.builtin.shell:
+    cmd: systemctl disable --now {{ backup_unit }}.timer && rm -f {{ backup_unit }}.service {{ backup_unit }}.timer
+    chdir: /etc/systemd/system
+    removes: "{{ backup_unit }}.timer"
+  when: backup_time == ''

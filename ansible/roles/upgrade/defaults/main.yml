@@ -1,0 +1,3 @@
+---
+upgrade_system: false
+upgrade_evacuate: "{{ upgrade_system }}"

@@ -1,0 +1,47 @@
+#!/bin/bash
+# Builds the packages basalt and basaltd from programs that cargo has built, as Debian 12's own Rust is too old for them.
+#
+#   node/debian/build.sh PROGRAMS FOLDER
+#
+# FOLDER becomes a repository for apt with just these two packages. DEB_VERSION sets their version; by default it grows with
+# each commit.
+set -euo pipefail
+
+programs=$(realpath "$1")
+folder=$(realpath -m "$2")
+cd "$(dirname "$0")/../.."
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+source=$scratch/basalt
+
+version=$("$programs/basaltd" --version | cut -d' ' -f2)
+date=$(date --rfc-email)
+if [ -e .git ]; then
+    # Not the number of commits, which is wrong in a shallow clone.
+    version=$version+git$(TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
+    date=$(git log -1 --format=%cD)
+fi
+
+mkdir -p "$source/bin" "$source/doc"
+cp -r node/debian "$source"
+cp "$programs"/{basalt,basaltd,basalt-image} "$source/bin"
+cp --parents README.md {api,migration,node,ovn,storage,tests,ansible}/docs/*.md api/CONFIG.md \
+    {ansible,storage,tests}/README.md "$source/doc"
+cat >"$source/debian/changelog" <<END
+basalt (${DEB_VERSION:-$version}) unstable; urgency=medium
+
+  * The history of the repository lists the changes.
+
+ -- $(sed -n 's/^Maintainer: //p' node/debian/control)  $date
+END
+for program in basalt basaltd; do
+    ${CARGO:-cargo} tree --quiet --locked --package $program --edges normal,no-proc-macro --prefix none --format '{p}: {l}' |
+        sed 's/ (\*)$//; /^[^:]* (\//d' | sort -u >"$source/$program.crates"
+done
+
+(cd "$source" && dpkg-buildpackage --build=binary --no-sign --no-pre-clean)
+mkdir -p "$folder"
+rm -f "$folder"/basalt{,d}_*.deb
+mv "$scratch"/*.deb "$folder"
+(cd "$folder" && dpkg-scanpackages . >Packages)
+ls "$folder"/*.deb
