@@ -54,6 +54,9 @@ class Api:
     def __init__(self, path):
         self.path = path
 
+    def connection(self):
+        return UnixConnection(self.path)
+
     def get(self, path):
         return self.request("GET", path)
 
@@ -91,7 +94,7 @@ class Api:
             time.sleep(0.5)
 
     def send_once(self, method, path, body):
-        connection = UnixConnection(self.path)
+        connection = self.connection()
         try:
             connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
             response = connection.getresponse()

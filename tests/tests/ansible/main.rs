@@ -1,5 +1,5 @@
 //! Ansible's modules for LXD, as packaged by Debian, on a cluster of three real nodes: over a member's unix socket and
-//! over HTTPS. Running a playbook again must change nothing.
+//! over HTTPS. Running a playbook again must change nothing. Our own inventory plugin is tested on the same cluster.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -61,6 +61,16 @@ fn set_up_tls(client: &Cli, bed: &Testbed) -> serde_json::Value {
     json!({"url": format!("https://{name}:8443"), "client_cert": file("client.crt"), "client_key": file("client.key")})
 }
 
+/// Runs `inventory.py`, the test of the inventory plugin.
+fn inventory(bed: &Testbed) {
+    let client = Cli::named(Client::Basalt, bed, "inventory").unwrap();
+    let follower = bed.follower().unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ansible/inventory.py");
+    let (socket, url) = (follower.dir.join("unix.socket").display().to_string(), follower.url());
+    let output = client.tool(&["/usr/bin/python3", script, socket.as_str(), url.as_str(), "busybox"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
 #[test]
 fn playbooks() {
     require!(missing());
@@ -100,4 +110,5 @@ fn playbooks() {
         play(&client, "turns.yml", &https);
     });
     rows.done();
+    inventory(&bed);
 }
