@@ -1,5 +1,5 @@
 //! Debian's Prometheus scrapes every member with a metrics certificate, and gets the metrics of each. `promtool` finds
-//! no fault in the page, in any of its formats.
+//! no fault in the page, in any of its formats. The scripts in `metrics/` test the alert rules and the dashboard.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -27,10 +27,17 @@ const KNOWN_FAULTS: &[&str] = &[
     "memory_OOM_kills_total metric names should be written in 'snake_case' not 'camelCase'",
 ];
 
-fn missing() -> facility::Missing {
+fn missing_tools() -> facility::Missing {
     let absent = |program: &str| host::which(program).is_none().then(|| format!("{program} is not installed"));
-    facility::containers().or_else(|| absent("prometheus")).or_else(|| absent("promtool"))
+    let yaml = std::path::Path::new("/usr/lib/python3/dist-packages/yaml").exists();
+    let no_yaml = || (!yaml).then(|| "python3-yaml is not installed".to_owned());
+    absent("prometheus").or_else(|| absent("promtool")).or_else(no_yaml)
 }
+
+/// Debian's Python, which has the module for YAML.
+const PYTHON: &str = "/usr/bin/python3";
+const QUERIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/metrics/queries.py");
+const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/metrics/rules.py");
 
 /// Creates and registers a certificate that can only read metrics.
 fn metrics_certificate(client: &Cli, bed: &Testbed) {
@@ -78,10 +85,18 @@ fn query(client: &Cli, expression: &str) -> Vec<Value> {
 
 fn scrape(client: &Cli, bed: &Testbed) {
     let targets: Vec<String> = bed.nodes.iter().map(basalt_tests::testbed::Node::api_address).collect();
+    let members: Vec<Value> = bed
+        .nodes
+        .iter()
+        .map(|node| json!({"targets": [node.api_address()], "labels": {"member": node.name}}))
+        .collect();
+    let tls = json!({"insecure_skip_verify": true, "cert_file": "metrics.crt", "key_file": "metrics.key"});
     let config = json!({"global": {"scrape_interval": "1s"}, "scrape_configs": [{
-        "job_name": "basalt", "scheme": "https", "metrics_path": "/1.0/metrics",
-        "tls_config": {"insecure_skip_verify": true, "cert_file": "metrics.crt", "key_file": "metrics.key"},
-        "static_configs": [{"targets": targets}],
+        "job_name": "lxd", "scheme": "https", "metrics_path": "/1.0/metrics",
+        "tls_config": tls, "static_configs": [{"targets": targets}],
+    }, {
+        "job_name": "basalt", "scheme": "https", "metrics_path": "/1.0/metrics", "params": {"format": ["basalt"]},
+        "tls_config": tls, "static_configs": members,
     }]});
     // JSON is valid YAML.
     std::fs::write(client.home().join("prometheus.yml"), config.to_string()).unwrap();
@@ -90,20 +105,23 @@ fn scrape(client: &Cli, bed: &Testbed) {
     let mut server =
         client.service(&[&line[..], &[listen]].concat()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let scraped = wait::until("every member is scraped", TIMEOUT, || {
-        let up = query(client, "up == 1");
+        let up = query(client, "up{job='lxd'} == 1");
         Ok((up.len() == bed.nodes.len() && query(client, "lxd_memory_RSS_bytes").len() == 2).then_some(()))
     });
     // The members are scraped at different moments, and there may have been an election in between.
-    let led = || Ok((!query(client, "sum(basalt_raft_is_leader) == 1").is_empty()).then_some(()));
+    let led = || Ok((!query(client, "sum(basalt_raft_is_leader{job='lxd'}) == 1").is_empty()).then_some(()));
     let scraped = scraped.and_then(|()| wait::until("one member leads", TIMEOUT, led));
     let results = scraped.map(|()| {
         let memory = query(client, "lxd_memory_RSS_bytes{name=\"m1\"}");
         let applied = query(client, "min(basalt_raft_applied_index)");
-        (memory, applied)
+        (memory, applied, client.tool(&[PYTHON, "-B", QUERIES, "http://127.0.0.1:9090"]).output())
     });
     let _ = server.kill();
     let output = server.wait_with_output().unwrap();
-    let (memory, applied) = results.unwrap_or_else(|e| panic!("{e:#}: {}", String::from_utf8_lossy(&output.stderr)));
+    let (memory, applied, queries) =
+        results.unwrap_or_else(|e| panic!("{e:#}: {}", String::from_utf8_lossy(&output.stderr)));
+    let queries = queries.unwrap();
+    assert!(queries.status.success(), "{}", String::from_utf8_lossy(&queries.stderr));
     let value = |result: &[Value]| result[0]["value"][1].as_str().unwrap().parse::<f64>().unwrap();
     assert!(value(&applied) > 1.0);
     assert!(value(&memory) > 0.0);
@@ -115,7 +133,7 @@ fn scrape(client: &Cli, bed: &Testbed) {
 
 #[test]
 fn prometheus_scrapes_every_member() {
-    require!(missing());
+    require!(facility::containers().or_else(missing_tools));
     let bed = Cli::cluster().unwrap();
     let client = Cli::named(Client::Basalt, &bed, "metrics").unwrap();
     metrics_certificate(&client, &bed);
@@ -160,6 +178,13 @@ fn prometheus_scrapes_every_member() {
     // The certificate has no other rights, and an unknown format is reported.
     assert!(get(&client, &format!("{}/1.0/instances", bed.nodes[1].url()), "curl").contains("not authorized"));
     assert!(get(&client, &format!("{url}?format=xml"), "curl").contains("format"));
+}
+
+#[test]
+fn each_alert_fires_in_its_case_and_in_no_other() {
+    require!(missing_tools());
+    let output = Command::new(PYTHON).args(["-B", RULES]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// A file system on its own block device, below the testbed's folder.
