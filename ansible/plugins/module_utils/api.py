@@ -56,6 +56,9 @@ class Api:
         # Whether the last answer came from a member that is cut off from the majority.
         self.was_stale = False
 
+    def connection(self):
+        return UnixConnection(self.path)
+
     def get(self, path):
         return self.request("GET", path)
 
@@ -93,7 +96,7 @@ class Api:
             time.sleep(0.5)
 
     def send_once(self, method, path, body):
-        connection = UnixConnection(self.path)
+        connection = self.connection()
         try:
             connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
             response = connection.getresponse()
