@@ -1,5 +1,5 @@
 # For the scripts beside it: machines with Debian and systemd, as privileged containers. Machine N is called mN, and has the
-# address 10.99.0.N on eth0, and an interface eth1 that is not used. It finds the packages to test in /srv/debs.
+# address 10.99.0.N on eth0. It finds the packages to test in /srv/debs.
 #
 # A script runs in namespaces of its own, and gets these variables:
 #   DEBS    the folder that node/debian/build.sh has written
@@ -83,7 +83,6 @@ lxc.net.0.hwaddr = 02:00:00:00:00:0${name#m}
 lxc.net.0.flags = up
 lxc.net.0.ipv4.address = 10.99.0.${name#m}/24
 lxc.net.0.ipv4.gateway = 10.99.0.254
-lxc.net.1.type = veth
 $(printf '%s\n' "$@")
 END
     boot "$name"
