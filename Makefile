@@ -5,7 +5,7 @@ CARGO  := cargo
 # One selection everywhere: with `-p` or `--exclude` cargo unifies features anew, and builds most dependencies once more.
 ALL    := --workspace
 # The longest first: three run at a time.
-SUITES := stock travel ovn chaos host servers openapi cluster stock_ovn clients_cluster vault input publish transfers image_servers ansible backups upgrade recover pylxd testbed metrics zones config client fresh
+SUITES := stock travel ovn chaos host deploy servers openapi cluster stock_ovn clients_cluster vault input publish transfers image_servers ansible backups upgrade recover pylxd testbed metrics zones config client fresh
 # Integration tests of the crates, by name; those of tests/ are the suites, the simulation and the layering.
 CRATES := api api/cli api/client migration node node/driver node/runtime ovn raft raft/model scheduler storage
 UNITS  := $(basename $(notdir $(wildcard $(CRATES:=/tests/*.rs)))) lxc_host net_host qemu_agent api sim
@@ -20,7 +20,7 @@ export HOST_SEED ?= 1
 # Half the usual number of cases. `make random` has all of them.
 export PROPTEST_CASES ?= 128
 
-.PHONY: help demo demo-down test check unit suites random deep compat bench sim
+.PHONY: help demo demo-down deb test check unit suites random deep compat bench sim
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
@@ -44,6 +44,11 @@ endif
 
 demo-down: ## takes the demo away, with every trace
 	@test ! -x $(TARGET)/release/demo || $(TARGET)/release/demo down $(TARGET)/demo
+
+deb: ## the Debian packages basalt and basaltd, in target/deb, which apt can use as a repository
+	tests/packages.sh build deb
+	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-image
+	CARGO=$(CARGO) node/debian/build.sh $(TARGET)/release $(TARGET)/deb
 
 test: check unit suites ## all tests, the cheap ones first
 	@. tests/failed.sh; summary $(TARGET)/unit; summary $(TARGET)/suites
@@ -73,10 +78,10 @@ random: ## the random tests with a new seed, which it prints; SEED=n repeats one
 	    PROPTEST_CASES=256 CHAOS_SEED=$$seed HOST_SEED=$$seed SCHEMATHESIS_SEED=$$seed
 
 deep: ## tests that take several hours or need another kernel, in an emulated machine (root); JOBS=n runs n at a time
-	tests/packages.sh run build vm deep
+	tests/packages.sh run build vm test deep
 	@# Programs built for speed, as several clusters run at a time, and a test mostly waits.
 	$(CARGO) build --release $(ALL) --bins
-	BASALT_BIN_DIR=$(TARGET)/release $(CARGO) test $(ALL) --no-fail-fast --test deep --test travel -- --ignored --nocapture --test-threads=$(or $(JOBS),4)
+	BASALT_BIN_DIR=$(TARGET)/release $(CARGO) test $(ALL) --no-fail-fast --test deep --test deploy --test travel -- --ignored --nocapture --test-threads=$(or $(JOBS),4)
 
 compat: ## writes the table of clients in api/docs/clients.md by what the suites found
 	@$(CARGO) build -q $(ALL) --bins

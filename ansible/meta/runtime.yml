@@ -1,2 +1,3 @@
 ---
+# That of Debian 12.
 requires_ansible: ">=2.14.0"

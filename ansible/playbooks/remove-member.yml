@@ -12,7 +12,7 @@
       removal_machine_is_off: "{{ machine_is_off | default(false) }}"
 
 - name: Clean up its machine
-  hosts: "{{ member | default('') if not machine_is_off | default(false) | bool else '!all' }}"
+  hosts: "{{ '!all' if machine_is_off | default(false) | bool else member | default('!all') }}"
   become: true
   gather_facts: false
   tasks:

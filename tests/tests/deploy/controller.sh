@@ -1,5 +1,5 @@
 # For the scripts beside it that run playbooks: machines with SSH, an inventory, and the collection as an operator installs it.
-installed=openssh-server,procps,python3,python3-apt,zstd
+installed=e2fsprogs,openssh-server,procps,python3,python3-apt,zstd
 available=btrfs-progs,busybox-static,ethtool,faketime,genisoimage,lxcfs,lxd-agent,openssl,ovmf,ovn-central,ovn-host
 available+=,prometheus,qemu-system-x86,qemu-utils,swtpm,systemd-timesyncd,zfs-fuse
 . "$(dirname "$0")/machines.sh"

@@ -69,6 +69,9 @@ lxc.include = /usr/share/lxc/config/nesting.conf
 lxc.apparmor.profile = unconfined
 lxc.rootfs.path = dir:$root
 lxc.uts.name = $name
+# The hierarchies of the host. On version 1, systemd would assume that cpu and cpuacct are one.
+lxc.mount.auto =
+lxc.mount.auto = cgroup:rw:force proc:mixed sys:mixed
 lxc.tty.max = 0
 lxc.signal.halt = SIGRTMIN+4
 lxc.cgroup.devices.allow = c 10:200 rwm

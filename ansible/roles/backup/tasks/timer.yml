@@ -25,7 +25,8 @@
         files: ["/etc/systemd/system/{{ backup_unit }}.*"]
         pending: "{{ backup_units_written is changed }}"
 
-- name: Take away {{ backup_unit }}
+# The module systemd fails if there is no such unit.
+- name: Take away {{ backup_unit }}  # noqa: command-instead-of-module
   ansible.builtin.shell:
     cmd: systemctl disable --now {{ backup_unit }}.timer && rm -f {{ backup_unit }}.service {{ backup_unit }}.timer
     chdir: /etc/systemd/system

@@ -1,6 +1,6 @@
 ---
 # The machine must not come back as a member, a database server or a chassis. Its storage pools stay as they are.
-- name: Look for the services
+- name: Look for the services  # noqa: command-instead-of-module
   ansible.builtin.command: systemctl list-unit-files --state=enabled --no-legend basaltd.service ovn-central.service ovn-host.service basalt-*.timer
   register: removal_units
   changed_when: false

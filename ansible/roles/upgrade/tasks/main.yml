@@ -4,7 +4,8 @@
     name: basalt.cluster.host
     tasks_from: repositories
 
-- name: Update the lists of packages
+# The module apt would pass over a repository that does not answer.
+- name: Update the lists of packages  # noqa: command-instead-of-module
   ansible.builtin.command: apt-get --error-on=any update
   changed_when: false
   check_mode: false

@@ -1,0 +1,126 @@
+//! The Debian packages and the Ansible collection, on machines with systemd. The scripts beside this file are the tests.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use basalt_tests::{facility, host, python, release, require, testbed};
+
+const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+/// It brings the newest Ansible, and the scripts use Debian's.
+const LINTER: &str = "ansible-lint==26.11.0";
+
+/// Held while a script runs: they share the root that their machines start from.
+static TURN: Mutex<()> = Mutex::new(());
+
+fn missing() -> facility::Missing {
+    let programs = ["ansible-playbook", "dh", "help2man", "mmdebstrap"];
+    let absent = programs.into_iter().find(|program| host::which(program).is_none());
+    facility::containers().or_else(|| absent.map(|program| format!("{program} is not installed")))
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().unwrap();
+    println!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn folder(name: &str) -> PathBuf {
+    host::target().unwrap().join("deploy").join(name)
+}
+
+/// Builds the packages from the programs under test. An empty version is that of the commit.
+fn build(name: &str, version: &str) -> PathBuf {
+    let mut script = Command::new(format!("{TREE}/node/debian/build.sh"));
+    script.arg(testbed::basaltd().parent().unwrap()).arg(folder(name)).env("DEB_VERSION", version);
+    // The usual compression takes minutes for programs that are not optimised.
+    succeeds(script.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1"));
+    folder(name)
+}
+
+fn debs() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| build("debs", ""))
+}
+
+/// Runs a script. Those with the same `cache` need the same packages.
+fn run(script: &str, cache: &str, variables: &[(&str, &Path)]) {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut command = Command::new(format!("{TREE}/tests/tests/deploy/{script}"));
+    command.env("DEBS", debs()).env("CACHE", folder(cache)).envs(variables.iter().copied());
+    // A short path, as those of sockets begin with it.
+    let work = tempfile::tempdir_in("/var/tmp").unwrap();
+    succeeds(command.env("WORK", work.path()));
+}
+
+/// Runs `ansible/tests/lint.sh` with the newest Ansible.
+fn lint(tool: &str) {
+    let python = match python::with(LINTER) {
+        Ok(python) => python,
+        Err(error) => return facility::skip(tool, &format!("{error:#}")),
+    };
+    let path = format!("{}:{}", python.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    succeeds(Command::new(format!("{TREE}/ansible/tests/lint.sh")).arg(tool).env("PATH", path));
+}
+
+#[test]
+fn ansible_lint_finds_nothing() {
+    lint("ansible-lint");
+}
+
+#[test]
+#[ignore = "takes five minutes: make deep"]
+fn ansible_test_finds_nothing() {
+    lint("ansible-test");
+}
+
+#[test]
+#[ignore = "takes a minute: make deep"]
+fn lintian_finds_no_errors() {
+    require!(missing());
+    let files = std::fs::read_dir(debs()).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<PathBuf> = files.filter(|file| file.extension().is_some_and(|ending| ending == "deb")).collect();
+    assert_eq!(files.len(), 2);
+    succeeds(Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).args(files));
+}
+
+#[test]
+fn packages_are_installed_upgraded_and_removed() {
+    require!(missing());
+    run("packages.sh", "alone", &[]);
+}
+
+#[test]
+#[ignore = "builds everything anew: make deep"]
+fn programs_from_a_git_url_run_a_container() {
+    require!(missing());
+    let programs = folder("from-git");
+    let mut install = host::cargo();
+    install.args(["install", "--quiet", "--locked", "--git", &format!("file://{TREE}"), "--root"]).arg(&programs);
+    succeeds(install.args(["basaltd", "basalt", "basalt-image"]).current_dir("/"));
+    run("git.sh", "from-git/machine", &[("PROGRAMS", &programs.join("bin"))]);
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour: make deep"]
+fn site_builds_a_cluster_and_members_are_replaced() {
+    require!(missing());
+    run("site.sh", "cluster", &[]);
+}
+
+#[test]
+#[ignore = "takes half an hour: make deep"]
+fn site_may_be_killed_after_any_change() {
+    require!(missing());
+    run("interrupted.sh", "cluster", &[]);
+}
+
+#[test]
+#[ignore = "takes ten minutes: make deep"]
+fn upgrade_takes_the_first_release_to_the_packages() {
+    require!(missing());
+    let (release, later) = (release::programs("5699558").unwrap(), build("later", "99"));
+    run("upgrade.sh", "cluster", &[("RELEASE", &release), ("LATER", &later)]);
+}
