@@ -2,7 +2,6 @@
 # Changes nothing. The other playbooks begin with it.
 - name: Check the hosts
   hosts: basalt
-  become: true
   gather_facts: false
   any_errors_fatal: true
   roles:

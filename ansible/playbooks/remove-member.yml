@@ -2,7 +2,6 @@
 # Takes the host that the variable `member` names out of the cluster. For a broken machine, also set `machine_is_off`.
 - name: Remove the member
   hosts: basalt:!{{ member | default('nobody') }}
-  become: true
   gather_facts: false
   any_errors_fatal: true
   roles:
@@ -13,7 +12,6 @@
 
 - name: Clean up its machine
   hosts: "{{ '!all' if machine_is_off | default(false) | bool else member | default('!all') }}"
-  become: true
   gather_facts: false
   tasks:
     - name: Stop its services, and delete its state

@@ -2,7 +2,6 @@
 # The host that the variable `member` names is a new machine, and the old one is off for good.
 - name: Remove the old member
   hosts: basalt
-  become: true
   gather_facts: false
   any_errors_fatal: true
   roles:

@@ -5,7 +5,6 @@
 
 - name: Set up the members
   hosts: basalt
-  become: true
   gather_facts: false
   any_errors_fatal: true
   tasks:
@@ -34,7 +33,6 @@
 
 - name: Set up monitoring
   hosts: basalt_monitoring
-  become: true
   any_errors_fatal: true
   vars:
     basalt_first: "{{ hostvars[groups.basalt[0]].basalt_first }}"

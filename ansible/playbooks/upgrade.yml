@@ -5,7 +5,6 @@
 
 - name: Upgrade the members
   hosts: basalt
-  become: true
   gather_facts: false
   serial: 1
   any_errors_fatal: true

@@ -51,7 +51,8 @@ variables | inventory "m1 m2 m3" "m1 m2 m3" m2
 step "mistakes are named before anything is changed"
 on m1 'mkfs.ext4 -q /dev/disk2'
 on m2 'hostname m1; ip route add unreachable 10.99.0.3'
-on m3 'apt-get -qqy install faketime >/dev/null 2>&1; echo +300 >/etc/faketimerc; ls /usr/lib/*/faketime/libfaketime.so.1 >/etc/ld.so.preload'
+# Containers cannot have a clock of their own.
+on m3 'printf "#!/bin/sh\nexec /bin/date -d +300sec \$*\n" >/usr/local/bin/date; chmod +x /usr/local/bin/date'
 before=$(contents)
 said=$(refused site -e '{"host_zfs_disks": ["/dev/disk1", "/dev/disk2", "/dev/disk9"], "host_bridges": [{"name": "lan", "interfaces": ["eth0"]}]}')
 has "$said" 'm1: /dev/disk2 has data \(ext4\)'
@@ -64,8 +65,7 @@ has "$(refused site --limit m1,m2)" 'm3 is left out'
 same "files after refusals" "$before" "$(contents)"
 on m1 'wipefs --quiet --all /dev/disk2'
 on m2 'hostname m2; ip route delete unreachable 10.99.0.3'
-on m3 'rm /etc/ld.so.preload'
-for connection in /run/ssh/*; do ssh -q -O exit -o ControlPath="$connection" any; done
+on m3 'rm /usr/local/bin/date'
 
 step "site builds the cluster, as check mode predicts"
 predicted site

@@ -9,7 +9,7 @@
 
 - name: Gather facts
   ansible.builtin.setup:
-    gather_subset: ["!all", "!min", distribution, network, platform, service_mgr]
+    gather_subset: ["!all", "!min", distribution, network, platform, service_mgr, user]
 
 - name: Ask the agent
   basalt.cluster.member_info:
