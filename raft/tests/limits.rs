@@ -25,10 +25,10 @@ fn read(path: &str) -> String {
 
 #[test]
 fn the_manual_has_the_present_limits() {
-    let manual = read("node/docs/operate.md");
+    let manual = read("node/docs/limits.md");
     for (source, definition, shown) in LIMITS {
-        assert!(read(source).contains(definition), "{source} has changed: adapt node/docs/operate.md and this test");
-        assert!(manual.contains(shown), "node/docs/operate.md lacks {shown:?}");
+        assert!(read(source).contains(definition), "{source} has changed: adapt node/docs/limits.md and this test");
+        assert!(manual.contains(shown), "node/docs/limits.md lacks {shown:?}");
     }
     let log = Options::new("raft", "identity");
     let mib = |bytes: u64| bytes >> 20;
@@ -41,6 +41,6 @@ fn the_manual_has_the_present_limits() {
             log.leader_wait.as_secs()
         ),
     ] {
-        assert!(manual.contains(&shown), "node/docs/operate.md lacks {shown:?}");
+        assert!(manual.contains(&shown), "node/docs/limits.md lacks {shown:?}");
     }
 }
