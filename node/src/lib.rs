@@ -13,7 +13,8 @@
 //! other than Raft; `remote` handles traffic with other servers. `diagnose` checks how OVN implements logical networks.
 //! `pool`, `lease` and `guest` (the files in a guest's volume) are layers below the agent. `plain` decides what users are told of
 //! the host's errors, and `translate` puts what storage and the agent say into the types of the ports. `recover` brings
-//! back the volumes of a lost cluster. `vault` sends scheduled backups to their targets.
+//! back the volumes of a lost cluster, and `state` saves its state and goes on without a majority.
+//! `vault` sends scheduled backups to their targets.
 //!
 //! **Invariants.** Guests outlive this program, unless the host shuts down too. Every task is supervised and ends on
 //! shutdown. Decisions that a lower crate can make as pure functions are not made here.
@@ -38,9 +39,10 @@ mod plain;
 pub mod pool;
 pub mod recover;
 pub mod remote;
+mod state;
 mod translate;
 pub mod vault;
 pub mod wiring;
 
 pub use config::Config;
-pub use wiring::{guard, recover_log, run, stop_all_guests};
+pub use wiring::{guard, recover_log, recover_majority, restore_state, run, save_state, stop_all_guests};

@@ -57,8 +57,8 @@ fn start() -> anyhow::Result<()> {
         // Not in the log, which may be silent because of it.
         eprintln!("basaltd: {warning}");
     }
-    if flags.recover_log {
-        println!("{}", basalt_node::recover_log(&config)?);
+    if let Some(done) = work_on_state(&flags, &config) {
+        println!("{}", done?);
         return Ok(());
     }
     tracing_subscriber::fmt()
@@ -87,6 +87,20 @@ fn start() -> anyhow::Result<()> {
             }
         }
     })
+}
+
+/// Does what a flag asks for with the replicated state, if one does. Returns the report.
+fn work_on_state(flags: &Flags, config: &Config) -> Option<anyhow::Result<String>> {
+    if let Some(file) = &flags.save_state {
+        return Some(basalt_node::save_state(config, file));
+    }
+    if let Some(file) = &flags.restore_state {
+        return Some(basalt_node::restore_state(config, file));
+    }
+    if flags.recover_majority {
+        return Some(basalt_node::recover_majority(config));
+    }
+    flags.recover_log.then(|| basalt_node::recover_log(config).map(|done| done.to_string()))
 }
 
 /// Raises the soft limit on open files to the hard limit. Every connection is a file, and the default soft limit is low

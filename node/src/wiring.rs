@@ -9,6 +9,7 @@ mod member;
 mod metrics;
 mod state_dir;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,6 +135,32 @@ async fn ask_for_time() {
 pub fn recover_log(config: &Config) -> anyhow::Result<basalt_raft::Recovered> {
     let _lock = state_dir::prepare(&config.state_dir)?;
     Ok(RaftCluster::recover_log(&raft_options(config))?)
+}
+
+/// Makes this member the only voter of its cluster. Returns what was done, and what to do next.
+///
+/// # Errors
+/// The agent runs, this is no member, or a majority answers.
+pub fn recover_majority(config: &Config) -> anyhow::Result<String> {
+    let _lock = state_dir::prepare(&config.state_dir)?;
+    crate::state::recover_majority(&raft_options(config))
+}
+
+/// Writes this member's state to `file`, also while the agent runs. Returns what was done.
+///
+/// # Errors
+/// This is no member, its state is damaged, or the file cannot be written.
+pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
+    crate::state::save(&config.state_dir, &raft_options(config), file)
+}
+
+/// Makes this machine the member that has saved `file`, and the only voter. Returns what was done, and what to do next.
+///
+/// # Errors
+/// The agent runs, this is a member, the file is damaged, or a majority answers.
+pub fn restore_state(config: &Config, file: &Path) -> anyhow::Result<String> {
+    let _lock = state_dir::prepare(&config.state_dir)?;
+    crate::state::restore(&config.state_dir, &raft_options(config), file)
 }
 
 /// Stops the node when it is removed from its cluster, as it has nothing left to serve. Its guests keep running.

@@ -293,7 +293,7 @@ impl Cluster for RaftCluster {
 }
 
 /// Locks the folder: two writers would destroy the log.
-fn lock(dir: &std::path::Path) -> Result<File, Error> {
+pub(crate) fn lock(dir: &std::path::Path) -> Result<File, Error> {
     let path = dir.join("lock");
     let file =
         File::options().write(true).create(true).truncate(false).open(&path).map_err(Error::io("open", &path))?;

@@ -23,7 +23,8 @@
 //! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was
 //! never written), and commands are refused until the program is restarted. A lost leader is replaced in about half a
 //! second.
-//! A member that was removed is told so, and stops asking for votes.
+//! A member that was removed is told so, and stops asking for votes. Without a majority nothing is committed, until an
+//! operator makes one [`Replica`] the only voter.
 //!
 //! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] and
 //! [`RaftCluster::serve_frames`] on its own.
@@ -31,12 +32,14 @@
 mod core;
 mod error;
 mod handle;
+mod history;
 mod identity;
 mod leader;
 mod membership;
 mod metrics;
 mod options;
 pub mod pki;
+mod replica;
 mod server;
 mod store;
 pub mod testing;
@@ -49,4 +52,5 @@ pub use error::Error;
 pub use handle::RaftCluster;
 pub use identity::NodeIdentity;
 pub use options::Options;
+pub use replica::Replica;
 pub use store::recovery::Recovered;

@@ -2,20 +2,22 @@
 //!
 //! Every call is checked first: the connection's certificate must belong to the member that the message names, and that
 //! member must not have been removed. A member that the local replica does not know yet (as far as it knows, the id was
-//! never assigned) is trusted, because its certificate is from the cluster's CA.
+//! never assigned) is trusted, because its certificate is from the cluster's CA. Leaders and candidates from before a
+//! forced recovery are refused: see [`crate::history`].
 
 mod frames;
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use basalt_model::{NodeId, StateView};
+use basalt_model::{NodeId, StateView, Version};
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use crate::core::Core;
 use crate::handle::RaftCluster;
+use crate::history;
 use crate::store::Snapshot;
 use crate::store::snapshot::Receiver;
 use crate::transport::convert::{decode, encode};
@@ -106,11 +108,30 @@ fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
 /// Decodes an append request, and refuses entries if there is no room for them.
 fn append_request(core: &Core, message: &Message) -> Result<AppendRequest, Status> {
     let rpc: AppendRequest = decode(&message.body)?;
+    if history::is_former_leader(&rpc, applied(core)) {
+        return Err(former());
+    }
     if !rpc.entries.is_empty() {
         // Refused before the engine sees it: a failed write would stop the engine.
         core.log.admit_reserved().map_err(Status::resource_exhausted)?;
     }
     Ok(rpc)
+}
+
+fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
+    let rpc: VoteRequest = decode(&message.body)?;
+    match history::is_former_candidate(&rpc, applied(core)) {
+        true => Err(former()),
+        false => Ok(rpc),
+    }
+}
+
+fn applied(core: &Core) -> Version {
+    core.published.state.view.borrow().version
+}
+
+fn former() -> Status {
+    Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has gone on")
 }
 
 fn stopped(error: impl Into<EngineError>) -> Status {
@@ -187,13 +208,13 @@ impl Raft for Service {
 
     async fn vote(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.message(request)?;
-        let rpc: VoteRequest = decode(&message.body)?;
+        let rpc = vote_request(&core, &message)?;
         reply(&core.raft.vote(rpc).await.map_err(stopped)?)
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> Result<Response<Reply>, Status> {
         let (core, message) = self.message(request)?;
-        let rpc: VoteRequest = decode(&message.body)?;
+        let rpc = vote_request(&core, &message)?;
         reply(&core.raft.pre_vote(rpc).await.map_err(stopped)?)
     }
 
@@ -211,6 +232,9 @@ impl Raft for Service {
         };
         let core = self.admit(certificate.as_ref(), head.from)?;
         let (vote, meta): (Vote, SnapshotMeta) = (decode(&head.vote)?, decode(&head.meta)?);
+        if history::is_former(meta.last_log_id, applied(&core)) {
+            return Err(former());
+        }
         let full = |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));
         let mut receiver = Receiver::begin(&core.raft_dir, rand::random()).map_err(full)?;
         let mut received = 0u64;

@@ -1,12 +1,14 @@
 //! The log and the snapshot on disk, and the state machine between them.
 
 mod content;
+pub(crate) mod latest;
 pub(crate) mod log;
 pub(crate) mod machine;
 mod queue;
 pub(crate) mod recovery;
 mod replay;
 mod reserve;
+pub(crate) mod restart;
 mod segment;
 pub(crate) mod snapshot;
 mod spare;

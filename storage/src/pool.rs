@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use basalt_model::PoolName;
 use basalt_model::pool::PoolKind;
+use basalt_model::{MemberName, PoolName};
 use basalt_runtime::CommandRunner;
 
 use crate::{Error, StorageHost, Store, btrfs, dir, loop_file, memory, state_id, zfs, zpool};
@@ -18,6 +18,16 @@ impl StorageHost {
         let member = state_id::identify(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state folder", error))?;
         Ok(StorageHost { state_dir, runner, member })
+    }
+
+    /// Gives a state folder the name that a lost one had, so that it opens the pools of that. A folder with pools in it
+    /// keeps the name under which they were made. Blocks.
+    pub fn name_again(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
+        let named = left_pools(state_dir).and_then(|pools| match pools.is_empty() {
+            true => state_id::store_name(state_dir, name),
+            false => state_id::identify(state_dir).map(drop),
+        });
+        named.map_err(|error| Error::io(state_dir.display().to_string(), "name state folder", error))
     }
 }
 

@@ -96,7 +96,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     Ok(name.map(|name| KnownName { name, certain }))
 }
 
-fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
+pub(crate) fn store_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
     let tree = Tree::open(state_dir)?;
     tree.replace(FILE, format!("{name}\n").as_bytes(), 0o600)?;
     tree.sync()

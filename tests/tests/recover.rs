@@ -3,6 +3,9 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+#[path = "recover/state.rs"]
+mod state;
+
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -34,18 +37,21 @@ fn recorded(node: &Node, count: usize, words: &[&str]) {
     .unwrap();
 }
 
+/// Removes what is in the state folder, except for one folder.
+fn empty(node: &Node, kept: &str) {
+    let entries = std::fs::read_dir(&node.dir).unwrap().map(Result::unwrap);
+    for entry in entries.filter(|entry| entry.file_name() != kept) {
+        match entry.file_type().unwrap().is_dir() {
+            true => std::fs::remove_dir_all(entry.path()).unwrap(),
+            false => std::fs::remove_file(entry.path()).unwrap(),
+        }
+    }
+}
+
 /// Kills the agents, and removes what is in their state folders, except for one folder.
 fn lose_state(nodes: &[Node], kept: &str) {
     nodes.iter().for_each(Node::kill);
-    for node in nodes {
-        let entries = std::fs::read_dir(&node.dir).unwrap().map(Result::unwrap);
-        for entry in entries.filter(|entry| entry.file_name() != kept) {
-            match entry.file_type().unwrap().is_dir() {
-                true => std::fs::remove_dir_all(entry.path()).unwrap(),
-                false => std::fs::remove_file(entry.path()).unwrap(),
-            }
-        }
-    }
+    nodes.iter().for_each(|node| empty(node, kept));
     nodes.iter().for_each(|node| node.start().unwrap());
     nodes.iter().for_each(|node| node.wait_ready().unwrap());
 }

@@ -70,13 +70,22 @@ pub struct Flags {
     #[arg(long, value_name = "DIR")]
     pub backup_keys: Option<PathBuf>,
     /// Check the configuration, print all errors, and exit
-    #[arg(long)]
+    #[arg(long, group = "action")]
     pub check_config: bool,
     /// Truncate a damaged replicated log after its last good entry, and exit (only for a single-member cluster)
-    #[arg(long, conflicts_with = "check_config")]
+    #[arg(long, group = "action")]
     pub recover_log: bool,
+    /// Make this member the only voter of a cluster that has lost its majority for good, and exit
+    #[arg(long, group = "action")]
+    pub recover_majority: bool,
+    /// Write the cluster's state and this member's keys to a file, and exit (also while the agent runs)
+    #[arg(long, value_name = "FILE", group = "action")]
+    pub save_state: Option<PathBuf>,
+    /// Make this machine the member that has saved the file, and the only voter, and exit
+    #[arg(long, value_name = "FILE", group = "action")]
+    pub restore_state: Option<PathBuf>,
     /// Stop the guests of this host as at its shutdown, and exit (only while the agent does not run)
-    #[arg(long, conflicts_with_all = ["check_config", "recover_log"])]
+    #[arg(long, group = "action")]
     pub stop_guests: bool,
 }
 

@@ -257,7 +257,7 @@ fn truncate(dir: &Path, damage: &Damage, (vote, length): (Vote, u64)) -> Result<
 }
 
 /// Appends a vote to the good part of a segment; returns the new end.
-fn append(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
+pub(super) fn append(path: &Path, vote: Vote) -> Result<(File, usize), Error> {
     let bytes = fs::read(path).map_err(Error::io("read", path))?;
     let (good, _) = segment::read(&bytes, true).map_err(|what| Error::damaged(path, what))?;
     let (mut payload, mut frame) = (Vec::new(), Vec::new());

@@ -37,11 +37,36 @@ pub(super) struct Replayed {
     pub(super) next_sequence: u64,
 }
 
-/// Reads all segments in order. Refuses gaps between segments, records or entries.
+/// Reads the log, and removes what a crash has left unfinished at its end.
 pub(super) fn replay(dir: &Path) -> Result<Replayed, Error> {
+    let Segments { content, full, active, unused } = read(dir)?;
+    if let Some(path) = unused {
+        fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+    }
+    let next_sequence = active.next_sequence;
+    let old = full.into_iter().map(|t| FullSegment { path: t.path, last: t.greatest }).collect();
+    Ok(Replayed { content, current: active.open()?, old, next_sequence })
+}
+
+/// Reads the log, and changes nothing.
+pub(super) fn content(dir: &Path) -> Result<Content, Error> {
+    read(dir).map(|segments| segments.content)
+}
+
+struct Segments {
+    content: Content,
+    full: Vec<ReplayedSegment>,
+    active: ReplayedSegment,
+    /// A last segment to which nothing was written.
+    unused: Option<PathBuf>,
+}
+
+/// Reads all segments in order. Refuses gaps between segments, records or entries.
+fn read(dir: &Path) -> Result<Segments, Error> {
     let numbers = segment_numbers(dir)?;
     let mut content = Content::default();
     let mut segments: Vec<ReplayedSegment> = Vec::new();
+    let mut unused = None;
     for (at, number) in numbers.iter().enumerate() {
         let path = segment_path(dir, *number);
         let last = at + 1 == numbers.len();
@@ -51,7 +76,7 @@ pub(super) fn replay(dir: &Path) -> Result<Replayed, Error> {
             && segment::never_used(&bytes, expected)
         {
             // A crash came between the rename of a spare segment and the end of the first write to it.
-            fs::remove_file(&path).map_err(Error::io("remove", &path))?;
+            unused = Some(path);
             break;
         }
         let found = segment::scan(&path, &bytes, last)?;
@@ -79,9 +104,7 @@ pub(super) fn replay(dir: &Path) -> Result<Replayed, Error> {
     if first.is_some_and(|first| first != expected) {
         return Err(Error::damaged(dir, format!("the log begins at {first:?} instead of {expected}")));
     }
-    let next_sequence = active.next_sequence;
-    let old = segments.into_iter().map(|t| FullSegment { path: t.path, last: t.greatest }).collect();
-    Ok(Replayed { content, current: active.open()?, old, next_sequence })
+    Ok(Segments { content, full: segments, active, unused })
 }
 
 /// One segment, as found by replay.

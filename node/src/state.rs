@@ -1,0 +1,142 @@
+//! What an operator does with a member's copy of the replicated state when the cluster cannot help itself.
+//!
+//! ```text
+//!   recover_majority   this member's copy ------------------------------> the only voter
+//!   save               this member's copy --> file
+//!   restore                                   file --without volumes--> the only voter --> `crate::recover`
+//! ```
+//!
+//! **Invariants.** Neither way overrules a majority that is seen to run. A restored state knows no instance and no volume:
+//! the pools are newer than any backup, and an agent leaves alone what its cluster does not know.
+//!
+//! **Failure.** Each of the three can be repeated after a crash.
+
+mod file;
+mod forget;
+
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::member::Member;
+use basalt_raft::{NodeIdentity, Options, Replica};
+use basalt_runtime::HostRunner;
+use basalt_storage::StorageHost;
+
+use file::Backup;
+
+/// How long another voter has to accept a connection.
+const CONNECT: Duration = Duration::from_secs(2);
+
+/// Makes this member the only voter, and returns what to tell the operator. The caller has locked the state folder.
+pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
+    let replica = read(options)?;
+    let (me, others) = (member(&replica)?.name.clone(), others(&replica));
+    if replica.voters.iter().eq([&replica.identity.node_id]) {
+        return Ok(format!("{me} is the only voter already: nothing was changed.\nStart basaltd.{others}"));
+    }
+    let running = running_voters(&replica);
+    let votes = running.len() + usize::from(replica.voters.contains(&replica.identity.node_id));
+    ensure!(
+        votes * 2 <= replica.voters.len(),
+        "the majority is not lost, as these voters answer: {}. Start basaltd as usual. If they have lost their state, stop \
+         basaltd there and repeat this",
+        running.join(", ")
+    );
+    let position = position(&replica);
+    replica.take_over(options)?;
+    Ok(format!("{me} is now the only voter, with the state up to {position}.\nStart basaltd.{others}"))
+}
+
+/// Writes a backup, and returns what to tell the operator. The agent may run.
+pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
+    let replica = read(options)?;
+    let told = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
+    // Below it, volumes have no records, and agents remove those that the cluster does not know.
+    ensure!(
+        replica.state.feature_level >= VOLUMES_LEVEL,
+        "some members run an earlier release, with which a backup could not be restored: upgrade them first"
+    );
+    let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
+    Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(format!("{told} to {}. The file holds the private keys of the cluster.", path.display()))
+}
+
+/// Makes this machine the member of a backup, and returns what to tell the operator. The caller has locked the state folder.
+pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
+    ensure!(
+        NodeIdentity::load(&options.identity_dir)?.is_none(),
+        "{} has the state of a cluster. To replace it, move its folders `raft` and `identity` away, and leave the rest",
+        state_dir.display()
+    );
+    let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
+    let Backup { mut replica, storage } = backup;
+    let running = running_voters(&replica);
+    ensure!(
+        running.len() * 2 <= replica.voters.len(),
+        "the backup would replace the state of a running cluster, as these voters answer: {}. Let this machine join it \
+         again. If they have lost their state, stop basaltd there and repeat this",
+        running.join(", ")
+    );
+    let told = format!(
+        "This machine is {} again, and the only voter, with the state up to {}.\n\
+         Start basaltd, then run `basalt recover`: instances and storage volumes come back from the pools. The cluster had \
+         {} instance(s) and {} volume(s) then.\n\
+         All other changes since the backup are undone. Newer images are removed from the folder `images` when basaltd \
+         starts: copy it first if you need them.{}",
+        member(&replica)?.name,
+        position(&replica),
+        replica.state.instances.len(),
+        replica.state.volumes.len(),
+        others(&replica),
+    );
+    forget::outdated(&mut replica.state);
+    StorageHost::name_again(state_dir, &storage)?;
+    replica.restore(options)?;
+    Ok(told)
+}
+
+fn read(options: &Options) -> anyhow::Result<Replica> {
+    Replica::read(options)?.context("this machine is not a member of a cluster")
+}
+
+fn member(replica: &Replica) -> anyhow::Result<&Member> {
+    let me = replica.identity.node_id;
+    match replica.state.members.get(&me) {
+        Some(member) => Ok(member),
+        None if me.0 < replica.state.next_node => bail!("this member was removed from its cluster: use another one"),
+        None => bail!("this member has not received the state of its cluster yet: use another one"),
+    }
+}
+
+fn position(replica: &Replica) -> String {
+    format!("entry {} of term {}", replica.index, replica.term)
+}
+
+/// Returns the names of the other voters whose cluster port is open.
+fn running_voters(replica: &Replica) -> Vec<String> {
+    let answers = |member: &&Member| {
+        let mut addresses = member.announced.cluster_address.to_socket_addrs().into_iter().flatten();
+        addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT).is_ok())
+    };
+    let others = replica.voters.iter().filter(|id| **id != replica.identity.node_id);
+    others.filter_map(|id| replica.state.members.get(id)).filter(answers).map(|m| m.name.to_string()).collect()
+}
+
+/// Returns the lines that say what to do about the other members, if there are any.
+fn others(replica: &Replica) -> String {
+    let others = replica.state.members.values().filter(|member| member.id != replica.identity.node_id);
+    let names: Vec<&str> = others.map(|member| member.name.as_str()).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nOther members: {}. Those that still have their state follow this one by themselves: do not repeat this there.\n\
+         Keep each lost one off, and remove it with `basalt cluster remove --force NAME`. If others have standby copies of \
+         its instances, run `basalt cluster fence NAME --confirm` before.",
+        names.join(", ")
+    )
+}

@@ -1,0 +1,88 @@
+//! The file of a backup of the state.
+//!
+//! ```text
+//!   magic (8 bytes)  format (4 bytes)  SHA-256 of the rest (32 bytes)  backup (named MessagePack, like a snapshot)
+//! ```
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use basalt_model::MemberName;
+use basalt_model::level::FEATURE_LEVEL;
+use basalt_raft::Replica;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+const MAGIC: &[u8; 8] = b"BASALTST";
+const FORMAT: u32 = 1;
+const DAMAGED: &str = "it is damaged or cut off";
+const NEWER: &str = "it was written by a newer release";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Backup {
+    pub(super) replica: Replica,
+    /// The name of the state folder: pools elsewhere open for no other.
+    pub(super) storage: MemberName,
+}
+
+impl Backup {
+    /// Replaces the file at once, or not at all.
+    pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
+        // The rename would replace a device or a link, not write to it.
+        ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
+        let bytes = seal(&rmp_serde::to_vec_named(self)?);
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let temporary = folder.join(format!(".basalt-state-{}", uuid::Uuid::new_v4().simple()));
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let written = file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
+        if written.is_err() {
+            let _ = fs::remove_file(&temporary);
+        }
+        written?;
+        Ok(File::open(folder)?.sync_all()?)
+    }
+
+    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        let backup: Backup = rmp_serde::from_slice(&unseal(File::open(path)?)?).context(NEWER)?;
+        // What this release does not know of the state was just dropped.
+        ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER);
+        Ok(backup)
+    }
+}
+
+fn seal(content: &[u8]) -> Vec<u8> {
+    [&MAGIC[..], &FORMAT.to_le_bytes()[..], &Sha256::digest(content)[..], content].concat()
+}
+
+fn unseal(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
+    // The head first: a file that was named by mistake may be huge.
+    let (mut magic, mut rest) = (Vec::new(), Vec::new());
+    file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+    ensure!(MAGIC.starts_with(&magic), "it is not a file of `basaltd --save-state`");
+    file.read_to_end(&mut rest)?;
+    let (format, rest) = rest.split_first_chunk::<4>().context(DAMAGED)?;
+    ensure!(u32::from_le_bytes(*format) == FORMAT, "{NEWER}, or is damaged");
+    let (digest, content) = rest.split_first_chunk::<32>().context(DAMAGED)?;
+    ensure!(Sha256::digest(content)[..] == digest[..], DAMAGED);
+    Ok(content.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cut_and_each_changed_byte_is_noticed() {
+        let whole = seal(b"state");
+        assert_eq!(unseal(&whole[..]).unwrap(), b"state");
+        for at in 0..whole.len() {
+            assert_eq!(unseal(&whole[..at]).unwrap_err().to_string(), DAMAGED, "cut at {at}");
+            let mut changed = whole.clone();
+            changed[at] ^= 1;
+            assert!(unseal(&changed[..]).is_err(), "changed at {at}");
+        }
+    }
+}

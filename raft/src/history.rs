@@ -1,0 +1,82 @@
+//! Keeps a cluster that was recovered by force apart from what it was before.
+//!
+//! ```text
+//!   entries   1 ... 480 481 ... 530                  lost members, and those with a longer log
+//!                     '--leap--> 1798251593000000 ...     the recovered member
+//! ```
+//! A forced recovery breaks the rule that every leader has all committed entries. So term and index leap beyond anything
+//! that the old group can have reached: other members get a snapshot in place of their logs, however long these are.
+//!
+//! Terms alone would not protect the result. Members of the old group learn the new term from the first heartbeat, and
+//! could elect one of themselves with a higher one. Their messages are told by the distance, and never reach the engine.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use basalt_model::Version;
+
+use crate::types::{AppendRequest, LogId, VoteRequest};
+
+/// No leader is so many entries behind a follower, and no voter so many terms ahead of its log.
+const DISTANCE: u64 = 1_000_000;
+
+/// The term or index with which a recovered member goes on. No group counts as fast as microseconds do, so this is also
+/// beyond earlier recoveries, which an old backup knows nothing of.
+pub(crate) fn leap(from: u64) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_micros()).unwrap_or_default().max(from + 10 * DISTANCE)
+}
+
+/// Whether an entry is from before a recovery that this member has `applied`.
+pub(crate) fn is_former(entry: Option<LogId>, applied: Version) -> bool {
+    entry.is_some_and(|entry| entry.index().saturating_add(DISTANCE) < applied.0)
+}
+
+/// Whether the sender leads the group as it was before a recovery.
+pub(crate) fn is_former_leader(request: &AppendRequest, applied: Version) -> bool {
+    let known = [request.prev_log_id, request.leader_commit, request.entries.last().map(|entry| entry.log_id)];
+    is_former(known.into_iter().flatten().max_by_key(|entry| entry.index()), applied)
+}
+
+/// Whether the candidate's log is from before a recovery that this member has applied, or whose term the candidate has.
+pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bool {
+    let term = request.vote.leader_id.term;
+    let has_heard = |last: LogId| last.committed_leader_id().term.saturating_add(DISTANCE) < term;
+    is_former(request.last_log_id, applied) || request.last_log_id.is_some_and(has_heard)
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId;
+
+    use super::*;
+    use crate::types::Vote;
+
+    fn id(term: u64, index: u64) -> Option<LogId> {
+        Some(LogId::new(Vote::new(term, 2).leader_id.to_committed(), index))
+    }
+
+    #[test]
+    fn the_old_group_cannot_lead_with_a_new_term() {
+        let (term, index) = (leap(3), leap(480));
+        let leads = |prev_log_id, leader_commit, applied| {
+            let vote = Vote::new_committed(term + 1, 2);
+            let request = AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
+            !is_former_leader(&request, Version(applied))
+        };
+        assert!(!leads(id(3, 530), id(3, 530), index) && !leads(None, id(3, 530), index));
+        assert!(leads(None, None, index), "the first heartbeat of any leader");
+        assert!(leads(id(term, index), None, index + 5000) && leads(id(term, index), None, 530));
+
+        let stands =
+            |term, last, applied| !is_former_candidate(&VoteRequest::new(Vote::new(term, 2), last), Version(applied));
+        assert!(stands(4, id(3, 530), 480) && stands(term + 1, id(term, index), index));
+        assert!(!stands(4, id(3, 530), index));
+        assert!(!stands(term + 1, id(3, 530), 480), "not among its own either");
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_does_not_shorten_the_leap() {
+        let ahead = 2 * leap(0);
+        assert!(is_former(id(1, ahead), Version(leap(ahead))));
+    }
+}

@@ -1,0 +1,60 @@
+//! A member's copy of the replicated state, outside of a running group: to back it up, and to go on without a majority.
+
+use std::collections::BTreeSet;
+
+use basalt_model::{ClusterState, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::handle::lock;
+use crate::store::{Log, latest, restart, snapshot};
+use crate::{Error, NodeIdentity, Options};
+
+/// Ids of members that a copy may not know of. They are skipped, so that these members count as removed.
+const UNKNOWN_MEMBERS: u64 = 100;
+
+/// Everything that makes a machine a member. Serialised in backups.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Replica {
+    pub identity: NodeIdentity,
+    /// Term and index of the last entry.
+    pub term: u64,
+    pub index: u64,
+    pub voters: BTreeSet<NodeId>,
+    /// The state after the last entry, committed or not: a follower cannot tell, and the leader may have acknowledged it.
+    pub state: ClusterState,
+}
+
+impl Replica {
+    /// Reads the copy on disk, also while a member writes it. `None` on a fresh machine. Blocks.
+    pub fn read(options: &Options) -> Result<Option<Self>, Error> {
+        let Some(identity) = NodeIdentity::load(&options.identity_dir)? else { return Ok(None) };
+        let (meta, state) = latest::read(&options.raft_dir)?;
+        let (term, index) = meta.last_log_id.map_or((0, 0), |id| (id.committed_leader_id().term, id.index()));
+        let voters = meta.last_membership.voter_ids().map(NodeId).collect();
+        Ok(Some(Replica { identity, term, index, voters, state }))
+    }
+
+    /// Makes the member that this copy was just read from the only voter. After a crash, it has either its old group or
+    /// the new one. Blocks.
+    pub fn take_over(mut self, options: &Options) -> Result<(), Error> {
+        let _lock = lock(&options.raft_dir)?;
+        self.begin(options)
+    }
+
+    /// Makes a fresh machine the member of this copy, and the only voter. After a crash, it is that or still fresh. Blocks.
+    pub fn restore(mut self, options: &Options) -> Result<(), Error> {
+        if let Some(identity) = NodeIdentity::load(&options.identity_dir)? {
+            return Err(Error::AlreadyMember(identity.cluster_id));
+        }
+        Log::create(&options.raft_dir, options.segment_bytes)?;
+        let _lock = lock(&options.raft_dir)?;
+        snapshot::remove(&options.raft_dir)?;
+        self.begin(options)?;
+        self.identity.store(&options.identity_dir)
+    }
+
+    fn begin(&mut self, options: &Options) -> Result<(), Error> {
+        self.state.next_node += UNKNOWN_MEMBERS;
+        restart::alone(&options.raft_dir, self.identity.node_id, (self.term, self.index), &self.state)
+    }
+}

@@ -1,0 +1,55 @@
+//! Reads the state at the end of a log, without a lock and without changing a file.
+
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_model::ClusterState;
+use openraft::EntryPayload;
+
+use super::{replay, snapshot};
+use crate::Error;
+use crate::types::{SnapshotMeta, StoredMembership};
+
+/// A log looks damaged to a reader that its writer overtakes. Real damage is the same every time.
+const ATTEMPTS: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns the snapshot with all later entries applied.
+pub(crate) fn read(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
+    for _ in 1..ATTEMPTS {
+        match attempt(dir) {
+            Ok(read) => return Ok(read),
+            Err(_) => std::thread::sleep(PAUSE),
+        }
+    }
+    attempt(dir)
+}
+
+fn attempt(dir: &Path) -> Result<(SnapshotMeta, ClusterState), Error> {
+    // The log first: entries leave it only after the snapshot has them.
+    let log = replay::content(dir)?;
+    let (mut meta, mut state) = snapshot::load(dir)?.unwrap_or_default();
+    let saved = meta.last_log_id;
+    let gap = || Error::damaged(dir, "the snapshot is missing or older than the log");
+    if log.hard_state.purged > saved {
+        return Err(gap());
+    }
+    for entry in log.entries().iter().filter(|entry| Some(entry.log_id) > saved) {
+        if entry.log_id.index() != meta.last_log_id.map_or(0, |last| last.index() + 1) {
+            return Err(gap());
+        }
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(request) => {
+                let command = request.decode().map_err(|error| Error::damaged(dir, error.to_string()))?;
+                // A refusal is an answer, and the same on every member.
+                let _ = state.apply(&command);
+            }
+            EntryPayload::Membership(group) => {
+                meta.last_membership = StoredMembership::new(Some(entry.log_id), group.clone());
+            }
+        }
+        meta.last_log_id = Some(entry.log_id);
+    }
+    Ok((meta, state))
+}
