@@ -207,7 +207,7 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):
         """The name does not depend on other instances: a new one must not rename a host, or take its place."""
         suffix = self.get_option("project_suffix")
         plain = suffix == "never" or (suffix == "except_default" and instance["project"] == "default")
-        # Ansible would evaluate a template in the name of a host.
+        # Ansible would evaluate a template in the name of a host, so this does not rely on the server's check of names.
         return re.sub(r"[^A-Za-z0-9_.-]", "_", instance["name"] if plain else "%(name)s.%(project)s" % instance)
 
     def address(self, instance):
