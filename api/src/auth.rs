@@ -174,6 +174,18 @@ impl Identity {
         }
     }
 
+    /// Returns the projects that the caller's certificate is restricted to, also if it is one for metrics.
+    pub(crate) fn restriction<'a>(
+        &'a self,
+        view: &'a StateView,
+    ) -> Option<&'a std::collections::BTreeSet<ProjectName>> {
+        match &self.seen.access {
+            Trust::Projects(projects) => Some(projects),
+            Trust::Metrics => self.seen.certificate(view).filter(|known| known.restricted).map(|known| &known.projects),
+            Trust::Full | Trust::Untrusted => None,
+        }
+    }
+
     /// Returns the error for a request that the caller has no right to.
     pub(crate) fn refusal(&self) -> Error {
         match &self.seen.access {

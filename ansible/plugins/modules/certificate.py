@@ -31,7 +31,7 @@ options:
     default: client
   projects:
     description:
-      - Restricts a certificate of type C(client) to these projects.
+      - Restricts the certificate to these projects.
       - If it is left out, a new certificate has no restriction, and a trusted one keeps what it has.
     type: list
     elements: str
@@ -116,8 +116,6 @@ def plan(params, trusted, der):
 
 def trust(module, agent):
     params, der, result = module.params, None, {}
-    if params["projects"] is not None and params["type"] == "metrics":
-        module.fail_json(msg="projects: a certificate of type metrics reads the metrics of all projects")
     if params["certificate"] is not None:
         try:
             der = pem.first_certificate(params["certificate"])

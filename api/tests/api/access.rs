@@ -355,6 +355,24 @@ async fn metrics_certificates_scrape_only() {
 }
 
 #[tokio::test]
+async fn a_restricted_metrics_certificate_does_not_see_the_whole_member() {
+    let world = World::of(1).await;
+    world.client().post("/1.0/projects", json!({"name": "p1"})).await.ok();
+    let address = listen(&world, 0).await;
+    for restricted in [false, true] {
+        let projects = if restricted { json!(["p1"]) } else { json!([]) };
+        let name = format!("prometheus-{restricted}");
+        let asked =
+            json!({"name": name, "type": "metrics", "token": true, "restricted": restricted, "projects": projects});
+        let remote = Remote::new(address, true);
+        remote.post("/1.0/certificates", json!({"trust_token": add_token(&world, asked).await})).await.ok();
+        let page = remote.get("/1.0/metrics").await;
+        let text = String::from_utf8_lossy(&page.bytes);
+        assert_eq!((page.code.as_u16(), text.contains("uptime_seconds")), (200, !restricted), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn clients_renew_their_own_certificate() {
     use base64::Engine;
     let world = World::of(1).await;

@@ -32,8 +32,8 @@ async fn get(call: Call, request: Request) -> Reply {
     };
     let me = call.me();
     let wanted = call.query("project").map(|_| call.project()).transpose()?;
-    let metrics_only = !call.who.trusted();
-    let visible = |project: &_| metrics_only || call.who.sees(project);
+    let restriction = call.who.restriction(&call.view);
+    let visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
     let live = call.api.ports.telemetry.here();
     let samples: Vec<Sample> = call
         .view
@@ -49,7 +49,7 @@ async fn get(call: Call, request: Request) -> Reply {
         })
         .collect();
     // Metrics of the program are not for callers that see only some projects.
-    let all = call.who.full() || metrics_only;
+    let all = restriction.is_none();
     let daemon = all.then(|| Daemon {
         uptime_secs: call.api.started.elapsed().as_secs_f64(),
         operations: call.api.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
