@@ -10,7 +10,7 @@ DOCUMENTATION = r"""
 module: service
 short_description: Keep a systemd unit running with the present contents of its files
 description:
-  - Starts the unit, and restarts it if its files have changed since this module last did so.
+  - Enables and starts the unit, and restarts it if its files have changed since this module last did so.
   - It replaces a handler, which is forgotten if the playbook is stopped between the change and the restart.
 author: The Basalt developers (!UNKNOWN)
 options:
@@ -22,7 +22,7 @@ options:
     description: What the unit reads when it starts, as paths or patterns. They need not exist.
     type: list
     elements: path
-    required: true
+    default: []
   command:
     description: What makes a running unit read its files, instead of a restart.
     type: list
@@ -63,9 +63,12 @@ def recorded(record):
         return None
 
 
-def is_stopped(module):
-    output = module.run_command(["systemctl", "show", "--property=ActiveState,ConditionResult,ConditionTimestamp", module.params["name"]])[1]
-    unit = dict(line.split("=", 1) for line in output.splitlines())
+def properties_of(module):
+    command = ["systemctl", "show", "--property=ActiveState,ConditionResult,ConditionTimestamp,UnitFileState", module.params["name"]]
+    return dict(line.split("=", 1) for line in module.run_command(command, check_rc=True)[1].splitlines())
+
+
+def is_stopped(unit):
     # Some units have conditions that keep them from running here, such as those of clocks in containers.
     is_excused = unit["ConditionResult"] == "no" and unit["ConditionTimestamp"] not in ("", "n/a")
     return unit["ActiveState"] != "active" and not is_excused
@@ -84,20 +87,25 @@ def apply(module, stopped):
 def main():
     spec = {
         "name": {"type": "str", "required": True},
-        "files": {"type": "list", "elements": "path", "required": True},
+        "files": {"type": "list", "elements": "path", "default": []},
         "command": {"type": "list", "elements": "str"},
         "pending": {"type": "bool", "default": False},
     }
     module = AnsibleModule(spec, supports_check_mode=True)
-    record, digest, stopped = os.path.join(FOLDER, module.params["name"]), digest_of(module), is_stopped(module)
-    changed = stopped or recorded(record) != digest or (module.check_mode and module.params["pending"])
-    if changed and not module.check_mode:
+    unit, record, digest = properties_of(module), os.path.join(FOLDER, module.params["name"]), digest_of(module)
+    stopped, disabled = is_stopped(unit), unit["UnitFileState"] == "disabled"
+    outdated = bool(module.params["files"]) and recorded(record) != digest
+    if module.check_mode:
+        module.exit_json(changed=stopped or disabled or outdated or module.params["pending"])
+    if disabled:
+        module.run_command(["systemctl", "enable", module.params["name"]], check_rc=True)
+    if stopped or outdated:
         apply(module, stopped)
         os.makedirs(FOLDER, exist_ok=True)
         # If this is cut short, the only harm is another restart.
         with open(record, "w", encoding="ascii") as file:
             file.write(digest)
-    module.exit_json(changed=changed)
+    module.exit_json(changed=stopped or disabled or outdated)
 
 
 if __name__ == "__main__":

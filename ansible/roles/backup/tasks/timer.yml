@@ -10,15 +10,6 @@
       loop: [service, timer]
       register: backup_units_written
 
-    - name: Start at each boot the timer {{ backup_unit }}
-      ansible.builtin.file:
-        src: /etc/systemd/system/{{ backup_unit }}.timer
-        dest: /etc/systemd/system/timers.target.wants/{{ backup_unit }}.timer
-        state: link
-        # In check mode, the unit may be missing.
-        force: true
-        follow: false
-
     - name: Run the timer {{ backup_unit }}
       basalt.cluster.service:
         name: "{{ backup_unit }}.timer"

@@ -31,11 +31,6 @@
       when: item.split('05-basalt-', 1)[1] not in host_wanted_files
       register: host_links_deleted
 
-    - name: Start systemd-networkd at each boot
-      ansible.builtin.systemd:
-        name: systemd-networkd
-        enabled: true
-
     - name: Apply the interfaces
       basalt.cluster.service:
         name: systemd-networkd

@@ -38,12 +38,6 @@
     pending: "{{ member_configured is changed or packages_installed is changed }}"
   throttle: 1
 
-- name: Start the agent at each boot
-  ansible.builtin.systemd:
-    name: basaltd
-    enabled: true
-  when: not (ansible_check_mode and packages_installed is changed)
-
 - name: Create or join the cluster
   ansible.builtin.import_tasks: join.yml
 

@@ -39,12 +39,6 @@
     mode: "0644"
   register: ovn_central_configured
 
-- name: Start them at each boot
-  ansible.builtin.systemd:
-    name: ovn-central
-    enabled: true
-  when: not (ansible_check_mode and packages_installed is changed)
-
 - name: Run the database servers
   basalt.cluster.service:
     name: ovn-central

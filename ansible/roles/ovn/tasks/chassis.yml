@@ -1,4 +1,8 @@
 ---
+- name: Run the switch
+  basalt.cluster.service:
+    name: openvswitch-switch
+
 - name: Read the mark of the chassis
   ansible.builtin.command: ovs-vsctl --timeout=30 --if-exists get Open_vSwitch . external_ids:ovn-cms-options
   register: ovn_mark
@@ -25,15 +29,9 @@
     mode: "0644"
   register: ovn_host_configured
 
-- name: Start it at each boot
-  ansible.builtin.systemd:
-    name: ovn-host
-    enabled: true
-  when: ovn_mark.rc == 0
-
 - name: Run the controller
   basalt.cluster.service:
-    name: ovn-controller
+    name: ovn-host
     files: "{{ ovn_tls_files + ['/etc/default/ovn-host'] }}"
     pending: "{{ ovn_host_configured is changed or ovn_certificates is changed }}"
 
