@@ -29,6 +29,11 @@ options:
     type: str
     choices: [stripe, mirror, raidz1, raidz2, raidz3]
     required: true
+  datasets:
+    description: Datasets to create in the pool, without its name.
+    type: list
+    elements: str
+    default: []
 """
 
 EXAMPLES = r"""
@@ -113,6 +118,7 @@ def main():
         "name": {"type": "str", "required": True},
         "disks": {"type": "list", "elements": "path", "required": True},
         "layout": {"type": "str", "choices": list(FEWEST_DISKS), "required": True},
+        "datasets": {"type": "list", "elements": "str", "default": []},
     }
     module = AnsibleModule(spec, supports_check_mode=True)
     name, layout = module.params["name"], module.params["layout"]
@@ -126,7 +132,12 @@ def main():
         options = ["-o", "ashift=12", "-O", "compression=on", "-m", "none"]
         devices = ([] if layout == "stripe" else [layout]) + module.params["disks"]
         module.run_command([zpool, "create"] + options + [name] + devices, check_rc=True)
-    module.exit_json(changed=not exists)
+    datasets = [name + "/" + dataset for dataset in module.params["datasets"]]
+    missing = [dataset for dataset in datasets if not exists or module.run_command(["zfs", "list", dataset])[0] != 0]
+    if not module.check_mode:
+        for dataset in missing:
+            module.run_command(["zfs", "create", dataset], check_rc=True)
+    module.exit_json(changed=not exists or bool(missing))
 
 
 if __name__ == "__main__":

@@ -46,3 +46,4 @@
     name: "{{ host_zfs_pool }}"
     disks: "{{ host_zfs_disks }}"
     layout: "{{ host_zfs_layout }}"
+    datasets: [basalt]
