@@ -5,6 +5,7 @@ available+=,prometheus,qemu-system-x86,qemu-utils,swtpm,systemd-timesyncd,zfs-fu
 . "$(dirname "$0")/machines.sh"
 
 export ANSIBLE_HOME=$WORK/ansible ANSIBLE_COLLECTIONS_PATH=$WORK/collections ANSIBLE_INVENTORY=$WORK/inventory.yml
+export ANSIBLE_MODULE_COMPRESSION=ZIP_STORED ANSIBLE_DISPLAY_SKIPPED_HOSTS=no
 export ANSIBLE_NOCOLOR=1 ANSIBLE_PIPELINING=1 ANSIBLE_PYTHON_INTERPRETER=/usr/bin/python3 ANSIBLE_TIMEOUT=30 LC_ALL=C.UTF-8
 # The path of the shared connection must be short.
 mount -t tmpfs tmpfs /run
