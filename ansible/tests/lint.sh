@@ -1,4 +1,4 @@
-#!/bin/bash
+#!/usr/bin/env bash
 # Checks the collection with one of Ansible's tools, in a copy: they need it below ansible_collections, and write there.
 #
 #   lint.sh ansible-lint | ansible-test

@@ -85,7 +85,7 @@ servers() {
     on "$1" "ovs-appctl -t /run/ovn/ovn$2_db.ctl cluster/status ${names[$2]}" | sed -n 's/.* at ssl:\([0-9.]*\):.*/\1/p' | sort | xargs
 }
 
-chassis() { on "$1" 'ovn-sbctl --no-leader-only --bare --columns=hostname list Chassis' | sort | xargs; }
+chassis() { on "$1" 'ovn-sbctl --no-leader-only --columns=other_config list Chassis' | sed -n 's/.*basalt-member=\(m.\).*/\1/p' | sort | xargs; }
 
 # whole MACHINE: the cluster and OVN have m1, m2 and m3, and no others.
 whole() {

@@ -1,4 +1,4 @@
-#!/bin/bash
+#!/usr/bin/env bash
 # Runs a small container on a member with the default profile, deletes it, and then deletes the file MARK.
 #
 #   trial.sh MEMBER MARK

@@ -46,13 +46,16 @@
 - name: Make way for them
   basalt.cluster.manual_installation:
 
+- name: Look again whether the agent is that of the package
+  ansible.builtin.import_tasks: agent.yml
+
 # The package restarts the agent, unless that was installed by hand, or the host's policy forbids it.
-- name: Restart the agent if it is not that of the package
-  ansible.builtin.shell: |
-    test "/proc/$(systemctl show --property=MainPID --value basaltd)/exe" -ef /usr/bin/basaltd ||
-      { systemctl daemon-reload && systemctl restart basaltd && echo restarted; }
-  register: upgrade_restart
-  changed_when: upgrade_restart.stdout != ''
+- name: Restart the agent
+  ansible.builtin.systemd:
+    name: basaltd
+    state: restarted
+    daemon_reload: true
+  when: upgrade_agent_is_current.rc != 0
 
 - name: Reboot
   ansible.builtin.reboot:
