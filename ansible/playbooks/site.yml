@@ -27,10 +27,6 @@
         tasks_from: connect
       when: groups.basalt_ovn_central | default([]) | length > 0
 
-    - name: Set up backups
-      ansible.builtin.import_role:
-        name: basalt.cluster.backup
-
 - name: Set up monitoring
   hosts: basalt_monitoring
   any_errors_fatal: true
@@ -38,3 +34,10 @@
     basalt_first: "{{ hostvars[groups.basalt[0]].basalt_first }}"
   roles:
     - basalt.cluster.monitoring
+
+- name: Set up backups
+  hosts: basalt
+  gather_facts: false
+  any_errors_fatal: true
+  roles:
+    - basalt.cluster.backup

@@ -102,10 +102,11 @@ on m1 'mkdir /srv/nas'
 eventually eval '[[ $(members m2) = m1:Offline* ]]'
 has "$(refused site)" 'm1 is new, but the cluster has a member m1'
 has "$(refused replace-member -e member=m1)" 'Only m1 has: instance c1'
-play replace-member -e member=m1 -e forget_data=true
+has "$(refused replace-member -e member=m1 -e forget_data=true)" 'the folder of the target nas is gone.*instances/c2'
+on m2 'basalt -q config unset c2 backups.target'
+play replace-member -e member=m1
 whole m1
 on m1 'basalt exec c2 -- true'
-settled replace-member -e member=m1
 
 step "remove-member moves the instances away"
 predicted remove-member -e member=m2
