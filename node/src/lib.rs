@@ -32,6 +32,7 @@ pub mod diagnose;
 pub mod fact;
 pub mod guest;
 mod https;
+pub mod inherited;
 pub mod lease;
 pub mod log;
 pub mod metrics;

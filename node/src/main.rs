@@ -59,6 +59,8 @@ fn start() -> anyhow::Result<()> {
         println!("{}", done?);
         return Ok(());
     }
+    // Not earlier: the flags above may name such a file, as in `--config <(...)`.
+    basalt_node::inherited::close().context("cannot list the open files in /proc")?;
     let _log = basalt_node::log::start(&config.log);
     rustls::crypto::ring::default_provider()
         .install_default()

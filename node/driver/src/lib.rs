@@ -25,6 +25,7 @@ pub mod guest;
 pub mod host;
 pub mod migrate;
 pub mod stateful;
+pub mod terminal;
 pub mod testing;
 
 pub use basalt_model::device::MountOptions;

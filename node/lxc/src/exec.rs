@@ -19,7 +19,6 @@ use async_trait::async_trait;
 use basalt_driver::{Error, ExecRequest, GuestAccess, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
 use basalt_runtime::{Invocation, Task, spawn};
-use nix::pty::{OpenptyResult, Winsize, openpty};
 use nix::sys::termios::{OutputFlags, SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use rustix::process::Signal;
 use tokio::sync::watch;
@@ -350,13 +349,10 @@ impl Drop for LxcProcess {
 /// Our ends, and the standard streams of the process.
 fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
     if let Some((columns, rows)) = terminal {
-        let size = Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 };
-        let OpenptyResult { master, slave } = openpty(&size, None)?;
+        let (master, slave) = basalt_driver::terminal::open(columns, rows)?;
         let mut raw = tcgetattr(&slave)?;
         cfmakeraw(&mut raw);
         tcsetattr(&slave, SetArg::TCSANOW, &raw)?;
-        close_on_exec(&master)?;
-        close_on_exec(&slave)?;
         let stdio = [slave.try_clone()?, slave.try_clone()?, slave];
         return Ok((GuestIo::Terminal(master), stdio));
     }
@@ -365,11 +361,4 @@ fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, [OwnedFd; 3])> {
     let (our_stderr, stderr) = io::pipe()?;
     let io = GuestIo::Pipes { stdin: our_stdin.into(), stdout: our_stdout.into(), stderr: our_stderr.into() };
     Ok((io, [stdin.into(), stdout.into(), stderr.into()]))
-}
-
-/// Children of other threads must not inherit the descriptor. A child created between the call that opened it and this
-/// one may: then the end of the terminal is seen a little late.
-fn close_on_exec(fd: &OwnedFd) -> io::Result<()> {
-    use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-    Ok(fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).map(drop)?)
 }

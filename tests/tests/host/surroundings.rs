@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
-use basalt_tests::{census, facility, host, require, wait};
+use basalt_tests::{census, facility, host, require, testbed, wait};
 use serde_json::{Value, json};
 
 use super::{TIMEOUT, cluster, exec, launch, runs};
@@ -37,6 +37,24 @@ fn a_container_sees_its_own_memory_and_cpus() {
     api.act("c1", "stop", true).unwrap();
     lxcfs.kill().unwrap();
     lxcfs.wait().unwrap();
+}
+
+#[test]
+fn a_command_gets_no_file_that_the_agent_has_inherited() {
+    require!(facility::containers());
+    let bed = cluster(1, "dir");
+    let node = &bed.nodes[0];
+    let folder = bed.dir().join("wrapper");
+    std::fs::create_dir(&folder).unwrap();
+    let script = format!("#!/bin/sh\nexec 7<\"$0\"\nexec {} \"$@\"\n", testbed::basaltd().display());
+    std::fs::write(folder.join("basaltd"), script).unwrap();
+    std::fs::set_permissions(folder.join("basaltd"), PermissionsExt::from_mode(0o755)).unwrap();
+    std::os::unix::fs::symlink(testbed::basalt(), folder.join("basalt")).unwrap();
+    node.install(&folder);
+    node.restart().unwrap();
+    launch(&node.api(), "c1", None, &Value::Null);
+    let open = exec(node, "c1", "ls /proc/$$/fd; true");
+    assert_eq!(open.split_whitespace().collect::<Vec<_>>(), ["0", "1", "2"]);
 }
 
 /// Directory services number their users from far above 65535, and a container in a container needs a range of its own.

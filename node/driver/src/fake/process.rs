@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_model::InstanceId;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::pty::{OpenptyResult, Winsize, openpty};
 use tokio::sync::watch;
 
 use crate::{Error, ExecRequest, GuestIo, GuestProcess};
@@ -75,8 +74,7 @@ struct Ends {
 
 fn open(terminal: Option<(u16, u16)>) -> io::Result<(GuestIo, Ends)> {
     if let Some((columns, rows)) = terminal {
-        let size = Winsize { ws_col: columns, ws_row: rows, ws_xpixel: 0, ws_ypixel: 0 };
-        let OpenptyResult { master, slave } = openpty(&size, None)?;
+        let (master, slave) = crate::terminal::open(columns, rows)?;
         let ends = Ends { stdin: slave.try_clone()?.into(), stdout: slave.try_clone()?.into(), stderr: slave.into() };
         return Ok((GuestIo::Terminal(master), ends));
     }

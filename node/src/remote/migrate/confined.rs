@@ -10,9 +10,8 @@
 
 use std::convert::Infallible;
 use std::ffi::CString;
-use std::fs::{DirEntry, File};
+use std::fs::File;
 use std::io;
-use std::os::fd::RawFd;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, Streaming};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
-use nix::unistd::{chdir, close, dup2_stdin, dup2_stdout, execvp, pivot_root};
+use nix::unistd::{chdir, dup2_stdin, dup2_stdout, execvp, pivot_root};
 use serde::{Deserialize, Serialize};
 
 /// First argument of the program that makes it run rsync.
@@ -89,7 +88,8 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
     };
     let job: Job = serde_json::from_str(job)?;
-    close_inherited()?;
+    // rsync must not have them, and they may have the numbers that `files::CONNECT` needs.
+    crate::inherited::close()?;
     if job.sends {
         give_connection()?;
     }
@@ -101,18 +101,6 @@ pub fn run(arguments: &[String]) -> io::Result<Infallible> {
         nix::errno::Errno::ENOENT => io::Error::other("rsync is not installed on this member"),
         other => other.into(),
     })
-}
-
-/// Closes the files that the agent itself was started with, as by a shell: rsync must not have them, and they may have the
-/// numbers that [`files::CONNECT`] needs.
-fn close_inherited() -> io::Result<()> {
-    let number = |file: io::Result<DirEntry>| Ok(file?.file_name().to_string_lossy().parse::<RawFd>().ok());
-    let open = std::fs::read_dir("/proc/self/fd")?.map(number).collect::<io::Result<Vec<_>>>()?;
-    for file in open.into_iter().flatten().filter(|file| *file > 2) {
-        // The list names itself, too, and that is closed already.
-        let _ = close(file);
-    }
-    Ok(())
 }
 
 /// Leaves the connection open where [`files::CONNECT`] looks for it. What rsync itself says must not get into it.
