@@ -164,6 +164,22 @@ impl Identity {
         self.seen.access == Trust::Full
     }
 
+    /// Whether the caller's rights come from a certificate, which may be withdrawn without this member knowing yet.
+    pub(crate) fn is_revocable(&self) -> bool {
+        self.seen.protocol == TLS && self.seen.access != Trust::Untrusted
+    }
+
+    /// Checks that a newer state still grants the rights that the caller was admitted with.
+    ///
+    /// # Errors
+    /// The certificate was removed or restricted.
+    pub(crate) fn check_again(&self, newer: &StateView) -> Result<(), Error> {
+        match self.is_revocable() && !self.seen.granted(newer).includes(&self.seen.access) {
+            true => Err(Error::NotTrusted),
+            false => Ok(()),
+        }
+    }
+
     /// Whether the caller may see a project.
     pub(crate) fn sees(&self, project: &ProjectName) -> bool {
         match &self.seen.access {

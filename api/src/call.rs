@@ -22,6 +22,9 @@ use crate::route::{Access, Consistency, Feature, Rules};
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 /// Time that a member without a vote waits for the leader, before it answers from its own copy.
 const CATCH_UP: Duration = Duration::from_millis(250);
+/// Time that a member with an old state waits for a newer list of certificates, before it lets a caller act in a guest.
+/// Enough to catch up after a restart.
+const TRUST_CHECK: Duration = Duration::from_secs(2);
 
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
@@ -49,7 +52,7 @@ impl FromRequestParts<Arc<Api>> for Call {
         let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|e| Error::invalid("query", e.body_text()))?;
-        let view = view_for(api, parts, rules.consistency).await?;
+        let view = view_for(api, parts, &who, rules.consistency).await?;
         let query = pairs.0.into_iter().filter(|(name, value)| !dialect::means_no_member(&view, name, value)).collect();
         let mut call = Call {
             api: api.clone(),
@@ -73,29 +76,35 @@ impl FromRequestParts<Arc<Api>> for Call {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmed;
 
-/// Returns the state to answer from.
-async fn view_for(api: &Api, parts: &Parts, consistency: Consistency) -> Result<StateView, Error> {
+/// Returns the state to answer from. The caller was admitted by this member's copy, and is checked again in a newer one.
+async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consistency) -> Result<StateView, Error> {
     let local = api.view();
     let enough = match consistency {
         Consistency::Local => true,
-        Consistency::Optimistic => parts.extensions.get::<Confirmed>().is_none(),
+        // The generation in the command protects the object, but does not tell whether the caller is still trusted.
+        Consistency::Optimistic => parts.extensions.get::<Confirmed>().is_none() && !who.is_revocable(),
         Consistency::Confirmed | Consistency::Merged | Consistency::InTurn(_) => false,
     };
-    match local.initialised() {
-        false => Ok(fresh::state(&local)),
-        true if enough => Ok(caught_up(api).await.unwrap_or(local)),
-        true => confirmed(api).await,
-    }
+    let newer = match local.initialised() {
+        false => return Ok(fresh::state(&local)),
+        true if enough => caught_up(api, who, &parts.method).await,
+        true => Some(confirmed(api).await?),
+    };
+    let Some(newer) = newer else { return Ok(local) };
+    who.check_again(&newer)?;
+    Ok(newer)
 }
 
-/// On a member without a vote, returns the state with what the leader is holding back for its next batch: a client may
-/// just have changed it through another member.
-async fn caught_up(api: &Api) -> Option<StateView> {
+/// Returns the confirmed state for a request that works without it, if that is worth a short wait and arrives in time.
+async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateView> {
     let standing = api.tasks.cluster.standing();
-    if standing.stale || !standing.learners.contains(&standing.me) {
-        return None;
-    }
-    tokio::time::timeout(CATCH_UP, api.tasks.cluster.linearizable()).await.ok()?.ok()
+    let limit = match standing.stale {
+        true if who.is_revocable() && !method.is_safe() => TRUST_CHECK,
+        // The leader holds changes back for its next batch, and a client may just have made one through another member.
+        false if standing.learners.contains(&standing.me) => CATCH_UP,
+        true | false => return None,
+    };
+    tokio::time::timeout(limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
 }
 
 /// Returns the state as confirmed by a quorum.
