@@ -21,6 +21,7 @@ use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 use crate::agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_at_home, stop_guests};
 use crate::config::Config;
 use crate::lease::guard;
+use crate::peer::heartbeat::unheard;
 use build::{Built, build, raft_options};
 
 /// How long running steps and requests may take to finish after shutdown was requested.
@@ -42,6 +43,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let (cluster, drivers) = (services.cluster.clone(), services.drivers.clone());
     let listeners = listen::open(&config, &api, &raft, &services).await?;
     guest_api::answer(&api, &services);
+    hand_over_when_unheard(&raft, &services);
     member::when_identified(services, identity, listeners.cluster_tls.clone());
     stop_when_removed(&raft, &supervisor);
 
@@ -163,6 +165,14 @@ pub fn restore_state(config: &Config, file: &Path) -> anyhow::Result<String> {
     crate::state::restore(&config.state_dir, &raft_options(config), file)
 }
 
+fn hand_over_when_unheard(raft: &Arc<RaftCluster>, services: &member::Services) {
+    let watching = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
+    let stopping = services.supervisor.shutdown().token();
+    services.supervisor.spawn("unheard leader", OnExit::Fatal, async move {
+        stopping.run_until_cancelled(watching).await;
+    });
+}
+
 /// Stops the node when it is removed from its cluster, as it has nothing left to serve. Its guests keep running.
 fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
     let mut removed = raft.removed();
@@ -174,7 +184,7 @@ fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
                 if outcome.is_ok() {
                     tracing::error!(
                         "this member was removed from its cluster: basaltd exits, remaining guests keep running. To \
-                         reuse the machine again, empty the state folder and run `basalt init` or `basalt cluster join`"
+                         use the machine again, empty the state folder and run `basalt init` or `basalt cluster join`"
                     );
                     shutdown.cancel();
                 }

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
-use basalt_model::StateView;
 use basalt_model::member::voting::{Change, Group, plan};
+use basalt_model::member::{Health, Member};
+use basalt_model::{ClusterState, StateView};
 use openraft::ChangeMembers;
 use openraft::impls::BasicNode;
 use tokio::sync::MutexGuard;
@@ -22,7 +23,7 @@ const LIMIT: Duration = Duration::from_secs(5);
 pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let removing = core.removing.lock().await;
     let Some(group) = group(core, &removing) else { return };
-    let Some(change) = plan(view, &group, core.identity.node_id.0, |id| core.caught_up(id)) else { return };
+    let Some(change) = next_change(view, &group, core.identity.node_id.0, |id| core.caught_up(id)) else { return };
     if let Change::SetVoters(voters) = &change
         && !core.quorum_answers(voters).await
     {
@@ -35,6 +36,31 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
         Ok(Err(error)) => warn!(?change, error, "cannot change the group"),
         Err(_) => warn!(?change, "no quorum agreed to change the group within {LIMIT:?}"),
     }
+}
+
+/// Plans the next change, which never leaves fewer voters because of offline ones that still take entries. If their
+/// heartbeats do not arrive, the fault may be the leader's own, and it must not become the only voter.
+fn next_change(state: &ClusterState, group: &Group, me: u64, caught_up: impl Fn(u64) -> bool) -> Option<Change> {
+    // The default failure domain is stored with its name or without.
+    let unnamed = |member: &Member| member.failure_domain.is_empty();
+    let state = with_members(state, unnamed, |member| member.failure_domain = "default".into());
+    match plan(&state, group, me, &caught_up) {
+        Some(Change::SetVoters(voters)) if voters.len() < group.voters.len() => {
+            let answers = |member: &Member| group.voters.contains(&member.id.0) && caught_up(member.id.0);
+            plan(&with_members(&state, answers, |member| member.health = Health::Online), group, me, &caught_up)
+        }
+        change => change,
+    }
+}
+
+/// A copy of the state in which some members are changed.
+fn with_members(state: &ClusterState, which: impl Fn(&Member) -> bool, change: impl Fn(&mut Member)) -> ClusterState {
+    let mut copy = state.clone();
+    for mut member in state.members.values().filter(|member| which(member)).cloned() {
+        change(&mut member);
+        copy.members.insert(member.id, member);
+    }
+    copy
 }
 
 /// Has others take over the vote of a member that is to be removed, one step per call. Returns a guard once the member

@@ -78,6 +78,11 @@ impl Heartbeats {
         self.lock().beats.contains_key(&node)
     }
 
+    /// Whether a heartbeat of the member has arrived after `time`.
+    pub fn heard_since(&self, node: NodeId, time: Instant) -> bool {
+        self.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
+    }
+
     /// How long this member has led; `None` while it does not.
     pub fn leading_for(&self) -> Option<Duration> {
         self.lock().leading_since.map(|since| since.elapsed())

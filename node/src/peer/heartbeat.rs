@@ -2,6 +2,7 @@
 //! calls it back. Neither is written to the Raft log. The answer has the member's lease on its guests.
 
 mod callback;
+pub mod unheard;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

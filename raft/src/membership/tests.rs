@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use basalt_model::member::{Health, Member, Role};
-use basalt_model::{ClusterState, NodeId, Timestamp, testing};
+use basalt_model::member::Role;
+use basalt_model::{NodeId, Timestamp, testing};
 
 use super::*;
 
@@ -81,6 +81,20 @@ fn a_lost_voter_is_replaced_only_by_a_healthy_member_that_has_caught_up() {
     assert_eq!(next(&state(&none_left), &group(&[1, 2, 3], &[4])), None, "a silent learner cannot take over");
     let young = [(1, "a", false), (2, "b", true), (3, "c", false)];
     assert_eq!(next(&state(&young), &group(&[1], &[2, 3])), None, "two voters would be worse than one");
+}
+
+#[test]
+fn voters_that_take_entries_keep_their_votes_while_they_are_offline() {
+    let (unheard, all) = (state(&[(1, "a", false), (2, "b", true), (3, "c", true)]), group(&[1, 2, 3], &[]));
+    assert_eq!(next_change(&unheard, &all, 1, |_| true), None);
+    let removal = Group { removing: [3].into(), ..all };
+    assert_eq!(next_change(&unheard, &removal, 1, |_| true), set(&[1]), "two members have one voter");
+}
+
+#[test]
+fn the_default_failure_domain_is_one_with_and_without_its_name() {
+    let state = state(&[(1, "default", false), (2, "default", false), (3, "default", false), (4, "", false)]);
+    assert_eq!(next_change(&state, &group(&[1, 2, 3], &[4]), 1, |_| true), None);
 }
 
 fn as_clients(mut state: ClusterState, ids: &[u64]) -> ClusterState {

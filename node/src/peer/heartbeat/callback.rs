@@ -41,7 +41,7 @@ async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClien
     heartbeats.called(member.id, Port::Api, api);
 }
 
-async fn cluster_port_answers(member: &Member, peers: &PeerClient) -> bool {
+pub(super) async fn cluster_port_answers(member: &Member, peers: &PeerClient) -> bool {
     // Any answer will do: this route only takes heartbeats.
     match timeout(PERIOD, peers.get(member.id, crate::peer::HEARTBEAT)).await {
         Ok(Ok(_)) => true,

@@ -1,0 +1,65 @@
+//! A leader that the others cannot call hands its leadership over.
+//!
+//! Entries travel on connections that the leader opens. So if its cluster port is closed, no voter misses it, and none
+//! stands for election; but their writes and heartbeats do not arrive, and their leases would end.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basalt_model::{Cluster, NodeId};
+use basalt_raft::RaftCluster;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::callback::cluster_port_answers;
+use crate::controller::health::Heartbeats;
+use crate::peer::client::PeerClient;
+
+/// Time between two looks. If one takes twice as long, this member was not running, and the silence proves nothing.
+const STEP: Duration = Duration::from_millis(500);
+/// Looks without a heartbeat before the voters are called, and again after one has answered. Each time, two are due.
+const STEPS: usize = 4;
+
+/// Runs until it is dropped.
+pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
+    loop {
+        // A voter that was frozen or busy sends its heartbeat when it answers, and so within the second silence.
+        if hears_no_voter(&*raft, &heartbeats).await
+            && a_voter_answers(&*raft, &peers).await
+            && hears_no_voter(&*raft, &heartbeats).await
+        {
+            tracing::warn!("no voter reaches the cluster port of this leader: handing over; look for a firewall here");
+            raft.leave_leadership().await;
+        }
+    }
+}
+
+/// Whether this member goes on leading for [`STEPS`] without a heartbeat of another voter.
+async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool {
+    let since = Instant::now();
+    for _ in 0..STEPS {
+        let asleep = Instant::now();
+        sleep(STEP).await;
+        let voters = followers(cluster);
+        if asleep.elapsed() > STEP * 2
+            || voters.is_empty()
+            || voters.iter().any(|id| heartbeats.heard_since(*id, since))
+        {
+            return false;
+        }
+    }
+    true
+}
+
+async fn a_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
+    let (view, voters) = (cluster.view(), followers(cluster));
+    let calls = voters.iter().filter_map(|id| view.members.get(id)).map(|member| cluster_port_answers(member, peers));
+    join_all(calls).await.contains(&true)
+}
+
+/// The other voters if this member leads a majority; none otherwise.
+fn followers(cluster: &dyn Cluster) -> Vec<NodeId> {
+    let standing = cluster.standing();
+    let leads = standing.leader == Some(standing.me) && !standing.stale;
+    standing.voters.into_iter().filter(|id| leads && *id != standing.me).collect()
+}
