@@ -112,7 +112,9 @@ impl<'a> Board<'a> {
         let mut names: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.view.members.values() {
             let next = names.len();
-            let domain = *names.entry(member.failure_domain.as_str()).or_insert(next);
+            // The default failure domain is stored with its name or without.
+            let name = if member.failure_domain.is_empty() { "default" } else { member.failure_domain.as_str() };
+            let domain = *names.entry(name).or_insert(next);
             if domain == self.domains.len() {
                 self.domains.push(Domain::default());
             }
