@@ -104,6 +104,9 @@ async fn finish(State(api): State<Arc<Api>>, request: Request, next: Next) -> Re
     let origin = request.extensions().get::<Origin>();
     let gzip = gzip::wanted(origin, request.headers());
     let member_asks = matches!(origin, Some(Origin::Cluster { .. })) && request.headers().contains_key(APPLIED);
+    // Before the handler takes its view: the member may catch up while it answers from the old one.
+    let reads = matches!(method, Method::GET | Method::HEAD);
+    let stale = reads && api.view().initialised() && api.tasks.cluster.standing().stale;
     let mut response = next.run(request).await;
     if gzip {
         response = gzip::encoded(response).await;
@@ -114,8 +117,7 @@ async fn finish(State(api): State<Arc<Api>>, request: Request, next: Next) -> Re
     if member_asks {
         headers.insert(APPLIED, HeaderValue::from(api.view().version.0));
     }
-    let reads = matches!(method, Method::GET | Method::HEAD);
-    if reads && api.view().initialised() && api.tasks.cluster.standing().stale {
+    if stale {
         headers.insert("x-basalt-stale", HeaderValue::from_static("true"));
         headers.insert(
             WARNING,

@@ -13,10 +13,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use basalt_model::{NodeId, StateView};
+use basalt_model::{NodeId, StateView, Version};
 use openraft::Config;
 use openraft::ReadPolicy;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
+use openraft::errors::{ForwardReason, LinearizableReadError, RaftError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -75,6 +76,8 @@ pub(crate) struct Core {
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
+    /// What was committed when this follower began to hear a leader, after its start or a silence; `None` until one tells.
+    missed: Mutex<Option<Version>>,
 }
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,6 +122,7 @@ impl Core {
             published: published.clone(),
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
+            missed: Mutex::default(),
         }))
     }
 
@@ -137,6 +141,21 @@ impl Core {
     /// Records contact with a leader.
     pub(crate) fn record_leader_contact(&self) {
         *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Records what a leader has committed. Call it before [`Core::record_leader_contact`].
+    pub(crate) fn record_committed(&self, committed: Option<Version>) {
+        let was_silent = self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max);
+        let mut missed = self.missed.lock().unwrap_or_else(PoisonError::into_inner);
+        if was_silent || missed.is_none() {
+            *missed = committed;
+        }
+    }
+
+    /// Whether this follower still lacks changes from the time in which it heard no leader. Heartbeats arrive before them.
+    fn is_catching_up(&self) -> bool {
+        let missed = *self.missed.lock().unwrap_or_else(PoisonError::into_inner);
+        missed.is_none_or(|missed| *self.published.state.applied.borrow() < missed)
     }
 
     /// When a leader was last heard.
@@ -231,7 +250,12 @@ impl Core {
         let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         match tokio::time::timeout(READ_TIMEOUT, asked).await {
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            Ok(Err(error)) => Err(error.to_string()),
+            // The engine's own texts list its data structures.
+            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
+                Err("the leader does not reach a majority of the voters".into())
+            }
+            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
             Err(_) => Err(format!("no quorum answered within {READ_TIMEOUT:?}")),
         }
     }
@@ -243,6 +267,16 @@ impl Core {
         };
         ReadIndexReply { outcome: Some(outcome) }
     }
+}
+
+/// Says why a member that was taken for the leader has refused a request.
+pub(crate) fn not_leading(reason: ForwardReason) -> String {
+    let why = match reason {
+        ForwardReason::NotLeader => "the leader has changed",
+        ForwardReason::LeadershipTransfer => "the leader is handing over to another member",
+        ForwardReason::LeaseExpired => "the leader does not reach a majority of the voters",
+    };
+    why.into()
 }
 
 fn config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Error> {

@@ -241,6 +241,7 @@ impl RaftCluster {
         }
         self.running.send_replace(None);
         self.published.leadership.send_replace(Leadership::default());
+        self.metrics.is_leader.set(0);
     }
 }
 

@@ -42,7 +42,7 @@ impl Metrics {
         Ok(Metrics {
             term: gauge("basalt_raft_term", "Term of the group, as this member knows it.")?,
             leader: gauge("basalt_raft_leader", "Node id of the leader; 0 when none is known.")?,
-            is_leader: gauge("basalt_raft_is_leader", "1 when this member leads.")?,
+            is_leader: gauge("basalt_raft_is_leader", "1 when this member leads, and a majority answers it.")?,
             applied_index: gauge("basalt_raft_applied_index", "Index of the last entry that was applied here.")?,
             last_log_index: gauge("basalt_raft_last_log_index", "Index of the last entry in this member's log.")?,
             log_entries: gauge("basalt_raft_log_entries", "Entries in this member's log that are not purged.")?,

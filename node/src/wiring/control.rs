@@ -2,6 +2,7 @@
 //! recover`.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::routing::{get, put};
@@ -15,11 +16,15 @@ use super::member::Services;
 use crate::adapter::telemetry::NodeTelemetry;
 use crate::recover::serve;
 
+/// How long after its start a member is not ready for its old state alone. Without a majority it would never be.
+const CATCH_UP: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Clone)]
 struct Control {
     cluster: Arc<dyn Cluster>,
     telemetry: Arc<NodeTelemetry>,
     shutdown: Shutdown,
+    started: Instant,
 }
 
 type Answer = (StatusCode, Json<Envelope<()>>);
@@ -29,6 +34,7 @@ pub(super) fn routes(services: &Services) -> Router {
         cluster: services.cluster.clone(),
         telemetry: services.telemetry.clone(),
         shutdown: services.supervisor.shutdown().clone(),
+        started: Instant::now(),
     };
     Router::new()
         .route("/internal/ready", get(ready))
@@ -37,10 +43,12 @@ pub(super) fn routes(services: &Services) -> Router {
         .merge(serve::local_routes(services.recovery.clone()))
 }
 
-/// Succeeds once this node manages its guests. A node without a cluster is ready at once: it waits for `basalt init`.
+/// Succeeds once this node manages its guests and has caught up. A node without a cluster is ready at once: it
+/// waits for `basalt init`.
 async fn ready(State(control): State<Control>) -> Answer {
-    let fresh = control.cluster.standing().me == NodeId::default();
-    match fresh || control.telemetry.agent.get().is_some() {
+    let standing = control.cluster.standing();
+    let catches_up = standing.stale && control.started.elapsed() < CATCH_UP;
+    match standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !catches_up {
         true => (StatusCode::OK, Json(Envelope::sync(None))),
         false => {
             let why = "this member has not received the state of its cluster yet".to_owned();

@@ -83,7 +83,7 @@ impl Core {
         });
         if changed {
             self.metrics.leader.set(number(seen.current_leader.unwrap_or(0)));
-            self.metrics.is_leader.set(i64::from(leads));
+            self.metrics.is_leader.set(i64::from(now.mine));
         }
         self.metrics.term.set(number(seen.current_term));
         self.metrics.last_log_index.set(number(seen.last_log_index.unwrap_or(0)));
@@ -128,7 +128,7 @@ impl Core {
             voters: voters.into_iter().map(NodeId).collect(),
             learners: learners.into_iter().map(NodeId).collect(),
             last_contact,
-            stale: seen.current_leader.is_none() || silent,
+            stale: seen.current_leader.is_none() || silent || !seen.state.is_leader() && self.is_catching_up(),
             last_log: seen.last_log_index.unwrap_or(0),
             applied,
         }

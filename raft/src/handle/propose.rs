@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::RaftCluster;
-use crate::core::{Core, Refusal};
+use crate::core::{Core, Refusal, not_leading};
 use crate::store::log::MAX_COMMAND;
 use crate::transport::Purpose;
 use crate::transport::proto::{
@@ -111,7 +111,7 @@ impl RaftCluster {
                 Outcome(None) => Attempt::Unknown("the engine answered for another kind of entry".into()),
             },
             Err(RaftError::APIError(error)) => match error {
-                ClientWriteError::ForwardToLeader(to) => Attempt::NotExecuted(format!("{:?}: {to}", to.reason)),
+                ClientWriteError::ForwardToLeader(to) => Attempt::NotExecuted(not_leading(to.reason)),
                 ClientWriteError::LogEntryDiscarded(_) => Attempt::Unknown("the leader changed meanwhile".into()),
                 ClientWriteError::ChangeMembershipError(e) => Attempt::NotExecuted(e.to_string()),
                 ClientWriteError::PreconditionFailed(e) => Attempt::NotExecuted(e.to_string()),
