@@ -15,6 +15,8 @@ mod outbox;
 mod pipeline;
 pub(crate) mod removed;
 
+use std::time::Duration;
+
 use basalt_model::Fingerprint;
 
 /// The verified certificate of a connection's peer. The listener puts it into each request's extensions; requests
@@ -46,3 +48,10 @@ pub(crate) const WINDOW: usize = 64;
 pub(crate) const MAX_MESSAGE: usize = 80 << 20;
 /// A message takes no more entries once it has this many, or [`crate::types::MAX_BYTES`].
 pub(crate) const MAX_ENTRIES: u64 = 64;
+
+/// Time that a deadline allows for sending so many bytes. A message that misses its deadline is sent again from its
+/// beginning, so a member behind a slower link would never catch up.
+fn time_to_send(bytes: u64) -> Duration {
+    const BYTES_PER_SECOND: u64 = 64 << 10;
+    Duration::from_millis(bytes.saturating_mul(1000) / BYTES_PER_SECOND)
+}

@@ -21,7 +21,7 @@ use super::link::Link;
 use super::pipeline::Pipeline;
 use super::proto::raft_client::RaftClient;
 use super::proto::{Reply, SnapshotChunk, SnapshotHead, snapshot_chunk::Part};
-use super::{Progress, Purpose};
+use super::{Progress, Purpose, time_to_send};
 use crate::store::{Snapshot, SnapshotFile};
 use crate::types::{
     AppendRequest, AppendResponse, RpcError, SnapshotResponse, TransferRequest, TransferResponse, TypeConfig, Vote,
@@ -142,12 +142,14 @@ fn unreachable(status: &Status) -> Unreachable<TypeConfig> {
 macro_rules! unary {
     ($peer:expr, $limit:expr, $purpose:expr, $method:ident, $rpc:expr) => {{
         let peer: &PeerNetwork = $peer;
+        let body = encode(&$rpc);
+        let limit = $limit + time_to_send(body.as_ref().map_or(0, |body| body.len() as u64));
         let call = async {
-            let message = peer.dialer.message(peer.target, encode(&$rpc)?);
+            let message = peer.dialer.message(peer.target, body?);
             let reply: Reply = peer.client($purpose)?.$method(message).await?.into_inner();
             decode(&reply.body)
         };
-        peer.within($limit, $purpose, call).await.map_err(RPCError::Unreachable)
+        peer.within(limit, $purpose, call).await.map_err(RPCError::Unreachable)
     }};
 }
 
@@ -188,6 +190,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
         let peer = &*self;
+        let limit = SNAPSHOT.max(option.soft_ttl()) + time_to_send(snapshot.snapshot.length);
         let call = async {
             let head = SnapshotHead {
                 from: peer.dialer.me.0,
@@ -202,7 +205,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         // Either arm may be dropped: the receiver discards an incomplete snapshot.
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = peer.within(SNAPSHOT.max(option.soft_ttl()), Purpose::Snapshot, call) => sent.map_err(StreamingError::Unreachable),
+            sent = peer.within(limit, Purpose::Snapshot, call) => sent.map_err(StreamingError::Unreachable),
         }
     }
 }

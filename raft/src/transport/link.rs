@@ -11,9 +11,9 @@ use tonic::{Code, Status};
 use super::convert::decode;
 use super::frames::Frames;
 use super::proto::{FrameReply, Message, frame_reply::Outcome};
-use super::{Progress, removed};
+use super::{Progress, removed, time_to_send};
 
-/// Time limit for the next answer while one is due: entries may be many, and the member's disk slow.
+/// Time limit for the next answer while one is due, besides the time to send its message: the member's disk may be slow.
 const REPLY: Duration = Duration::from_secs(2);
 /// How long a member without frames is called by gRPC before it is asked again: it may have been upgraded.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
@@ -81,22 +81,28 @@ impl Connection {
     /// Queues a message; it is written while [`Connection::reply`] waits.
     pub(super) fn send(&mut self, message: &Message) -> Result<(), Status> {
         self.frames.queue(message)?;
-        if self.unanswered.is_empty() {
-            self.deadline = Instant::now() + REPLY;
-        }
         self.unanswered.push_back(message.body.len());
+        if self.unanswered.len() == 1 {
+            self.deadline = Instant::now() + self.limit();
+        }
         Ok(())
+    }
+
+    /// Time limit for the answer to the oldest message.
+    fn limit(&self) -> Duration {
+        REPLY + time_to_send(self.unanswered.front().map_or(0, |size| *size as u64))
     }
 
     /// Waits for the answer to the oldest message or, without one, until the connection breaks. Cancel-safe.
     pub(super) async fn reply(&mut self) -> Result<Progress, Status> {
-        let late = |_| Err(Status::deadline_exceeded(format!("no reply within {REPLY:?}")));
+        let limit = self.limit();
+        let late = |_| Err(Status::deadline_exceeded(format!("no reply within {limit:.0?}")));
         let reply = match self.unanswered.is_empty() {
             true => self.frames.receive().await,
             false => timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(late),
         };
         self.unanswered.pop_front();
-        self.deadline = Instant::now() + REPLY;
+        self.deadline = Instant::now() + self.limit();
         let progress = reply.and_then(progress);
         self.usable &= matches!(progress, Ok(Ok(_)));
         progress
