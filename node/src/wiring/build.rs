@@ -181,7 +181,8 @@ fn membership(
         facts,
         abilities: abilities.clone(),
         identity_dir: config.state_dir.join("identity"),
-        cluster_port: config.cluster_listen.port(),
+        listen: config.listen,
+        cluster_listen: config.cluster_listen,
         busy: tokio::sync::Mutex::default(),
         identified,
     };
