@@ -159,11 +159,24 @@ fn all(client: Client, program: &'static Program) {
     }
     rows.done();
     let own = connect(Client::Basalt, &pair.bed, &pair.other);
+    lists_and_exports(&pair, &own);
     let mut rows = Rows::on(Client::Basalt, &pair.bed);
     for mode in MODES {
         rows.row(&format!("copy: from and to another server ({mode})"), || with_own(&pair, &own, mode));
     }
     rows.done();
+}
+
+/// Our client reads what the other server has, also in a project.
+fn lists_and_exports(pair: &Pair, own: &Cli) {
+    let features = ["-c", "features.images=false", "-c", "features.profiles=false"];
+    pair.cli.run(&[&["project", "create", "other:lab"], &features[..]].concat());
+    pair.cli.run(&["init", "--empty", "other:listed", "--project", "lab"]);
+    assert!(own.run(&["list", "other:", "--project", "lab"]).contains("listed"));
+    own.run(&["network", "list", "other:"]);
+    let file = own.home().join("listed.tar.gz");
+    own.run(&["export", "other:listed", file.to_str().unwrap(), "--project", "lab"]);
+    assert!(file.exists());
 }
 
 /// Moves a container and a volume away and back with our client.

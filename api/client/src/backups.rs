@@ -29,9 +29,9 @@ impl Client {
     ///
     /// # Errors
     /// The operation has made none.
-    pub fn backup_name(made: &Operation) -> Result<&str> {
+    pub fn backup_name(made: &Operation) -> Result<String> {
         let urls = made.resources.as_ref().and_then(|resources| resources.get("backups"));
-        let name = urls.and_then(|urls| urls.first()?.rsplit('/').next());
+        let name = urls.and_then(|urls| urls.first()).map(|url| Path::last_name(url));
         name.ok_or_else(|| Error::protocol(made.description.clone(), "the new backup has no name"))
     }
 

@@ -3,6 +3,7 @@
 use http::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::error::{Error, Result};
@@ -48,9 +49,27 @@ impl Reply {
         Ok(Self { operation: envelope.operation, etag, doing, metadata })
     }
 
-    /// The metadata as `T`.
+    /// The metadata as `T`. LXD and Incus write an empty list or map as `null`: such a field counts as missing.
     pub(crate) fn metadata<T: DeserializeOwned>(&self) -> Result<T> {
-        serde_json::from_str(&self.metadata).map_err(|e| Error::protocol(self.doing.clone(), format!("metadata: {e}")))
+        // Only as a second attempt, which is slower, and would change what `basalt query` prints.
+        let lenient = |_| {
+            let mut value: Value = serde_json::from_str(&self.metadata)?;
+            remove_null_fields(&mut value);
+            serde_json::from_value(value)
+        };
+        let read = serde_json::from_str(&self.metadata).or_else(lenient);
+        read.map_err(|e| Error::protocol(self.doing.clone(), format!("metadata: {e}")))
+    }
+}
+
+fn remove_null_fields(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(remove_null_fields);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_null_fields),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
@@ -96,6 +115,15 @@ mod tests {
         assert_eq!(open(502, "<html>bad gateway").unwrap_err().code(), Some(502));
         assert!(matches!(open(200, "<html>hello").unwrap_err(), Error::Protocol { .. }));
         assert!(matches!(open(200, r#"{"type":"sync""#).unwrap_err(), Error::Protocol { .. }));
+    }
+
+    #[test]
+    fn null_stands_for_an_empty_field() {
+        let body = r#"{"type":"sync","metadata":[{"name":"c1","snapshots":null,"state":{"network":null}}]}"#;
+        let reply = open(200, body).unwrap();
+        let all: Vec<basalt_types::instance::Full> = reply.metadata().unwrap();
+        assert_eq!((all[0].instance.name.as_str(), all[0].snapshots.len()), ("c1", 0));
+        assert_eq!(reply.metadata::<Value>().unwrap()[0].get("snapshots"), Some(&Value::Null));
     }
 
     #[test]

@@ -35,6 +35,14 @@ pub(crate) fn place<'a>(context: &Context, name: &'a str) -> Result<(Client, &'a
     }
 }
 
+/// `name` with the remote that the user has `given` for it, if any.
+pub(crate) fn shown(given: Option<&str>, name: &str) -> String {
+    match given.and_then(split) {
+        Some((remote, _)) => format!("{remote}:{name}"),
+        None => name.to_owned(),
+    }
+}
+
 /// Copies something from one cluster `to` another, and shows the progress. `send` starts the operation of the source, with
 /// the waiting target if there is one, and `receive` that of the target, with its mode and the waiting source.
 pub(crate) async fn copy(

@@ -73,7 +73,7 @@ pub(crate) async fn save(
     wanted.expires_at = Some(tomorrow.format(&Rfc3339).context("the clock of this machine is wrong")?);
     let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
     let made = context.follow(client, &started, &format!("Backing up {name}")).await?;
-    let backup = Client::backup_name(&made)?;
+    let backup = &Client::backup_name(&made)?;
     let saved = download(client, of.clone(), backup, file).await;
     let deleted = async {
         let deletion = client.delete_backup(of, backup).await?;

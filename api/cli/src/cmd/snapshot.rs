@@ -78,7 +78,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let operation = client.create_snapshot(&instance, &wanted).await.map_err(state::named(&instance))?;
             let ended = context.follow(&client, &operation, &format!("Creating a snapshot of {instance}")).await?;
             let url = ended.resources.as_ref().and_then(|r| r.get("instances_snapshots")?.first().cloned());
-            match url.as_deref().and_then(|url| url.rsplit('/').next()) {
+            match url.as_deref().map(basalt_client::Path::last_name) {
                 Some(name) => context.say(format!("Created snapshot {name}")),
                 None => {
                     bail!("the server did not return the name of the snapshot: see `basalt snapshot list {instance}`")

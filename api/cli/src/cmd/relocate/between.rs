@@ -37,7 +37,7 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     };
     let name = if name.is_empty() { instance } else { name };
     Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
-    context.say(format!("Copied {} to {name} in the other cluster", args.source))
+    context.say(format!("Copied {} to {}", args.source, afar::shown(args.name.as_deref(), name)))
 }
 
 pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
@@ -58,8 +58,9 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let path = Path::of("instances").segment(source);
     Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
-    deleted.await.with_context(|| format!("{name} is in the other cluster now, but {source} is still here, too"))?;
-    context.say(format!("Moved {} to {name} in the other cluster", args.name))
+    let copy = afar::shown(args.new_name.as_deref(), name);
+    deleted.await.with_context(|| format!("{copy} is complete, but {} still exists, too", args.name))?;
+    context.say(format!("Moved {} to {copy}", args.name))
 }
 
 /// Copies what `path` names. The configuration is that of `found`, with the changes that the user wants.

@@ -29,7 +29,7 @@ pub(super) async fn copy(
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
     let path = Path::volumes(pool).segment(name).with_some("target", members.target.as_deref());
     Box::pin(send(context, (&from, path, snapshot), &to, members, how)).await?;
-    context.say(format!("Copied {} to {} in the other cluster", source.name, to.name))
+    context.say(format!("Copied {} to {}", shown(&source), shown(&to)))
 }
 
 pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), members: &Members) -> Result<()> {
@@ -41,9 +41,13 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
     }
     Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
-    deleted
-        .with_context(|| format!("{} is in the other cluster now, but {} is still here, too", to.name, source.name))?;
-    context.say(format!("Moved {} to {} in the other cluster", source.name, to.name))
+    deleted.with_context(|| format!("{} is complete, but {} still exists, too", shown(&to), shown(&source)))?;
+    context.say(format!("Moved {} to {}", shown(&source), shown(&to)))
+}
+
+/// A volume as the user names it: the pool has the remote.
+fn shown(place: &Place) -> String {
+    format!("{}/{}", place.pool, place.name)
 }
 
 /// Copies the volume at `path`, or one of its snapshots.
