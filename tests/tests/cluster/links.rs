@@ -5,8 +5,9 @@ use std::process::Stdio;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{facility, host, require, wait};
+use serde_json::{Value, json};
 
-use super::{SECOND, cluster, shows, write, writes_on};
+use super::{SECOND, cluster, write, writes_on};
 
 fn run(node: &Node, line: &str) {
     let (program, arguments) = line.split_once(' ').unwrap();
@@ -32,11 +33,16 @@ fn a_large_change_passes_a_slow_link() {
     require!(facility::testbed().or_else(|| host::which("tc").is_none().then(|| "tc is not installed".into())));
     let bed = cluster(2);
     let (leader, follower) = (bed.leader().unwrap(), bed.follower().unwrap());
+    leader.api().create("c1", "", Some(&leader.name), &Value::Null).unwrap();
+    follower.kill();
+    // The large ones go into one message, which takes about 6 s.
+    for value in ["x".repeat(700_000), "y".repeat(700_000), "last".into()] {
+        leader.api().run("PATCH", "/1.0/instances/c1", &json!({"config": {"user.large": value}})).unwrap();
+    }
     run(leader, "tc qdisc add dev eth0 root tbf rate 2mbit burst 16k latency 50ms");
-    // Takes about 3 s, which is longer than a small message may.
-    write(&leader.api(), "large", &"x".repeat(750_000)).unwrap();
-    write(&leader.api(), "after", "1").unwrap();
-    shows(&follower.api(), "after", "1");
+    follower.restart().unwrap();
+    let has_all = || Ok(follower.api().get("/1.0/instances/c1")?["config"]["user.large"] == "last");
+    wait::until_true("it has caught up", 30 * SECOND, has_all).unwrap();
 }
 
 #[test]
