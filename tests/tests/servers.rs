@@ -152,14 +152,14 @@ fn all(client: Client, program: &'static Program) {
     require!(program.missing().then(|| format!("{} is not installed", program.name)));
     require!(host::which("rsync").is_none().then(|| "rsync is not installed".to_owned()));
     let pair = Pair::start(client, program);
+    let own = connect(Client::Basalt, &pair.bed, &pair.other);
+    lists_and_exports(&pair, &own);
     let mut rows = Rows::on(client, &pair.bed);
     for mode in MODES {
         rows.row(&format!("copy: from and to another server ({mode})"), || instances(&pair, mode));
         rows.row(&format!("storage volume: copy from and to another server ({mode})"), || volumes(&pair, mode));
     }
     rows.done();
-    let own = connect(Client::Basalt, &pair.bed, &pair.other);
-    lists_and_exports(&pair, &own);
     let mut rows = Rows::on(Client::Basalt, &pair.bed);
     for mode in MODES {
         rows.row(&format!("copy: from and to another server ({mode})"), || with_own(&pair, &own, mode));
