@@ -12,6 +12,11 @@ use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{facility, host, require, wait};
 use serde_json::{Value, json};
 
+#[path = "cluster/behind.rs"]
+mod behind;
+#[path = "cluster/links.rs"]
+mod links;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 fn cluster(nodes: usize) -> Testbed {
@@ -369,7 +374,7 @@ fn a_member_without_a_vote_shows_what_was_just_written() {
     let (reader, writer) = (learner.unwrap().api(), bed.leader().unwrap().api());
     let is_missed = |n: &u32| {
         // The leader begins to send batches after a few changes.
-        (0..10).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
+        (0..2).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
         write(&writer, "n", &n.to_string()).unwrap();
         read(&reader, "n") != Some(n.to_string())
     };

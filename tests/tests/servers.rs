@@ -152,18 +152,31 @@ fn all(client: Client, program: &'static Program) {
     require!(program.missing().then(|| format!("{} is not installed", program.name)));
     require!(host::which("rsync").is_none().then(|| "rsync is not installed".to_owned()));
     let pair = Pair::start(client, program);
+    let own = connect(Client::Basalt, &pair.bed, &pair.other);
+    lists_and_exports(&pair, &own);
     let mut rows = Rows::on(client, &pair.bed);
     for mode in MODES {
         rows.row(&format!("copy: from and to another server ({mode})"), || instances(&pair, mode));
         rows.row(&format!("storage volume: copy from and to another server ({mode})"), || volumes(&pair, mode));
     }
     rows.done();
-    let own = connect(Client::Basalt, &pair.bed, &pair.other);
     let mut rows = Rows::on(Client::Basalt, &pair.bed);
     for mode in MODES {
         rows.row(&format!("copy: from and to another server ({mode})"), || with_own(&pair, &own, mode));
     }
     rows.done();
+}
+
+/// Our client reads what the other server has, also in a project.
+fn lists_and_exports(pair: &Pair, own: &Cli) {
+    let features = ["-c", "features.images=false", "-c", "features.profiles=false"];
+    pair.cli.run(&[&["project", "create", "other:lab"], &features[..]].concat());
+    pair.cli.run(&["init", "--empty", "other:listed", "--project", "lab"]);
+    assert!(own.run(&["list", "other:", "--project", "lab"]).contains("listed"));
+    own.run(&["network", "list", "other:"]);
+    let file = own.home().join("listed.tar.gz");
+    own.run(&["export", "other:listed", file.to_str().unwrap(), "--project", "lab"]);
+    assert!(file.exists());
 }
 
 /// Moves a container and a volume away and back with our client.
