@@ -58,9 +58,13 @@ stale:
 """
 
 import os
+import time
 
 from ansible.module_utils.basic import AnsibleModule
 from ansible_collections.basalt.cluster.plugins.module_utils import api
+
+# Seconds.
+CATCH_UP = 10
 
 
 def has_identity(socket):
@@ -68,10 +72,19 @@ def has_identity(socket):
     return os.path.isdir(folder) and bool(os.listdir(folder))
 
 
+def current_members(agent):
+    """Returns the members, and whether the list is stale. It is for a moment after each start of the agent."""
+    deadline = time.monotonic() + CATCH_UP
+    while True:
+        members = agent.get("/1.0/cluster/members?recursion=1")
+        if not agent.was_stale or time.monotonic() > deadline:
+            return members, agent.was_stale
+        time.sleep(0.5)
+
+
 def look(module, agent):
     try:
-        members = agent.get("/1.0/cluster/members?recursion=1")
-        stale = agent.was_stale
+        members, stale = current_members(agent)
         environment = agent.get("/1.0")["environment"]
         instances = agent.get("/1.0/instances?recursion=1&all-projects=true")
     except api.ApiError as error:
