@@ -17,6 +17,7 @@ here=$(realpath "$(dirname "$0")")
 # Names of control groups, which have no namespace here.
 prefix=deploy-$(mktemp -u XXXXXX)
 trap 'for folder in "$WORK/$prefix"-*; do lxc-stop -P "$WORK" -n "${folder##*/}" --kill 2>/dev/null || true; done' EXIT
+trap 'echo "FAILED: $0, line $LINENO" >&2' ERR
 # LXC looks for the bridge in /sys, which shows the network of whoever has mounted it.
 mkdir "$WORK/cgroup"
 mount --rbind /sys/fs/cgroup "$WORK/cgroup"
