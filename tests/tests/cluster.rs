@@ -374,7 +374,7 @@ fn a_member_without_a_vote_shows_what_was_just_written() {
     let (reader, writer) = (learner.unwrap().api(), bed.leader().unwrap().api());
     let is_missed = |n: &u32| {
         // The leader begins to send batches after a few changes.
-        (0..2).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
+        (0..10).for_each(|_| drop(write(&writer, "n", &format!("{n}-{:?}", Instant::now())).unwrap()));
         write(&writer, "n", &n.to_string()).unwrap();
         read(&reader, "n") != Some(n.to_string())
     };
