@@ -35,9 +35,9 @@ mod tests {
     #[test]
     fn both_ends_have_the_size_and_are_not_inherited() {
         let (master, slave) = open(100, 30).unwrap();
-        for end in [master, slave] {
-            assert!(fcntl_getfd(&end).unwrap().contains(FdFlags::CLOEXEC));
-            let size = tcgetwinsize(&end).unwrap();
+        for end in [&master, &slave] {
+            assert!(fcntl_getfd(end).unwrap().contains(FdFlags::CLOEXEC));
+            let size = tcgetwinsize(end).unwrap();
             assert_eq!((size.ws_col, size.ws_row), (100, 30));
         }
     }

@@ -6,6 +6,7 @@ use basalt_driver::State;
 use basalt_driver::fake::Op;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, MovePlan, Phase, Report};
+use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::target::Target;
 use basalt_model::testing;
 use basalt_model::volume::Content;
@@ -85,9 +86,9 @@ async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
 /// A recovery did not find it, because this member was away.
 #[tokio::test]
 async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
-    let mut node = Node::begin().await;
+    // An agent that was just killed could still be creating the pool.
+    let mut node = Node::without_agent(FEATURE_LEVEL);
     node.join();
-    node.kill_agent();
     let newer = elsewhere(&node, "newer", Epoch(3)).await;
     // The second time, the agent has looked at all that there was the first time.
     for name in ["old1", "old2"] {
