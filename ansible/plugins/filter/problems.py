@@ -73,7 +73,7 @@ def memberships(hosts):
         elif agent["state"] == "member":
             yield from differences(host, agent)
         elif host["name"] in known and not host["is_replaced"]:
-            yield "%(host)s is new, but the cluster has a member %(name)s: use the playbook replace-member" % host
+            yield "%(host)s is new, but the cluster has a member %(name)s: use the playbook replace_member" % host
 
 
 def differences(host, agent):

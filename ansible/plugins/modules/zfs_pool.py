@@ -11,7 +11,7 @@ module: zfs_pool
 short_description: Create a ZFS pool on empty disks
 description:
   - Refuses a disk that is missing, named twice, in use, or has partitions or a known signature. It never erases one.
-  - If the pool exists, only checks that it has these disks.
+  - If the pool exists, only warns if it does not have these disks.
   - Check mode works on hosts where ZFS is not installed yet.
 author: The Basalt developers (!UNKNOWN)
 options:
@@ -75,8 +75,6 @@ def is_block_device(path):
 def obstacle(module, disk):
     """Returns why a new pool cannot have this disk, or None."""
     found = signature_of(module, disk)
-    if pool_on(module, disk):
-        return "belongs to the ZFS pool %s, which `zpool import` would bring back" % pool_on(module, disk)
     if "TYPE" in found:
         return "has data (%s)" % found["TYPE"]
     if "PTTYPE" in found or partitions_of(disk):
@@ -107,7 +105,9 @@ def problems_of(module, exists):
         elif real in seen:
             yield "%s is the same disk as %s" % (disk, seen[real])
         elif exists and pool_on(module, disk) != name:
-            yield "%s is not in the existing pool %s: use `zpool replace` or `zpool attach` first" % (disk, name)
+            yield "%s is not in the existing pool %s: see `zpool status`" % (disk, name)
+        elif not exists and pool_on(module, disk):
+            yield "%s has the data of the ZFS pool %s: load ZFS, and use `zpool import`" % (disk, pool_on(module, disk))
         elif not exists and obstacle(module, disk):
             yield "%s %s. If it is the right disk, erase it with `wipefs --all`" % (disk, obstacle(module, disk))
         seen[real] = disk
@@ -125,7 +125,9 @@ def main():
     zpool = module.get_bin_path("zpool", required=not module.check_mode)
     exists = zpool is not None and module.run_command([zpool, "list", name])[0] == 0
     problems = list(problems_of(module, exists))
-    if problems:
+    if problems and exists:
+        module.warn("; ".join(problems))
+    elif problems:
         module.fail_json(msg="; ".join(problems))
     if not exists and not module.check_mode:
         # Many disks report smaller sectors than they have, and a pool cannot change its size of 2^12 bytes later.

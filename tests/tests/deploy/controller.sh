@@ -1,6 +1,6 @@
 # For the scripts beside it that run playbooks: machines with SSH, an inventory, and the collection as an operator installs it.
 installed=e2fsprogs,openssh-server,procps,python3,python3-apt,zstd
-available=btrfs-progs,busybox-static,ethtool,faketime,genisoimage,lxcfs,lxd-agent,openssl,ovmf,ovn-central,ovn-host
+available=apparmor,btrfs-progs,busybox-static,ethtool,faketime,genisoimage,lxcfs,lxd-agent,openssl,ovmf,ovn-central,ovn-host
 available+=,prometheus,qemu-system-x86,qemu-utils,swtpm,systemd-timesyncd,zfs-fuse
 . "$(dirname "$0")/machines.sh"
 
@@ -33,12 +33,11 @@ basalt_monitoring: {hosts: {$(hosts "$3")}}
 END
 }
 
-# try PLAYBOOK OPTION...: runs it, with its output in $WORK/out.
+# try PLAYBOOK OPTION...: runs it, with its output in $WORK/out. ANSIBLE_PLAYBOOK may name another version of Ansible.
 try() {
     local book=$1
     shift
-    "${ANSIBLE_PLAYBOOK:-ansible-playbook}" "$WORK/collections/ansible_collections/basalt/cluster/playbooks/$book.yml" "$@" \
-        </dev/null >"$WORK/out" 2>&1
+    "${ANSIBLE_PLAYBOOK:-ansible-playbook}" "basalt.cluster.$book" "$@" </dev/null >"$WORK/out" 2>&1
 }
 
 play() { try "$@" || fail "$*: $(tail -40 "$WORK/out")"; }

@@ -1,5 +1,5 @@
 #!/bin/bash
-# The playbooks site, replace-member and remove-member, on three machines with OVN and ZFS.
+# The playbooks site, replace_member and remove_member, on three machines with OVN and ZFS.
 . "$(dirname "$0")/controller.sh"
 
 # disk MACHINE NUMBER: prints the settings that give it a new disk, /dev/diskNUMBER.
@@ -94,27 +94,28 @@ has "$(on m1 'basalt backup target show nas')" 'backup: .*c2'
 has "$(refused site -e "$(variables | tail -2 | sed 's/: 0011/: ff11/; 1s/.*/{"backup_targets": [/; 2s/^ *-\(.*\)/\1]}/')")" 'the key of nas must'
 eventually python3 "$here/../metrics/queries.py" http://10.99.0.2:9090
 
-step "replace-member takes a new machine for a broken one"
-has "$(refused replace-member -e member=m9)" 'name a host of the group basalt'
+step "replace_member takes a new machine for a broken one"
+has "$(refused replace_member -e member=m9)" 'name a host of the group basalt'
 cut_power m1
 machine m1
 on m1 'mkdir /srv/nas'
 eventually eval '[[ $(members m2) = m1:Offline* ]]'
 has "$(refused site)" 'm1 is new, but the cluster has a member m1'
-has "$(refused replace-member -e member=m1)" 'Only m1 has: instance c1'
-has "$(refused replace-member -e member=m1 -e forget_data=true)" 'the folder of the target nas is gone.*instances/c2'
+has "$(refused replace_member -e member=m1)" 'Only m1 has: instance c1'
+has "$(refused replace_member -e member=m1 -e forget_data=true)" 'the folder of the target nas is gone.*instances/c2'
 on m2 'basalt -q config unset c2 backups.target'
-play replace-member -e member=m1
+play replace_member -e member=m1
 whole m1
 on m1 'basalt exec c2 -- true'
 
-step "remove-member moves the instances away"
-predicted remove-member -e member=m2
+step "remove_member moves the instances away"
+has "$(refused remove_member -e member=basalt)" 'no other member has removed m1'
+predicted remove_member -e member=m2
 same members "m1:Online m3:Online" "$(members m1)"
 same "servers of sb" "10.99.0.1 10.99.0.3" "$(servers m1 sb)"
 eventually eval '[ "$(chassis m1)" = "m1 m3" ]'
 on m1 'basalt exec c2 -- true'
-play remove-member -e member=m2
+play remove_member -e member=m2
 same "changes of another run" "" "$(changes)"
 
 step "its machine can join again"

@@ -25,4 +25,4 @@
     backup_title: Trial restore of Basalt's backups
     backup_time: "{{ backup_verify_time if backup_targets and inventory_hostname == basalt_first else '' }}"
     # With the minus, a failure does not keep the next target from its turn. The cluster warns of it.
-    backup_commands: "{{ backup_targets | map(attribute='name') | map('regex_replace', '^', '-/usr/bin/basalt backup verify ') | list }}"
+    backup_commands: "{{ backup_targets | map(attribute='name') | map('regex_replace', '^', '-/usr/bin/basalt --remote local backup verify ') | list }}"

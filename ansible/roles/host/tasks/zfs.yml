@@ -9,6 +9,32 @@
 - name: Install ZFS
   when: host_zfs_found.rc != 0
   block:
+    - name: Update the lists of packages
+      ansible.builtin.apt:
+        update_cache: true
+      changed_when: false
+      when: not ansible_check_mode
+
+    - name: Look for the headers of the running kernel
+      ansible.builtin.command: apt-cache show linux-headers-{{ ansible_facts.kernel }}
+      register: host_headers
+      changed_when: false
+      failed_when: false
+
+    - name: Stop if Debian no longer has them
+      ansible.builtin.fail:
+        msg: there are no headers for Linux {{ ansible_facts.kernel }}, which ZFS needs. Upgrade the kernel of {{ inventory_hostname }}, and reboot
+      when: not ansible_check_mode and host_headers.rc != 0
+
+    # Apt refuses two entries of one repository whose keys differ.
+    - name: Read the key that sources.list names for Debian
+      ansible.builtin.command:
+        argv: [sed, -nE, 's/^deb +\[[^]]*(signed-by=[^] ]+)[^]]*\] +[^ ]+ +{{ ansible_facts.distribution_release }} +main.*/[\1] /p', /etc/apt/sources.list]
+      register: host_debian_key
+      changed_when: false
+      failed_when: false
+      check_mode: false
+
     - name: Look for Debian's repositories
       ansible.builtin.command:
         argv: [apt-get, indextargets, --format, $(COMPONENT) $(SITE), "Origin: Debian", "Codename: {{ ansible_facts.distribution_release }}"]
@@ -18,7 +44,7 @@
 
     - name: Add the component contrib
       ansible.builtin.copy:
-        content: "deb {{ host_main_site.split()[1] }} {{ ansible_facts.distribution_release }} contrib\n"
+        content: "deb {{ (host_debian_key.stdout.split()[:1] + host_main_site.split()[1:]) | join(' ') }} {{ ansible_facts.distribution_release }} contrib\n"
         dest: /etc/apt/sources.list.d/basalt-contrib.list
         mode: "0644"
       when: host_main_site != '' and 'contrib' not in host_debian_sites.stdout.split()

@@ -1,7 +1,7 @@
 ---
 member_version: ""
 member_virtual_machines: true
-member_packages: [lxcfs]
+member_packages: [apparmor, lxcfs]
 member_settings: {}
 member_config: {}
 member_cluster_config: {}

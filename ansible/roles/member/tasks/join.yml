@@ -14,7 +14,7 @@
   when: inventory_hostname == basalt_first
 
 - name: Get a token
-  ansible.builtin.command: basalt --quiet cluster token -- {{ basalt_name | quote }}
+  ansible.builtin.command: basalt --quiet --remote local cluster token -- {{ basalt_name | quote }}
   delegate_to: "{{ basalt_first }}"
   register: member_token
   # It is of no use by itself, and a later one replaces it.

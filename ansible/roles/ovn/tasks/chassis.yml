@@ -34,6 +34,7 @@
     name: ovn-host
     files: "{{ ovn_tls_files + ['/etc/default/ovn-host'] }}"
     pending: "{{ ovn_host_configured is changed or ovn_certificates is changed }}"
+  throttle: 1
 
 - name: Note what the agent has to know  # noqa: var-naming[no-role-prefix]
   ansible.builtin.set_fact:

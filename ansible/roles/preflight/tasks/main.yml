@@ -5,7 +5,7 @@
   when: preflight_mistakes | length > 0
   run_once: true
   vars:
-    preflight_mistakes: "{{ lookup('ansible.builtin.template', 'inventory.j2').splitlines() | select | list }}"
+    preflight_mistakes: "{{ (lookup('ansible.builtin.template', 'inventory.j2') or '').splitlines() | select | list }}"
 
 - name: Gather facts
   ansible.builtin.setup:
@@ -39,7 +39,8 @@
   changed_when: false
   failed_when: false
   register: preflight_disks
-  when: host_zfs_disks | default([]) | length > 0
+  # A failed disk of a member must not keep it from being upgraded, or others from being removed.
+  when: host_zfs_disks | default([]) | length > 0 and preflight_agent.state == 'new'
 
 - name: Collect the findings
   ansible.builtin.set_fact:
@@ -52,7 +53,7 @@
       is_replaced: "{{ inventory_hostname == preflight_replaced }}"
       attempts: "{{ preflight_ports.attempts }}"
       clock: "{{ preflight_clock }}"
-      problems: "{{ lookup('ansible.builtin.template', 'problems.j2').splitlines() | select | list }}"
+      problems: "{{ (lookup('ansible.builtin.template', 'problems.j2') or '').splitlines() | select | list }}"
 
 - name: Stop if there are problems  # noqa: run-once[task]
   ansible.builtin.fail:

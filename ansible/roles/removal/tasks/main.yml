@@ -25,3 +25,7 @@
     member: "{{ removal_name }}"
     remaining: "{{ removal_centrals | map('extract', hostvars, 'basalt_address') | list }}"
   when: removal_centrals[:1] == [inventory_hostname]
+
+- name: Note that it has been removed
+  ansible.builtin.set_fact:
+    removal_done: "{{ member }}"
