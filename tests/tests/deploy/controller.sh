@@ -48,8 +48,12 @@ refused() {
     cat "$WORK/out"
 }
 
-# The tasks of the last run that have changed something, each with its host.
-changes() { awk '/^TASK / { sub(/ \*+$/, ""); task = $0 } /^changed: / { print task, $2 }' "$WORK/out" | sort -u; }
+# The tasks of the last run that have changed something, each with its host. The role monitoring counts as one, as it has
+# tasks of its own for predictions.
+changes() {
+    awk '/^TASK / { sub(/ \*+$/, ""); sub(/monitoring : .*/, "monitoring]"); task = $0 }
+        /^changed: / { sub(/]?$/, "]", $2); print task, $2 }' "$WORK/out" | sort -u
+}
 
 # predicted PLAYBOOK OPTION...: runs it, after a run in check mode that changes nothing and names the same changes.
 predicted() {

@@ -3,6 +3,7 @@
   ansible.builtin.import_role:
     name: basalt.cluster.packages
   vars:
+    packages_start: true
     packages_names: [kmod]
 
 - name: Look for loaded modules

@@ -13,6 +13,7 @@
       ansible.builtin.import_role:
         name: basalt.cluster.packages
       vars:
+        packages_start: true
         packages_names: [systemd-timesyncd]
 
     - name: Create the folder of its settings

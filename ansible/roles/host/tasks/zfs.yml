@@ -55,6 +55,7 @@
       ansible.builtin.import_role:
         name: basalt.cluster.packages
       vars:
+        packages_start: true
         # The second package brings the headers of later kernels, such as linux-headers-cloud-amd64.
         packages_names:
           - linux-headers-{{ ansible_facts.kernel }}

@@ -14,6 +14,7 @@
   ansible.builtin.import_role:
     name: basalt.cluster.packages
   vars:
+    packages_start: true
     packages_names: >-
       {{ member_own_packages + member_packages
          + (member_machine_packages if member_virtual_machines | bool else [])

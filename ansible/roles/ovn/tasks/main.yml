@@ -3,6 +3,7 @@
   ansible.builtin.import_role:
     name: basalt.cluster.packages
   vars:
+    packages_start: false
     packages_names: [ethtool, openssl, openvswitch-switch, ovn-host]
 
 - name: Certificates
