@@ -43,6 +43,7 @@ mod arrival;
 pub mod auth;
 mod body;
 mod call;
+mod cluster_address;
 mod dialect;
 pub mod error;
 mod etag;
@@ -76,6 +77,7 @@ mod turns;
 
 pub use api::{Api, Context};
 pub use auth::{ForwardedIdentity, Origin, PeerCertificate};
+pub use cluster_address::cluster_address;
 pub use error::Error;
 pub use router::router;
 pub use routes::describe_backup;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use basalt_api::cluster_address;
 use basalt_api::port::{Bootstrap, HostFacts, JoinTicket, Membership};
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::{Announcement, Duty, Health, Member};
@@ -55,19 +56,10 @@ fn split(address: &str) -> Result<(String, u16), PortError> {
     }
 }
 
-/// Returns the address for the other members when the API is reached at `host`. That may be a name, or an address that is
-/// translated to the one in `listen`; so it stands for the cluster port too, unless that has an address of its own.
-fn for_members(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
-    match cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
-        true => format!("{host}:{}", cluster_listen.port()),
-        false => cluster_listen.to_string(),
-    }
-}
-
 impl NodeMembership {
     fn announcement(&self, api_address: &str) -> Result<Announcement, PortError> {
         let (host, port) = split(api_address)?;
-        Ok(self.abilities.announce(format!("{host}:{port}"), for_members(&host, self.listen, self.cluster_listen)))
+        Ok(self.abilities.announce(format!("{host}:{port}"), cluster_address(&host, self.listen, self.cluster_listen)))
     }
 
     /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
@@ -181,19 +173,6 @@ impl Membership for NodeMembership {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_cluster_port_with_its_own_address_is_announced_there() {
-        for (listen, cluster_listen, announced) in [
-            ("[::]:8443", "[::]:8444", "node1:8444"),
-            ("10.0.0.1:8443", "10.0.0.1:9444", "node1:9444"),
-            ("10.0.0.1:8443", "0.0.0.0:8444", "node1:8444"),
-            ("10.0.0.1:8443", "10.1.0.1:8444", "10.1.0.1:8444"),
-            ("[::]:8443", "[fd42::1]:8444", "[fd42::1]:8444"),
-        ] {
-            assert_eq!(for_members("node1", listen.parse().unwrap(), cluster_listen.parse().unwrap()), announced);
-        }
-    }
 
     #[test]
     fn addresses_are_split_and_wildcards_refused() {

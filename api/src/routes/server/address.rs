@@ -2,7 +2,7 @@
 //! file says where it listens, so the key can only name one of the addresses that this covers, for example after the
 //! machine got another.
 
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 
 use basalt_model::Command;
 use basalt_model::command::MemberCommand;
@@ -12,6 +12,7 @@ use basalt_model::member::Announcement;
 use basalt_types::Map;
 
 use crate::call::Call;
+use crate::cluster_address::cluster_address;
 use crate::error::Error;
 use crate::fresh;
 
@@ -99,18 +100,13 @@ pub(super) fn check_metrics(own: &Map, shown: &Map) -> Result<(), Error> {
 /// Tells the cluster the new address of this member.
 pub(super) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Error> {
     let me = call.view.members.get(&call.me()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
-    let cluster_address = for_members(call.api.ports.cluster_listen, address.ip()).to_string();
-    let announcement = Announcement { api_address: address.to_string(), cluster_address, ..me.announced.clone() };
+    let api_address = address.to_string();
+    let host = api_address.rsplit_once(':').map_or("", |(host, _port)| host);
+    let cluster_address = cluster_address(host, call.api.ports.listen, call.api.ports.cluster_listen);
+    let announcement = Announcement { api_address, cluster_address, ..me.announced.clone() };
     let command = MemberCommand::Announce { id: me.id, announcement: Box::new(announcement) };
     call.propose(Command::Member(command)).await?;
     Ok(())
-}
-
-/// Returns the address for the other members when the API is at `api`. If this member listens for them on one address
-/// only, they reach it nowhere else.
-fn for_members(listen: SocketAddr, api: IpAddr) -> SocketAddr {
-    let ip = if listen.ip().is_unspecified() { api } else { listen.ip() };
-    SocketAddr::new(ip, listen.port())
 }
 
 #[cfg(test)]
@@ -137,14 +133,6 @@ mod tests {
             ("[::]:8443", "192.0.2.1:8443", "not an address of this machine"),
         ] {
             assert!(at(listen, wanted).unwrap_err().contains(why), "{wanted}");
-        }
-    }
-
-    #[test]
-    fn members_are_reached_where_this_one_listens() {
-        for (listen, reached) in [("[::]:8444", "192.0.2.7:8444"), ("10.0.0.2:9444", "10.0.0.2:9444")] {
-            let address = for_members(listen.parse().unwrap(), "192.0.2.7".parse().unwrap());
-            assert_eq!(address.to_string(), reached, "{listen}");
         }
     }
 }

@@ -1,0 +1,30 @@
+//! Where the other members reach this one.
+
+use std::net::SocketAddr;
+
+/// Returns the address for the other members when the API is reached at `host`. That may be a name, or an address that is
+/// translated to the one in `listen`; so it stands for the cluster port too, unless that has an address of its own.
+pub fn cluster_address(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
+    match cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
+        true => format!("{host}:{}", cluster_listen.port()),
+        false => cluster_listen.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_port_with_its_own_address_is_announced_there() {
+        for (listen, cluster_listen, announced) in [
+            ("[::]:8443", "[::]:8444", "node1:8444"),
+            ("10.0.0.1:8443", "10.0.0.1:9444", "node1:9444"),
+            ("10.0.0.1:8443", "0.0.0.0:8444", "node1:8444"),
+            ("10.0.0.1:8443", "10.1.0.1:8444", "10.1.0.1:8444"),
+            ("[::]:8443", "[fd42::1]:8444", "[fd42::1]:8444"),
+        ] {
+            assert_eq!(cluster_address("node1", listen.parse().unwrap(), cluster_listen.parse().unwrap()), announced);
+        }
+    }
+}
