@@ -17,6 +17,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod codec;
+mod gzip;
 mod limits;
 mod lz4;
 mod metadata;

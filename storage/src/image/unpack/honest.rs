@@ -83,6 +83,7 @@ const ARCHIVES: &[(&str, &str)] = &[
     // Other programs.
     ("busybox", "busybox tar -cf $OUT $ALL"),
     ("bsdtar", "bsdtar -cf $OUT $ALL"),
+    ("bsdtar", "bsdtar -czf - $ALL | cat > $OUT"),
     ("bsdtar", "bsdtar --format=gnutar -cf $OUT $ALL"),
     ("bsdtar", "bsdtar --format=pax -cJf $OUT $ALL"),
     ("cpio", "rm rootfs/etc/long*; find $ALL | cpio --quiet -o -H ustar > $OUT"),

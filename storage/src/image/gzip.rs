@@ -1,0 +1,66 @@
+//! Decompresses gzip as the program does: any number of members, then any number of zeros. `bsdtar` writes those to a pipe, to
+//! fill its last block.
+
+use std::io::{self, BufRead, Read};
+
+use flate2::bufread::GzDecoder;
+
+pub(super) struct GzipReader<R> {
+    /// `None` after the last member.
+    member: Option<GzDecoder<R>>,
+}
+
+impl<R: BufRead> GzipReader<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self { member: Some(GzDecoder::new(input)) }
+    }
+}
+
+impl<R: BufRead> Read for GzipReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.member {
+            let length = member.read(buffer)?;
+            if length > 0 || buffer.is_empty() {
+                return Ok(length);
+            }
+            let has_more = skip_zeros(member.get_mut())?;
+            self.member = self.member.take().filter(|_| has_more).map(|ended| GzDecoder::new(ended.into_inner()));
+        }
+        Ok(0)
+    }
+}
+
+/// Returns whether anything follows them.
+fn skip_zeros(input: &mut impl BufRead) -> io::Result<bool> {
+    loop {
+        let buffered = input.fill_buf()?;
+        match buffered.iter().take_while(|byte| **byte == 0).count() {
+            0 => return Ok(!buffered.is_empty()),
+            zeros => input.consume(zeros),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(text: &str) -> Vec<u8> {
+        let mut packed = Vec::new();
+        flate2::read::GzEncoder::new(text.as_bytes(), flate2::Compression::fast()).read_to_end(&mut packed).unwrap();
+        packed
+    }
+
+    fn read(parts: &[&[u8]]) -> io::Result<String> {
+        io::read_to_string(GzipReader::new(io::BufReader::with_capacity(7, &parts.concat()[..])))
+    }
+
+    #[test]
+    fn zeros_may_follow_but_nothing_else() {
+        let (first, empty, second) = (member("one "), member(""), member("two"));
+        assert_eq!(read(&[&first, &empty, &second]).unwrap(), "one two");
+        assert_eq!(read(&[&first, &second, &[0; 10240]]).unwrap(), "one two");
+        assert!(read(&[&first, &[0; 100], b"something else"]).is_err());
+        assert!(read(&[&first, &second[..second.len() - 1]]).is_err());
+    }
+}
