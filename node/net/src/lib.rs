@@ -19,10 +19,11 @@
 //! On failure the error names the bridge and the step, and the next attempt does the rest. Names that reach a command
 //! line or a file are validated newtypes.
 //!
-//! It works in the network namespace of the calling thread's process and keeps no connection open. It neither creates
+//! It works in the network namespace of the calling thread's process and keeps no connection open, except for [`TableDeletions`]. It neither creates
 //! the veth pairs of containers (LXC does) nor remembers which container should have one.
 
 mod acl;
+mod deletions;
 pub mod dns;
 mod dnsmasq;
 mod error;
@@ -40,6 +41,7 @@ mod sysctl;
 mod table;
 mod translation;
 
+pub use deletions::TableDeletions;
 pub use dnsmasq::lease::Lease;
 pub use error::Error;
 pub use host::Host;

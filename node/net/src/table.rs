@@ -38,6 +38,9 @@ impl Table<'_> {
         if listed.is_some() && unchanged {
             return Ok(());
         }
+        if listed.is_none() && self.state.read(LISTED)?.is_some() {
+            tracing::info!(table = self.name, "the firewall table was missing; loading it again");
+        }
         self.state.forget(LISTED)?;
         self.state.write(TEXT, &text)?;
         self.load(runner, &text, "load firewall rules").await?;

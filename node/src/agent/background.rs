@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use basalt_model::StateView;
 use basalt_model::pool::Pool;
+use basalt_net::TableDeletions;
 use basalt_runtime::OnExit;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -93,7 +94,28 @@ pub(super) fn start(agent: &Arc<Agent>) {
         standby::sweep(&agent.ctx).await;
     });
     agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(Arc::clone(agent)));
+    if agent.ctx.host_network {
+        agent.ctx.supervisor.spawn("deleted firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
+    }
     agent.background.images.notify_one();
+}
+
+/// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have neither NAT nor filters.
+async fn watch_firewall(agent: Arc<Agent>) {
+    let watched = async {
+        let mut deletions = TableDeletions::watch()?;
+        loop {
+            deletions.next().await?;
+            agent.background.networks.notify_one();
+        }
+    };
+    let ended: std::io::Result<()> = tokio::select! {
+        () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
+        ended = watched => ended,
+    };
+    if let Err(error) = ended {
+        tracing::warn!(%error, "cannot watch the firewall; deleted tables come back only with the next regular pass");
+    }
 }
 
 impl Agent {

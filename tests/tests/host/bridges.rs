@@ -259,3 +259,18 @@ fn acls_and_forwards_apply_at_the_edge_of_the_bridge() {
     let tables = || host::run(&["nsenter", &netns, "nft", "list", "tables"]).unwrap();
     soon("no rules are left", &|| !tables().contains("basalt_lab"));
 }
+
+#[test]
+fn tables_are_back_at_once_when_the_firewall_is_reloaded() {
+    require!(facility::containers());
+    let lab = Lab::new();
+    lab.launch("a", &json!({"security.mac_filtering": "true"}));
+    let netns = format!("--net=/run/netns/{}", lab.node().netns);
+    let nft = |command: &str| host::run(&["nsenter", &netns, "nft", command]);
+    let are_there = || Ok(nft("list tables")?.contains("basalt_lab") && !lab.rules("basalt_ports").is_empty());
+    // The regular pass, every 30 s, can be in time for one of them only.
+    for _ in 0..3 {
+        nft("flush ruleset").unwrap();
+        wait::until_true("the tables are back", std::time::Duration::from_secs(20), are_there).unwrap();
+    }
+}
