@@ -62,6 +62,12 @@ impl Vaults {
         let name = &target.name;
         match (target.kind, target.home) {
             (VaultKind::S3, _) => self.stores.shelf(target, secret::login(&self.keys, name).await?),
+            (VaultKind::Dir, _) if target.has_lost_home(&self.cluster.view()) => Err(Error::Invalid {
+                what: format!("backup target {name}"),
+                why: format!(
+                    "its member was removed: run `basalt backup target create {name} dir path=... --target MEMBER`"
+                ),
+            }),
             (VaultKind::Dir, Some(home)) if home != self.cluster.standing().me => {
                 Ok(Arc::new(PeerFolder { peers: self.peers.clone(), home, vault: name.clone() }))
             }

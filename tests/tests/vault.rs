@@ -180,6 +180,16 @@ fn a_folder_of_another_member() {
     run(other, "backup target delete nas");
     run(one, &create);
     assert!(restored(one, "nas", "a") == last);
+
+    // A target that is in use outlives its member.
+    run(one, "profile set default backups.target=nas");
+    let elsewhere = format!("backup target create nas dir path={} --target {}", safe.display(), other.name);
+    assert!(refused(one, &elsewhere).contains("already exists"));
+    run(one, &format!("cluster remove --force {}", two.name));
+    let says_what_to_do = || Ok(refused(one, "backup list nas").contains("basalt backup target create nas"));
+    wait::until_true("the error says what to do", TIMEOUT, says_what_to_do).unwrap();
+    run(one, &elsewhere);
+    assert!(restored(one, "nas", "a") == last);
 }
 
 #[test]

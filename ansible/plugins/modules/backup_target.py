@@ -11,7 +11,7 @@ module: backup_target
 short_description: Create or change a backup target of a Basalt cluster
 description:
   - Its key must be on the members already. Keys that are not named stay as they are.
-  - A target whose folder was on a removed member is created anew, unless instances or volumes still name it.
+  - A target whose folder was on a removed member is created anew.
 author: The Basalt developers (!UNKNOWN)
 extends_documentation_fragment: basalt.cluster.socket
 options:
@@ -59,24 +59,10 @@ def create(module, agent):
     return {"changed": True, "diff": {"before": {}, "after": config}}
 
 
-def forget(module, agent, path, target):
-    """Deletes a target whose folder was on a member that has been removed. Its backups stay where they are."""
-    if target["used_by"]:
-        module.fail_json(
-            msg="the member with the folder of the target %s is gone, and its backups fail. Unset backups.target of %s, run the "
-            "playbook again, and set it again" % (target["name"], ", ".join(target["used_by"]))
-        )
-    if not module.check_mode:
-        agent.request("DELETE", path)
-
-
 def configure(module, agent):
     wanted, path = module.params, api.path_of("backup-targets", module.params["name"])
     target = agent.find(path)
-    if target is None:
-        return create(module, agent)
-    if target["driver"] == "dir" and target["location"] == "none":
-        forget(module, agent, path, target)
+    if target is None or (target["driver"], target["location"]) == ("dir", "none"):
         return create(module, agent)
     for option, present in (("driver", target["driver"]), ("member", target["location"])):
         if wanted[option] not in (None, present):

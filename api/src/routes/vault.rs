@@ -141,13 +141,16 @@ async fn create(call: Call, request: Request) -> Reply {
         generation: Generation(1),
         verified: None,
     };
-    if call.view.vaults.contains_key(&vault.name) {
-        return Err(Error::Conflict(format!("Backup target {:?} already exists", vault.name.as_str())));
-    }
+    let expect = match call.view.vaults.get(&vault.name) {
+        None => Expect::Absent,
+        // It cannot be deleted first while instances name it.
+        Some(lost) if lost.kind == kind && lost.has_lost_home(&call.view) => Expect::Present(Some(lost.generation)),
+        Some(_) => return Err(Error::Conflict(format!("Backup target {:?} already exists", vault.name.as_str()))),
+    };
     is_complete(&call, &vault)?;
     call.api.ports.vaults.begin(&vault).await?;
     let location = url(&vault.name);
-    call.propose(Command::Vault(VaultCommand::Put { vault: Box::new(vault), expect: Expect::Absent })).await?;
+    call.propose(Command::Vault(VaultCommand::Put { vault: Box::new(vault), expect })).await?;
     call.happened("backup-target-created", location.clone(), None);
     reply::created(&location)
 }

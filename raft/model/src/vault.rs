@@ -97,6 +97,11 @@ pub struct Keep {
 }
 
 impl Vault {
+    /// Whether its folder was on a member that has been removed.
+    pub fn has_lost_home(&self, state: &ClusterState) -> bool {
+        self.home.is_some_and(|home| !state.members.contains_key(&home))
+    }
+
     /// Returns how many backups of each volume are kept.
     pub fn keep(&self) -> Keep {
         Keep {

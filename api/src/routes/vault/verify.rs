@@ -68,7 +68,10 @@ async fn verify(call: Call, Segment(name): Segment<String>, request: Request) ->
     let begun = api.start_operation(new, |handle| async move {
         let (what, outcome) = match call.api.ports.vaults.list(&vault.name).await {
             Ok(all) => {
-                let found = choose(&all, &body.backup).ok_or_else(|| Error::NotFound("Backup".into()))?;
+                let found = choose(&all, &body.backup).ok_or_else(|| match body.backup.as_str() {
+                    "" => Error::Refused(format!("the target {} has no backups yet", vault.name)),
+                    _ => Error::NotFound("Backup".into()),
+                })?;
                 let what = format!("{} of {}", found.0.index.name, clock::text(found.1.created_at));
                 (what, attempt(&call, (&vault, &found.1.id), &body.pool, &handle).await)
             }

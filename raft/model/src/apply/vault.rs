@@ -5,7 +5,7 @@ use crate::backup::Options;
 use crate::change::{Change, Held, Scope};
 use crate::command::{BackupCommand, VaultCommand};
 use crate::generation::Expect;
-use crate::level::VOLUMES_LEVEL;
+use crate::level::{NEW_HOME_LEVEL, VOLUMES_LEVEL};
 use crate::snapshot::Stage;
 use crate::vault::{self, Run, Series, Vault, WHAT};
 use crate::{BackupName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VaultName, VolumeId};
@@ -65,12 +65,14 @@ impl Change for VaultCommand {
 fn put(state: &mut ClusterState, vault: &Vault, expect: Expect) -> Outcome {
     let found = state.vaults.get(&vault.name);
     let generation = next_generation(WHAT, &vault.name, found.map(|found| found.generation), expect)?;
+    let may_move = |found: &Vault| state.feature_level >= NEW_HOME_LEVEL && found.has_lost_home(state);
+    let is_new_home = found.is_none_or(|found| found.home != vault.home);
     if let Some(found) = found
-        && (found.kind, found.home) != (vault.kind, vault.home)
+        && (found.kind != vault.kind || (is_new_home && !may_move(found)))
     {
         return Err(invalid("driver", "a backup target stays where it is: create another one"));
     }
-    if let Some(home) = vault.home.filter(|home| found.is_none() && !state.members.contains_key(home)) {
+    if let Some(home) = vault.home.filter(|home| is_new_home && !state.members.contains_key(home)) {
         return Err(not_found("member", home));
     }
     vault::check(vault, state.feature_level).map_err(|wrong| invalid(&format!("config.{}", wrong.key), wrong.why))?;
