@@ -91,6 +91,19 @@ async fn others_take_over_from_a_fenced_member() {
 }
 
 #[tokio::test]
+async fn a_removal_by_force_waits_for_the_fence_if_there_are_copies() {
+    let world = World::of(3).await;
+    copied(&world, "web", true).await;
+    let remove = async || world.client().delete(&format!("{MEMBER}?force=1")).await;
+    assert!(remove().await.error(409).contains("instance web would be lost"));
+    world.propose(offline(2)).await;
+    assert!(remove().await.error(409).contains("basalt cluster fence node2"));
+    ask(&world, "state").await;
+    take_over(&world, "web").await;
+    remove().await.ok();
+}
+
+#[tokio::test]
 async fn the_leader_says_why_nobody_takes_over() {
     let world = World::of(3).await;
     copied(&world, "web", true).await;

@@ -289,6 +289,9 @@ async fn rename(call: Call, Segment(name): Segment<String>, Json(body): Json<wir
 async fn delete(call: Call, Segment(name): Segment<String>) -> Reply {
     let member = find(&call, &name)?;
     let force = call.query("force").is_some_and(keys::parse::is_true);
+    if force {
+        fence::check_removal(&call.view, &member)?;
+    }
     call.api.ports.membership.remove(member.id, force).await?;
     call.happened("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
     reply::empty()
