@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 pub enum Error {
     /// The log or a snapshot on disk is corrupt. It is never served; the text says how to continue.
     #[error("{}: {what}. This member's copy of the replicated state is damaged and is not used. To rejoin: on another \
-             member run `basalt cluster remove --force NAME`, here stop basaltd and empty the state folder, then join \
-             again with a new token", .path.display())]
+             member run `basalt cluster remove --force NAME`, here stop basaltd, delete only `raft` and `identity` in \
+             the state folder, then join again with a new token", .path.display())]
     Damaged { path: PathBuf, what: String },
     /// The log of the only member is damaged, but good up to entry `last`.
     #[error("{}: {what}. The replicated log is damaged and is not used. It is good up to entry {last}, and this is the \

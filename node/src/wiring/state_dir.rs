@@ -33,7 +33,7 @@ pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
             Ok(lock) => break lock,
             // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
             Err((given_back, _)) if begun.elapsed() < PATIENCE => file = given_back,
-            Err((_, _)) => bail!("{} is in use by another basaltd", dir.display()),
+            Err((_, _)) => bail!("{} is in use by another basaltd: stop that first", dir.display()),
         }
         std::thread::sleep(Duration::from_millis(20));
     };

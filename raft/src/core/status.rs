@@ -101,7 +101,7 @@ impl Core {
         let me = self.identity.node_id;
         let gone = view.initialised() && me.0 < view.next_node && !view.members.contains_key(&me);
         if gone && !self.published.removed.send_replace(true) {
-            warn!("this member was removed from the cluster: empty the state folder to join again");
+            warn!("this member was removed from the cluster");
         }
         if *self.published.removed.borrow() {
             self.raft.runtime_config().elect(false);

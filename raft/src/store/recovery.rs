@@ -78,7 +78,7 @@ pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error>
     if !damage.is_only_member(me) {
         return refused(
             "other members may have a copy of it. To rejoin: on another member run `basalt cluster remove --force \
-             NAME`, here empty the state folder, then join again with a new token",
+             NAME`, here delete only `raft` and `identity` in the state folder, then join again with a new token",
         );
     }
     let Some(last) = damage.last else { return refused("it has no good entry, and there is no snapshot") };

@@ -178,7 +178,7 @@ impl Dialer {
         if removed::is_refusal(status) {
             let first = !self.removed.send_replace(true);
             if first {
-                warn!(by = target, "this member was removed from the cluster: empty the state folder to join again");
+                warn!(by = target, "this member was removed from the cluster");
             }
         }
         debug!(target, code = ?status.code(), message = status.message(), "a call failed");
