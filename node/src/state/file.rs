@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -35,6 +35,7 @@ impl Backup {
         ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
         let bytes = seal(&rmp_serde::to_vec_named(self)?);
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let temporary = folder.join(format!(".basalt-state-{}", uuid::Uuid::new_v4().simple()));
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
         let written = file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));

@@ -8,6 +8,8 @@ use basalt_model::{ClusterState, Table};
 /// ended and remove the only copy. Later snapshots would stay nameless, and deleting an instance that seems lost would
 /// remove it where it has moved to.
 pub(super) fn outdated(state: &mut ClusterState) {
+    let old = std::mem::take(state);
+    // No field is left to `..`: whoever adds a table has to decide here whether a restore keeps it.
     *state = ClusterState {
         instances: Default::default(),
         instance_names: Table::default(),
@@ -26,6 +28,37 @@ pub(super) fn outdated(state: &mut ClusterState) {
         warnings: Table::default(),
         // They are good for one use, which may have come since.
         tokens: Table::default(),
-        ..std::mem::take(state)
+
+        cluster_id: old.cluster_id,
+        secrets: old.secrets,
+        feature_level: old.feature_level,
+        next_node: old.next_node,
+        config: old.config,
+        config_generation: old.config_generation,
+        members: old.members,
+        groups: old.groups,
+        certificates: old.certificates,
+        projects: old.projects,
+        profiles: old.profiles,
+        tombstones: old.tombstones,
+        instances_removed: old.instances_removed,
+        images: old.images,
+        aliases: old.aliases,
+        networks: old.networks,
+        networks_numbered: old.networks_numbered,
+        acls: old.acls,
+        acls_numbered: old.acls_numbered,
+        zones: old.zones,
+        address_sets: old.address_sets,
+        address_sets_numbered: old.address_sets_numbered,
+        pools: old.pools,
+        failover: old.failover,
+        leftovers: old.leftovers,
+        snapshot_tombstones: old.snapshot_tombstones,
+        snapshots_removed: old.snapshots_removed,
+        volume_tombstones: old.volume_tombstones,
+        volumes_removed: old.volumes_removed,
+        lost_volumes: old.lost_volumes,
+        vaults: old.vaults,
     };
 }

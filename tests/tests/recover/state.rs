@@ -1,10 +1,11 @@
 //! A cluster goes on from one member's copy of the state, or from a backup of that.
 
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, require, wait};
+use basalt_tests::{facility, host, require, wait};
 use serde_json::json;
 
 use super::{POOLS, TIMEOUT, create, empty, recorded};
@@ -74,7 +75,7 @@ fn a_backup_is_older_than_the_pools() {
     require!(facility::testbed());
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let (file, cut) = (bed.dir().join("backup"), bed.dir().join("cut"));
+    let (file, cut) = (bed.dir().join("new/folder/backup"), bed.dir().join("cut"));
     let restore = ["--restore-state", file.to_str().unwrap()];
     let place = bed.dir().join("fast");
     api.run("POST", "/1.0/storage-pools", &json!({"name": "fast", "driver": "dir", "config": {"source": place}}))
@@ -109,4 +110,63 @@ fn a_backup_is_older_than_the_pools() {
     assert_eq!(api.get("/1.0/instances").unwrap(), json!(["/1.0/instances/old", "/1.0/instances/young"]));
     assert_eq!(api.get("/1.0/instances/old/snapshots").unwrap(), json!(["/1.0/instances/old/snapshots/monday"]));
     api.act("young", "start", false).unwrap();
+}
+
+/// Kills `basaltd` with these options before each of its changes to the disk, each time on the state that the node has now.
+/// Then calls `afterwards`.
+fn kill_at_each_step(node: &Node, more: &[&str], afterwards: impl Fn()) {
+    let (dir, saved) = (format!("{}/", node.dir.display()), format!("{}.saved/", node.dir.display()));
+    let copy = |from: &str, to: &str| host::run(&["rsync", "-aSI", "--delete", from, to]).unwrap();
+    copy(&dir, &saved);
+    let mut kills = 0;
+    // Each system call is counted for itself. Those with a `?` exist only on some architectures.
+    for call in ["fsync", "fdatasync", "?rename", "renameat", "?unlink", "unlinkat"] {
+        for number in 1.. {
+            copy(&saved, &dir);
+            let mut strace = node.inside(Path::new("strace"));
+            strace.args(["-f", "-o", "/dev/null", "-e", &format!("inject={call}:signal=KILL:when={number}")]);
+            let done = strace.args(node.command_line()).args(more).output().unwrap();
+            if done.status.success() {
+                break;
+            }
+            assert_eq!(done.status.signal(), Some(9), "{done:?}");
+            println!("{more:?} was killed before {call} {number}");
+            kills += 1;
+            afterwards();
+        }
+    }
+    assert!(kills >= 3, "{more:?} was killed only {kills} times");
+}
+
+#[test]
+fn each_command_can_be_repeated_after_a_kill() {
+    require!(facility::testbed().or_else(|| host::which("strace").is_none().then(|| "strace is not installed".into())));
+    let bed = Testbed::cluster(&Options::fake(3)).unwrap();
+    let node = &bed.nodes[0];
+    add_profile(node, "kept");
+    bed.nodes.iter().for_each(Node::kill);
+    let file = bed.dir().join("backup");
+    let (save, restore) = (["--save-state", file.to_str().unwrap()], ["--restore-state", file.to_str().unwrap()]);
+    let works_alone = || {
+        start(node);
+        add_profile(node, "new");
+        has_profiles(node, &["default", "kept", "new"]);
+        node.kill();
+    };
+
+    basaltd(node, &save).unwrap();
+    let size = file.metadata().unwrap().len();
+    kill_at_each_step(node, &save, || assert_eq!(file.metadata().unwrap().len(), size));
+    kill_at_each_step(node, &["--recover-majority"], || {
+        basaltd(node, &["--recover-majority"]).unwrap();
+        works_alone();
+    });
+    empty(node, POOLS);
+    kill_at_each_step(node, &restore, || {
+        // The last step makes it a member.
+        if let Err(error) = basaltd(node, &restore) {
+            assert!(error.contains("has the state of a cluster"), "{error}");
+        }
+        works_alone();
+    });
 }

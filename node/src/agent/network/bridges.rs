@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
+use basalt_driver::{GuestStatus, State};
 use basalt_model::device::{Ipvlan, Parent};
 use basalt_model::instance::Instance;
 use basalt_model::network::{Network, NetworkKind};
@@ -271,17 +272,33 @@ impl Networks {
             .flat_map(|i| view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface(i.id, &d)))
             .collect();
         let ours = |name: &str| name.starts_with(nic::HOST_PREFIX) && name.len() == nic::HOST_PREFIX.len() + 10;
-        for link in links {
-            let name = link.name.as_str();
+        let names = links.iter().map(|link| link.name.as_str());
+        let leaked: Vec<&str> = names.filter(|name| ours(name) && !wanted.iter().any(|w| w == name)).collect();
+        if leaked.is_empty() || may_have_unknown_guests(ctx, &view).await {
+            return;
+        }
+        for name in leaked {
             let Ok(interface) = IfName::new(name) else { continue };
-            if ours(name) && !wanted.iter().any(|w| w == name) {
-                tracing::warn!(interface = name, "removing a leaked interface");
-                if let Err(error) = self.host.remove_port(&interface).await {
-                    tracing::warn!(%error, "the leaked interface could not be removed");
-                }
+            tracing::warn!(interface = name, "removing a leaked interface");
+            if let Err(error) = self.host.remove_port(&interface).await {
+                tracing::warn!(%error, "the leaked interface could not be removed");
             }
         }
     }
+}
+
+/// Whether guests may run here that wait for `basalt recover`. The name of an interface does not tell whose it is.
+async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
+    let is_unknown = |guest: &GuestStatus| {
+        let is_known = view.instances.contains_key(&guest.id) || view.may_remove(guest.id.into(), guest.epoch);
+        guest.state != State::Stopped && !is_known
+    };
+    for driver in ctx.drivers.values() {
+        if !driver.list().await.is_ok_and(|guests| !guests.iter().any(is_unknown)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns `spec` with the static leases of `other`.
