@@ -189,6 +189,23 @@ pub(super) async fn give_up(ctx: &Context, wanted: &Desired, instance: &Instance
     }
 }
 
+/// Reports a guest as stopped that ran before the host's boot, while its volume cannot be reached. The reason makes it start
+/// once that is back: see `plan::keep`.
+pub(super) async fn report_down_since_boot(
+    ctx: &Context,
+    wanted: &Desired,
+    instance: &Instance,
+    why: &StepError,
+) -> Result<(), StepError> {
+    let is_shown_up = wanted.report.as_ref().is_some_and(|held| matches!(held.phase, Phase::Running | Phase::Frozen));
+    if !is_shown_up || is_lost_if_stopped(ctx, wanted) || !host::waits_since_boot(ctx, instance).await {
+        return Ok(());
+    }
+    let status = Status { phase: Phase::Stopped, made: true, reason: Some(why.to_string()) };
+    let report = report(ctx, wanted, wanted.run.request, status);
+    propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await
+}
+
 /// Whether a guest that only needs to be kept running, or started after a boot, fails in the same way as last time. The
 /// next edit of its configuration, or the next full pass, tries again.
 fn is_known(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) -> bool {

@@ -159,7 +159,11 @@ async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, 
             Ok(Actual { guest, ..Actual::default() })
         }
         Some(instance) if !settled(wanted) => Err(ended(execute::give_up(ctx, wanted, instance, why).await)),
-        Some(_) | None => Err(Pass::Later(why)),
+        Some(instance) => {
+            execute::report_down_since_boot(ctx, wanted, instance, &why).await.map_err(Pass::Later)?;
+            Err(Pass::Later(why))
+        }
+        None => Err(Pass::Later(why)),
     }
 }
 
