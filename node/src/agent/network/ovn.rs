@@ -40,7 +40,7 @@ use basalt_net::{Host, IfName};
 use basalt_ovn::vswitch::{BoundPort, Facts, MARK, Switch};
 use basalt_runtime::{CommandRunner, chain};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::agent::Context;
 use crate::agent::device::nic;
@@ -66,12 +66,13 @@ pub struct Overlay {
     host: Arc<Host>,
     runner: Arc<dyn CommandRunner>,
     chassis: watch::Sender<Option<String>>,
+    created: Instant,
 }
 
 impl Overlay {
     /// Creates the value; nothing is done before [`Overlay::run`] or a pass of the agent.
     pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
-        Overlay { switch, options, host, runner, chassis: watch::Sender::new(None) }
+        Overlay { switch, options, host, runner, chassis: watch::Sender::new(None), created: Instant::now() }
     }
 
     /// Returns the name of this host in OVN, once the switch has reported it.
@@ -118,6 +119,10 @@ impl Overlay {
             }
             None => BTreeMap::new(),
         };
+        // A switch that has never answered must not hold up the instances of bridges. Later answers come from memory.
+        if wanted.is_empty() && timeout_at(self.created + ANSWER, self.switch.facts()).await.is_err() {
+            return Ok(());
+        }
         let bound: BTreeMap<String, BoundPort> = match self.bound().await {
             Ok(all) => {
                 all.into_iter().filter(|p| owner(&p.iface_id) == Some(id)).map(|p| (p.interface.clone(), p)).collect()
