@@ -1,5 +1,7 @@
 //! `basaltd`: the Basalt agent.
 
+use std::path::Path;
+
 use anyhow::Context;
 use basalt_lxc::proxy;
 use basalt_node::Config;
@@ -42,7 +44,15 @@ fn start() -> anyhow::Result<()> {
         }
     }
     let flags = Flags::parse();
-    let config = Config::try_from(flags.over(file(&flags)?))?;
+    let text = file(&flags)?;
+    let config = match settings(&flags, &text) {
+        // That may be why the agent does not run, and the host is about to shut down.
+        Err(error) if flags.stop_guests => {
+            eprintln!("basaltd: stopping the guests in spite of this: {error:#}");
+            Config::try_from(flags.over(Raw::of_guests(&text)))?
+        }
+        config => config?,
+    };
     let warning = config.warning();
     if flags.check_config {
         if let Some(warning) = warning {
@@ -110,15 +120,19 @@ fn raise_file_limit() {
     }
 }
 
+fn path(flags: &Flags) -> &Path {
+    flags.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
+}
+
 /// Reads the settings file. A file named by a flag must exist; the default one is optional.
-fn file(flags: &Flags) -> anyhow::Result<Raw> {
-    let (path, named) = match &flags.config {
-        Some(path) => (path.clone(), true),
-        None => (DEFAULT_CONFIG.into(), false),
-    };
-    match std::fs::read_to_string(&path) {
-        Ok(text) => toml::from_str(&text).with_context(|| format!("{}", path.display())),
-        Err(error) if !named && error.kind() == std::io::ErrorKind::NotFound => Ok(Raw::default()),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+fn file(flags: &Flags) -> anyhow::Result<String> {
+    match std::fs::read_to_string(path(flags)) {
+        Err(error) if flags.config.is_none() && error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+        text => text.with_context(|| format!("cannot read {}", path(flags).display())),
     }
+}
+
+fn settings(flags: &Flags, text: &str) -> anyhow::Result<Config> {
+    let file = toml::from_str(text).with_context(|| path(flags).display().to_string())?;
+    Ok(Config::try_from(flags.over(file))?)
 }

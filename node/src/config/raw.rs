@@ -35,6 +35,18 @@ pub struct Raw {
     pub ovn: Option<RawOvn>,
 }
 
+impl Raw {
+    /// Returns what a file with mistakes still says about where the guests are.
+    pub fn of_guests(text: &str) -> Self {
+        let lines: Vec<Raw> = text.lines().filter_map(|line| toml::from_str(line).ok()).collect();
+        Raw {
+            state_dir: lines.iter().find_map(|line| line.state_dir.clone()),
+            cgroup_prefix: lines.iter().find_map(|line| line.cgroup_prefix.clone()),
+            ..Raw::default()
+        }
+    }
+}
+
 /// The Basalt agent, which runs on every machine of the cluster.
 #[derive(Debug, Clone, Default, Parser)]
 #[command(name = "basaltd", version, about)]
@@ -69,7 +81,7 @@ pub struct Flags {
     /// Folder with the keys of backup targets [default: /etc/basalt/backup]
     #[arg(long, value_name = "DIR")]
     pub backup_keys: Option<PathBuf>,
-    /// Check the configuration, print all errors, and exit
+    /// Check the configuration, print its errors or the settings that result, and exit
     #[arg(long, group = "action")]
     pub check_config: bool,
     /// Truncate a damaged replicated log after its last good entry, and exit (only for a single-member cluster)

@@ -13,6 +13,10 @@ on m1 'apt-get -qq update && apt-get -qqy -o Dpkg::Use-Pty=0 --no-install-recomm
 on m1 'systemctl is-active --quiet basaltd basalt-guests && systemd-analyze verify --man=no basaltd.service basalt-guests.service'
 on m1 'test -f /usr/share/man/man1/basalt-cluster-evacuate.1.gz -a -f /usr/share/man/man8/basaltd.8.gz'
 has "$(on m1 '. /usr/share/bash-completion/completions/basalt; complete -p basalt')" 'complete .* basalt$'
+# No link between the pages is dead.
+for page in $(find "$(root_of m1)/usr/share/doc/basalt" -name '*.md'); do
+    for link in $(grep -oP '\]\(\K(?!https?:)[^)#]+' "$page"); do [ -e "${page%/*}/$link" ] || fail "$page links to $link"; done
+done
 # Each line of the sample is a valid setting.
 on m1 'sed -E "s/^#([a-z[])/\1/" /etc/basalt/basaltd.toml >/tmp/all.toml; touch /etc/basalt/authorities.pem
     basaltd --config /tmp/all.toml --check-config >/dev/null; rm /etc/basalt/authorities.pem'
@@ -39,6 +43,11 @@ eventually on m1 'basalt exec db -- true'
 same "the guest's process" "$guest" "$(pid_of m1 db)"
 on m1 'grep -qx "heartbeat_ms = 90" /etc/basalt/basaltd.toml'
 
+step "a switch for OVN that does not run holds up no guest of a bridge"
+on m1 'printf "[ovn]\nencap_address = \"10.99.0.1\"\n" >>/etc/basalt/basaltd.toml; systemctl restart basaltd'
+eventually on m1 'basalt exec db -- true'
+[[ $(on m1 'basalt profile set default limits.processes=500 2>&1') != *"not in force"* ]] || fail "the agent has waited for the switch"
+
 # Each guest notes when it is told to shut down. The one that has to be first is the slower one.
 on m1 'basalt -q launch busybox web -c boot.stop.priority=5; mkdir -m 777 /srv/log
     for name in db web; do
@@ -51,17 +60,40 @@ stopped_in_order() {
     rm "$(root_of m1)/srv/log/stopped"
 }
 
-for before in true 'systemctl stop basaltd'; do
+for before in true 'echo "lisen = 1" >>/etc/basalt/basaltd.toml; systemctl stop basaltd'; do
     step "guests shut down in order with their host, and come back; before that: $before"
     on m1 "$before"
     shut_down m1
     stopped_in_order
+    sed -i /^lisen/d "$(root_of m1)/etc/basalt/basaltd.toml"
     boot m1
     eventually on m1 'basalt exec db -- true && basalt exec web -- true'
 done
 
-step "a removal shuts the guests down, and keeps everything"
-on m1 'apt-get -qqy remove basaltd' >/dev/null
+step "a guest whose pool is missing after a boot is shown as stopped, and starts when that is back"
+on m1 'mkdir /srv/pool; basalt -q storage create late dir source=/srv/pool; basalt -q launch busybox late --storage late; sync'
+cut_power m1
+mv "$(root_of m1)"/srv/{pool,away}
+boot m1
+eventually on m1 'basalt list -f csv -c ns | grep -x late,STOPPED'
+on m1 'mv /srv/{away,pool}; systemctl restart basaltd'
+eventually on m1 'basalt exec late -- true && basalt exec db -- true && basalt exec web -- true'
+
+step "guests keep their network while the state is restored from a backup"
+has_network() { on m1 'basalt exec db -- sh -c "ping -c 1 -W 1 10.99.0.1"'; }
+eventually has_network
+guest=$(pid_of m1 db)
+on m1 'basaltd --save-state /root/state; systemctl stop basaltd; rm -r /var/lib/basalt/{raft,identity}
+    basaltd --restore-state /root/state; systemctl start basaltd' >/dev/null
+# Its answer waits for a pass over the networks, in which unknown interfaces could be taken for leftovers.
+eventually on m1 'basalt -q network set basaltbr0 dns.domain=restored'
+eventually on m1 'basalt -q recover --yes; basalt exec db -- true'
+eventually has_network
+same "the guest's process" "$guest" "$(pid_of m1 db)"
+
+step "a removal shuts the guests down, whatever the policy of the host, and keeps everything"
+on m1 'printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
+    apt-get -qqy remove basaltd; rm /usr/sbin/policy-rc.d' >/dev/null
 stopped_in_order
 eventually on m1 '! pgrep -af "/var/lib/basal[t]"'
 on m1 'test -f /etc/basalt/basaltd.toml; dpkg --install /srv/debs/basaltd_*.deb' >/dev/null
