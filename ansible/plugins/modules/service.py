@@ -41,6 +41,13 @@ EXAMPLES = r"""
     pending: "{{ configuration is changed }}"
 """
 
+RETURN = r"""
+applied:
+  description: Whether the unit was started or has read its files anew, not only enabled.
+  type: bool
+  returned: success
+"""
+
 import glob
 import hashlib
 import os
@@ -96,7 +103,8 @@ def main():
     stopped, disabled = is_stopped(unit), unit["UnitFileState"] == "disabled"
     outdated = bool(module.params["files"]) and recorded(record) != digest
     if module.check_mode:
-        module.exit_json(changed=stopped or disabled or outdated or module.params["pending"])
+        applied = stopped or outdated or module.params["pending"]
+        module.exit_json(changed=applied or disabled, applied=applied)
     if disabled:
         module.run_command(["systemctl", "enable", module.params["name"]], check_rc=True)
     if stopped or outdated:
@@ -105,7 +113,7 @@ def main():
         # If this is cut short, the only harm is another restart.
         with open(record, "w", encoding="ascii") as file:
             file.write(digest)
-    module.exit_json(changed=stopped or disabled or outdated)
+    module.exit_json(changed=stopped or disabled or outdated, applied=stopped or outdated)
 
 
 if __name__ == "__main__":

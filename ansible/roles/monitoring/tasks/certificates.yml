@@ -15,42 +15,34 @@
       file={{ monitoring_client_file | quote }}
       openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes -days {{ monitoring_certificate_days }} \
         -subj /CN=prometheus -addext extendedKeyUsage=clientAuth -keyout "$file.new" -out "$file.new"
+      chgrp prometheus "$file.new"
+      chmod 640 "$file.new"
       mv "$file.new" "$file"
+    # It does not exist. With this option, check mode reports a change instead of skipping the task.
+    creates: "{{ monitoring_client_file }}/never"
   when: monitoring_lasts.rc != 0
-  changed_when: true
+  register: monitoring_key
 
-- name: Predict a new certificate
-  ansible.builtin.debug:
-    msg: Would make a client certificate, and have the cluster trust it.
-  when: monitoring_lasts.rc != 0 and ansible_check_mode
-  changed_when: true
+- name: Read the certificate without the key
+  ansible.builtin.command:
+    argv: [openssl, x509, -in, "{{ monitoring_client_file }}"]
+  register: monitoring_client
+  changed_when: false
+  failed_when: monitoring_client.rc != 0 and not ansible_check_mode
+  check_mode: false
 
-- name: Put the client certificate to use
-  when: monitoring_lasts.rc == 0 or not ansible_check_mode
-  block:
-    - name: Let Prometheus read the key
-      ansible.builtin.file:
-        path: "{{ monitoring_client_file }}"
-        owner: root
-        group: prometheus
-        mode: "0640"
-      register: monitoring_key
-
-    - name: Read the certificate without the key
-      ansible.builtin.command:
-        argv: [openssl, x509, -in, "{{ monitoring_client_file }}"]
-      register: monitoring_client
-      changed_when: false
-      check_mode: false
-
-    - name: Have the cluster trust it for metrics
-      basalt.cluster.certificate:
-        name: prometheus-{{ inventory_hostname }}
-        type: metrics
-        certificate: "{{ monitoring_client.stdout }}"
-        exclusive: true
-        socket: "{{ monitoring_socket }}"
-      delegate_to: "{{ basalt_first }}"
+- name: Have the cluster trust it for metrics
+  basalt.cluster.certificate:
+    name: prometheus-{{ inventory_hostname }}
+    type: metrics
+    certificate: "{{ monitoring_client.stdout }}"
+    exclusive: true
+    socket: "{{ monitoring_socket }}"
+  delegate_to: "{{ basalt_first }}"
+  register: monitoring_trust
+  # Check mode has not made the new certificate.
+  changed_when: monitoring_trust is changed or monitoring_key is changed
+  failed_when: monitoring_trust is failed and not (ansible_check_mode and monitoring_key is changed)
 
 - name: Ask the cluster for its certificate
   ansible.builtin.uri:

@@ -1,5 +1,4 @@
 ---
-monitoring_packages: [prometheus, openssl]
 monitoring_config_file: /etc/prometheus/prometheus.yml
 monitoring_folder: /etc/prometheus/basalt
 monitoring_dashboard_folder: /usr/local/share/basalt/grafana
