@@ -91,6 +91,9 @@ from ansible.plugins.inventory import BaseInventoryPlugin, Cacheable, Constructa
 from ansible.utils.unsafe_proxy import wrap_var
 from ansible_collections.basalt.cluster.plugins.module_utils import api, https, pem
 
+# Ansible takes these for its own groups, for the group of our playbooks, or for the controller.
+RESERVED = ("all", "basalt", "localhost", "ungrouped")
+
 
 def addresses_of(instance):
     """Returns the global addresses of a guest. `device` is empty for interfaces of its own, such as Docker's bridge."""
@@ -207,6 +210,7 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):
         """The name does not depend on other instances: a new one must not rename a host, or take its place."""
         suffix = self.get_option("project_suffix")
         plain = suffix == "never" or (suffix == "except_default" and instance["project"] == "default")
+        plain = plain and instance["name"] not in RESERVED
         # Ansible would evaluate a template in the name of a host, so this does not rely on the server's check of names.
         return re.sub(r"[^A-Za-z0-9_.-]", "_", instance["name"] if plain else "%(name)s.%(project)s" % instance)
 
@@ -219,7 +223,7 @@ class InventoryModule(BaseInventoryPlugin, Constructable, Cacheable):
     def add(self, host, instance):
         self.inventory.add_host(host)
         for group in groups_of(instance):
-            self.inventory.add_child(self.inventory.add_group(group), host)
+            self.inventory.add_host(host, self.inventory.add_group(group))
         # Users of the cluster write descriptions and keys. Before 2.19, Ansible evaluates all text without this mark.
         self.inventory.set_variable(host, "basalt_instance", wrap_var(instance))
         address = self.address(instance)

@@ -96,6 +96,13 @@ def over_the_socket(address):
     }, seen
 
 
+def with_reserved_names():
+    with contextlib.ExitStack() as undo:
+        for name in ("all", "localhost"):
+            create(undo, "instances", {"name": name, "source": {"type": "none"}})
+        assert {"all.default", "localhost.default", RUNNING} <= set(hosts({"socket": SOCKET}))
+
+
 def over_https():
     make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes -subj /CN=inventory -keyout client.key -out client.crt"
     subprocess.run(make.split(), capture_output=True, check=True)
@@ -123,6 +130,7 @@ def main():
     Path("ansible_collections/basalt/cluster").symlink_to(COLLECTION)
     with contextlib.ExitStack() as undo:
         over_the_socket(populate(undo))
+        with_reserved_names()
         over_https()
 
 
