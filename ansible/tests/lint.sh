@@ -20,7 +20,7 @@ case $1 in
         # Ansible's own modules must be under the GPL. These have the licence of Basalt.
         mkdir -p tests/sanity
         version=$(python3 -c 'from ansible.release import __version__; print(__version__.rsplit(".", 1)[0])')
-        printf '%s validate-modules:missing-gplv3-license\n' plugins/{inventory,modules}/*.py >"tests/sanity/ignore-$version.txt"
+        printf '%s validate-modules:missing-gplv3-license\n' plugins/{inventory,lookup,modules}/*.py >"tests/sanity/ignore-$version.txt"
         ansible-test sanity --python "$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')"
         ;;
 esac </dev/null 2>&1 | cat

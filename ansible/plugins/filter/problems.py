@@ -53,6 +53,10 @@ def identities(hosts):
         for value, names in hosts_by(hosts, lambda host, variable=variable: host[variable].lower()).items():
             if len(names) > 1:
                 yield "%s have the same %s, %s: set basalt_%s" % (" and ".join(names), variable, value, variable)
+    for chassis, names in hosts_by(hosts, lambda host: host["chassis"]).items():
+        if chassis and len(names) > 1:
+            remedy = "on all but one, delete /etc/openvswitch/system-id.conf, and restart openvswitch-switch and ovn-host"
+            yield "%s are one chassis to OVN, as if cloned: %s" % (" and ".join(names), remedy)
     for host in hosts:
         if not NAME.fullmatch(host["name"]):
             yield "%(host)s: basalt_name, %(name)r, is not a host name" % host
@@ -69,7 +73,8 @@ def memberships(hosts):
     for host in hosts:
         agent = host["agent"]
         if agent["state"] == "down":
-            yield "%s has been a member, but %s. See `systemctl status basaltd` there" % (host["host"], agent["error"])
+            remedy = "Start basaltd there, or see 'Joining again' and 'Using it again' in node/docs/maintenance.md"
+            yield "%s has been a member, but %s. %s" % (host["host"], agent["error"], remedy)
         elif agent["state"] == "member":
             yield from differences(host, agent)
         elif host["name"] in known and not host["is_replaced"]:

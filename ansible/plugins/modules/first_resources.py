@@ -62,7 +62,9 @@ def provide(module, agent):
             "profiles": [{"name": "default", "devices": DEVICES}],
         }
         environment = {"BASALT_SOCKET": module.params["socket"]}
-        module.run_command(["basalt", "init", "--preseed"], data=json.dumps(preseed), environ_update=environment, check_rc=True)
+        status, dummy, error = module.run_command(["basalt", "init", "--preseed"], data=json.dumps(preseed), environ_update=environment)
+        if status != 0:
+            module.fail_json(msg="%s. See member_storage_driver, member_storage_config and member_bridge_config" % error.strip())
     return {"changed": True}
 
 

@@ -49,6 +49,12 @@ on m1 'mkdir /srv/nas'
 variables | inventory "m1 m2 m3" "m1 m2 m3" m2
 
 step "mistakes are named before anything is changed"
+said=$(refused site -e '{"member_cluster_confg": {}, "host_ntp_servers": "ntp", "member_trial": "flase", "backup_state_dir": "/srv"}')
+has "$said" 'member_cluster_confg: did you mean member_cluster_config'
+has "$said" 'host_ntp_servers must be a list'
+has "$said" 'member_trial must be true or false'
+[[ $said != *backup_state_dir* ]] || fail "a variable of another role is refused"
+for name in m1 m3; do on $name 'mkdir /etc/openvswitch; echo cloned >/etc/openvswitch/system-id.conf'; done
 on m1 'mkfs.ext4 -q /dev/disk2'
 on m2 'hostname m1; ip route add unreachable 10.99.0.3'
 # Containers cannot have a clock of their own.
@@ -59,10 +65,12 @@ has "$said" 'm1: /dev/disk2 has data \(ext4\)'
 has "$said" 'm3: /dev/disk9 is not a disk'
 has "$said" 'm2: lan is to have the interface eth0, whose addresses'
 has "$said" 'm1 and m2 have the same name'
+has "$said" 'm1 and m3 are one chassis'
 has "$said" 'm2 does not reach m3 at 10.99.0.3'
 has "$said" 'the clock of m3 is at least [23][0-9][0-9] s ahead'
 has "$(refused site --limit m1,m2)" 'm3 is left out'
 same "files after refusals" "$before" "$(contents)"
+for name in m1 m3; do on $name 'rm -r /etc/openvswitch'; done
 on m1 'wipefs --quiet --all /dev/disk2'
 on m2 'hostname m2; ip route delete unreachable 10.99.0.3'
 on m3 'rm /usr/local/bin/date'
@@ -88,7 +96,7 @@ on m3 'basalt network trace c1 10.50.0.1' >/dev/null
 ! on m3 'ovn-nbctl --db=tcp:10.99.0.1:6641 --timeout=5 show' 2>/dev/null || fail "the database answers without TLS"
 
 step "backups and monitoring work"
-on m3 'systemctl start basalt-save-state; test -s /var/backups/basalt/state-$(date +%a)'
+on m3 'test -s /var/backups/basalt/state-*'
 on m1 'basalt -q config set c2 backups.target=nas; basalt -q backup run nas c2; systemctl start basalt-verify-backups'
 has "$(on m1 'basalt backup target show nas')" 'backup: .*c2'
 has "$(refused site -e "$(variables | tail -2 | sed 's/: 0011/: ff11/; 1s/.*/{"backup_targets": [/; 2s/^ *-\(.*\)/\1]}/')")" 'the key of nas must'
@@ -102,11 +110,9 @@ on m1 'mkdir /srv/nas'
 eventually eval '[[ $(members m2) = m1:Offline* ]]'
 has "$(refused site)" 'm1 is new, but the cluster has a member m1'
 has "$(refused replace_member -e member=m1)" 'Only m1 has: instance c1'
-has "$(refused replace_member -e member=m1 -e forget_data=true)" 'the folder of the target nas is gone.*instances/c2'
-on m2 'basalt -q config unset c2 backups.target'
-play replace_member -e member=m1
+play replace_member -e member=m1 -e forget_data=true
 whole m1
-on m1 'basalt exec c2 -- true'
+on m1 'basalt exec c2 -- true; basalt -q backup run nas c2; basalt -q backup verify nas'
 
 step "remove_member moves the instances away"
 has "$(refused remove_member -e member=basalt)" 'no other member has removed m1'

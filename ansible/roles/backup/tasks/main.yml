@@ -18,6 +18,12 @@
     # In a unit, %% is a percent sign, and $$ a dollar sign.
     backup_commands: ["/bin/sh -c 'exec basaltd --save-state \"$$0/state-$$(date +%%a)\"' {{ backup_state_folder | replace('%', '%%') | to_json }}"]
 
+- name: Save it for the first time  # noqa: command-instead-of-module
+  ansible.builtin.command:
+    cmd: systemctl start basalt-save-state.service
+    creates: "{{ backup_state_folder }}/state-*"
+  when: backup_state_time != ''
+
 - name: Try a backup of each target regularly
   ansible.builtin.include_tasks: timer.yml
   vars:

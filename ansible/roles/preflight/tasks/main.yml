@@ -7,6 +7,13 @@
   vars:
     preflight_mistakes: "{{ (lookup('ansible.builtin.template', 'inventory.j2') or '').splitlines() | select | list }}"
 
+- name: Check the variables
+  ansible.builtin.fail:
+    msg: "{{ preflight_mistakes }}"
+  when: preflight_mistakes | length > 0
+  vars:
+    preflight_mistakes: "{{ query('basalt.cluster.mistaken_variables') }}"
+
 - name: Gather facts
   ansible.builtin.setup:
     gather_subset: ["!all", "!min", distribution, network, platform, service_mgr, user]
@@ -42,6 +49,13 @@
   # A failed disk of a member must not keep it from being upgraded, or others from being removed.
   when: host_zfs_disks | default([]) | length > 0 and preflight_agent.state == 'new'
 
+- name: Read the name of the chassis
+  ansible.builtin.slurp:
+    src: /etc/openvswitch/system-id.conf
+  failed_when: false
+  register: preflight_chassis
+  when: groups.basalt_ovn_central | default([]) | length > 0
+
 - name: Collect the findings
   ansible.builtin.set_fact:
     preflight_findings:
@@ -52,6 +66,7 @@
       agent: "{{ preflight_agent }}"
       is_replaced: "{{ inventory_hostname == preflight_replaced }}"
       attempts: "{{ preflight_ports.attempts }}"
+      chassis: "{{ preflight_chassis.content | default('') }}"
       clock: "{{ preflight_clock }}"
       problems: "{{ (lookup('ansible.builtin.template', 'problems.j2') or '').splitlines() | select | list }}"
 
