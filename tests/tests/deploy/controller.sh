@@ -1,7 +1,7 @@
 # For the scripts beside it that run playbooks: machines with SSH, an inventory, and the collection as an operator installs it.
 installed=e2fsprogs,openssh-server,procps,python3,python3-apt,zstd
 available=apparmor,btrfs-progs,busybox-static,ethtool,faketime,genisoimage,lxcfs,lxd-agent,openssl,ovmf,ovn-central,ovn-host
-available+=,prometheus,qemu-system-x86,qemu-utils,swtpm,systemd-timesyncd,zfs-fuse
+available+=,linux-image-cloud-amd64,prometheus,qemu-system-x86,qemu-utils,sudo,swtpm,systemd-timesyncd,zfs-fuse
 . "$(dirname "$0")/machines.sh"
 
 export ANSIBLE_HOME=$WORK/ansible ANSIBLE_COLLECTIONS_PATH=$WORK/collections ANSIBLE_INVENTORY=$WORK/inventory.yml
@@ -48,10 +48,9 @@ refused() {
     cat "$WORK/out"
 }
 
-# The tasks of the last run that have changed something, each with its host. The role monitoring counts as one, as it has
-# tasks of its own for predictions.
+# The tasks of the last run that have changed something, each with its host.
 changes() {
-    awk '/^TASK / { sub(/ \*+$/, ""); sub(/monitoring : .*/, "monitoring]"); task = $0 }
+    awk '/^TASK / { sub(/ \*+$/, ""); task = $0 }
         /^changed: / { sub(/]?$/, "]", $2); print task, $2 }' "$WORK/out" | sort -u
 }
 

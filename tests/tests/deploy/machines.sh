@@ -39,9 +39,10 @@ on() {
 # root_of MACHINE: its files.
 root_of() { echo "$WORK/$prefix-$1/root"; }
 
-# eventually COMMAND...: repeats it until it succeeds.
+# eventually COMMAND...: repeats it until it succeeds, for up to `patience` seconds.
+patience=120
 eventually() {
-    local end=$((SECONDS + 120))
+    local end=$((SECONDS + patience))
     until "$@" >"$WORK/last" 2>&1; do
         [ $SECONDS -lt $end ] || fail "$*: $(cat "$WORK/last")"
         sleep 0.5

@@ -96,11 +96,13 @@ fn packages_are_installed_upgraded_and_removed() {
 #[ignore = "builds everything anew: make deep"]
 fn programs_from_a_git_url_run_a_container() {
     require!(missing());
-    let programs = folder("from-git");
+    let programs = tempfile::tempdir_in(host::target().unwrap()).unwrap();
     let mut install = host::cargo();
-    install.args(["install", "--quiet", "--locked", "--git", &format!("file://{TREE}"), "--root"]).arg(&programs);
+    install.args(["install", "--quiet", "--locked", "--git", &format!("file://{TREE}"), "--root"]).arg(programs.path());
+    // Optimising would only take half an hour more. The folder is new, as cargo takes an earlier commit's crates for fresh.
+    install.arg("--debug").arg("--target-dir").arg(programs.path().join("target"));
     succeeds(install.args(["basaltd", "basalt", "basalt-image"]).current_dir("/"));
-    run("git.sh", "from-git/machine", &[("PROGRAMS", &programs.join("bin"))]);
+    run("git.sh", "from-git", &[("PROGRAMS", &programs.path().join("bin"))]);
 }
 
 #[test]
@@ -108,6 +110,13 @@ fn programs_from_a_git_url_run_a_container() {
 fn site_builds_a_cluster_and_members_are_replaced() {
     require!(missing());
     run("site.sh", "cluster", &[]);
+}
+
+#[test]
+#[ignore = "takes half an hour: make deep"]
+fn a_member_works_on_the_kernel_of_debian() {
+    require!(missing().or_else(facility::emulation));
+    run("kernel.sh", "cluster", &[]);
 }
 
 #[test]
