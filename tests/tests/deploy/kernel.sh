@@ -36,6 +36,7 @@ on m1 'grep "^[a-z]" /usr/lib/sysctl.d/50-basalt.conf | while read -r key _ valu
 step "site makes it a cluster"
 inventory m1 m1 "" <<'END'
 ansible_user: admin
+member_trial: false
 host_kernel_modules: [dummy]
 host_bonds: [{name: bond0, interfaces: [eth1, eth2], mode: active-backup}]
 host_bridges: [{name: lan, interfaces: [bond0], addresses: [192.0.2.1/24]}]
@@ -49,19 +50,21 @@ eventually links_are_up
 step "guests are confined and limited, on a bridge and on OVN"
 on m1 'basalt-image /tmp/busybox.tar.gz; basalt -q image import /tmp/busybox.tar.gz --alias busybox
     basalt -q network create mesh --type ovn network=none ipv4.address=10.50.0.1/24
-    basalt -q launch busybox db -c limits.memory=64MiB; basalt -q launch busybox web --network mesh'
+    basalt -q create busybox db -c limits.memory=64MiB; basalt -q create busybox web --network mesh'
+# On a busy host, compiling the profile for AppArmor may take longer than a start is given.
+for name in db web; do eventually on m1 "basalt -q start $name"; done
 guests_work() { on m1 'basalt exec db -- ping -c 1 -W 5 10.99.0.254; basalt exec web -- ping -c 1 -W 5 10.50.0.1'; }
 eventually guests_work
 guest=$(pid_of m1 db)
 has "$(on m1 "cat /proc/$guest/attr/current")" '\(enforce\)'
-has "$(on m1 'basalt exec db -- head -1 /proc/meminfo')" ' 65536 kB'
+same "the limit of its memory" 67108864 "$(on m1 'basalt exec db -- cat /sys/fs/cgroup/memory.max')"
 
 step "they outlive an upgrade, a killed agent, and a reload of systemd"
 for trouble in 'dpkg --install /srv/debs/basaltd_*.deb' 'systemctl kill --kill-who=main --signal=KILL basaltd; sleep 2' 'systemctl daemon-reexec'; do
     on m1 "$trouble" >/dev/null
     eventually guests_work
     same "the guest's process after $trouble" "$guest" "$(pid_of m1 db)"
-    has "$(on m1 'basalt exec db -- head -1 /proc/meminfo')" ' 65536 kB'
+    same "the limit of its memory" 67108864 "$(on m1 'basalt exec db -- cat /sys/fs/cgroup/memory.max')"
 done
 
 step "everything comes back after a reboot"

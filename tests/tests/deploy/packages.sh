@@ -21,6 +21,9 @@ done
 on m1 'sed -E "s/^#([a-z[])/\1/" /etc/basalt/basaltd.toml >/tmp/all.toml; touch /etc/basalt/authorities.pem
     basaltd --config /tmp/all.toml --check-config >/dev/null; rm /etc/basalt/authorities.pem'
 
+# In a container, LXC's own service waits for its bridge for 30 s at each boot.
+on m1 'systemctl --quiet mask lxc.service'
+
 step "a container runs"
 begun=$SECONDS
 on m1 'basalt -q init --auto; basalt-image /tmp/busybox.tar.gz; basalt -q image import /tmp/busybox.tar.gz --alias busybox
