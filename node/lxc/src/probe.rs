@@ -102,7 +102,8 @@ fn facilities(host: &Host, problems: &mut Vec<String>) {
         problems.push("AppArmor is on but its profiles cannot be loaded: apt-get install apparmor".into());
     }
     if !lxcfs::runs(&host.lxcfs) {
-        problems.push("no lxcfs: containers see the host's CPUs, memory and uptime; apt-get install lxcfs, or systemctl start lxcfs".into());
+        let remedy = "apt-get install lxcfs, or systemctl start lxcfs";
+        problems.push(format!("no lxcfs: containers see the host's CPUs, memory and uptime; {remedy}"));
     }
     for device in ["/dev/fuse", "/dev/net/tun"] {
         if !host.devices.iter().any(|has| has == Path::new(device)) {

@@ -19,8 +19,9 @@
 //! On failure the error names the bridge and the step, and the next attempt does the rest. Names that reach a command
 //! line or a file are validated newtypes.
 //!
-//! It works in the network namespace of the calling thread's process and keeps no connection open, except for [`TableDeletions`]. It neither creates
-//! the veth pairs of containers (LXC does) nor remembers which container should have one.
+//! It works in the network namespace of the calling thread's process and keeps no connection open, except for
+//! [`TableDeletions`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
+//! have one.
 
 mod acl;
 mod deletions;
