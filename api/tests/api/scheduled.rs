@@ -110,7 +110,7 @@ async fn a_trial_says_whether_backups_are_good() {
     let client = world.client();
     create(client, "nas").await;
     let verify = format!("{NAS}/verify");
-    assert!(client.fails(client.post(&verify, json!({})).await).await.contains("not found"), "there is none yet");
+    assert!(client.fails(client.post(&verify, json!({})).await).await.contains("has no backups yet"));
     assert!(client.get(NAS).await.ok().get("verified").is_none());
     world.create("c1", false).await;
     back_up(client, json!({"name": "c1"})).await;
