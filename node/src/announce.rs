@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub struct Abilities {
     pub machine: Machine,
-    /// Engine versions by kind of guest.
+    /// Engine versions by kind of guest, and that of the engine for microVMs by its name.
     pub drivers: BTreeMap<String, String>,
     pub storage_drivers: BTreeMap<String, String>,
     /// Whether virtual machines are emulated.

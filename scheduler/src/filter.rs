@@ -1,6 +1,6 @@
 //! Determines which members can take a request, and why the others cannot.
 
-use basalt_model::instance::Kind;
+use basalt_model::instance::{Engine, Kind};
 use basalt_model::keys;
 use basalt_model::limit::Cpu;
 use basalt_model::member::{Duty, Health, Member};
@@ -47,6 +47,8 @@ pub enum Reason {
     Kvm,
     #[error("has no nested virtualisation (hardware.nested)")]
     NotNested,
+    #[error("cannot run microVMs, which need KVM and the program basalt-vmm: use vm.engine=qemu")]
+    NoMicro,
     #[error("its QEMU {has} lacks the machine type {wants}")]
     MachineType { has: String, wants: String },
     #[error("storage pool {0} does not exist")]
@@ -101,6 +103,7 @@ impl Reason {
             | Reason::NoKvm
             | Reason::Kvm
             | Reason::NotNested
+            | Reason::NoMicro
             | Reason::MachineType { .. }
             | Reason::NoPool(_)
             | Reason::PoolNotReady { .. }
@@ -173,6 +176,9 @@ fn machine(member: &Member, request: &Request) -> Result<(), Reason> {
     let has = &member.announced.architecture;
     if !request.architecture.is_empty() && *has != request.architecture {
         return Err(Reason::Architecture { has: has.clone(), wants: request.architecture.clone() });
+    }
+    if request.micro {
+        return member.announced.drivers.get(Engine::Vmm.as_str()).map(drop).ok_or(Reason::NoMicro);
     }
     let engine = member.announced.drivers.get(request.kind.as_str()).ok_or(Reason::Kind { kind: request.kind })?;
     match (request.emulated, member.announced.emulates) {

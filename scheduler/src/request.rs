@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Config, Instance, Kind, MACHINE_MEMORY};
+use basalt_model::instance::{Config, Engine, Instance, Kind, MACHINE_MEMORY};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::restriction;
@@ -41,6 +41,8 @@ pub struct Request {
     pub huge_pages: bool,
     /// Whether a virtual machine needs nested virtualisation.
     pub nested: bool,
+    /// Whether it is a microVM.
+    pub micro: bool,
     /// `limits.cpu`.
     pub cpu: Option<Cpu>,
     /// Machine type that a virtual machine keeps.
@@ -67,6 +69,7 @@ impl Request {
         let devices: Vec<Device> = layers.devices().filter_map(|(_, device)| device::parse(device).ok()).collect();
         let networks = devices.iter().filter_map(|device| device.nic()?.network());
         let volumes = devices.iter().filter_map(Device::volume);
+        let engine = instance::VM_ENGINE.read(layers.value(instance::VM_ENGINE.name()));
         Request {
             project: instance.project.clone(),
             name: instance.name.clone(),
@@ -82,6 +85,7 @@ impl Request {
             memory: memory(instance.spec.kind, layers),
             huge_pages: wants(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
             nested: wants(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
+            micro: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
             emulated: None,

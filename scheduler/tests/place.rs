@@ -429,6 +429,17 @@ fn machines_go_where_they_are_offered_what_they_need() {
     let state = cluster([offering(1, Some(Offer::default())), offering(3, None)]);
     assert_eq!(chosen(&state, &heard, &second).unwrap().0, 3);
     assert_eq!(chosen(&state, &heard, &machine(1, "hardware.nested")).unwrap().0, 3);
+
+    let mut micro = machine(4, "user.x");
+    set(&mut micro, "vm.engine", "micro");
+    let refused = chosen(&state, &heard, &micro).unwrap_err();
+    assert!(
+        refused.contains("cannot run microVMs, which need KVM") && refused.contains("use vm.engine=qemu"),
+        "{refused}"
+    );
+    let mut without_qemu = member(4);
+    without_qemu.announced.drivers = map(&[("micro", "0.1.0")]);
+    assert_eq!(chosen(&cluster([offering(1, None), without_qemu]), &heard, &micro).unwrap().0, 4);
 }
 
 #[test]

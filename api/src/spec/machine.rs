@@ -5,6 +5,7 @@ use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus, SATA_PORTS, US
 use basalt_model::instance::{Instance, Kind, Origin, Spec};
 use basalt_model::keys::disk::{IO_BUS, READONLY, REQUIRED, SIZE, SOURCE};
 use basalt_model::keys::instance::{LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_SECUREBOOT};
+use basalt_model::micro::{self, Fault};
 use basalt_model::profile::Profile;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, ProjectName};
@@ -12,9 +13,6 @@ use basalt_types::{Devices, Map};
 
 use super::saved_memory;
 use crate::error::Error;
-
-/// A field, and what is wrong with it.
-type Fault = (String, String);
 
 /// Checks a machine, except for faults that the `present` one has, too.
 ///
@@ -26,13 +24,13 @@ pub(super) fn check(
     spec: &Spec,
     present: Option<&Spec>,
 ) -> Result<(), Error> {
-    saved_memory::check(state, project, spec, present)?;
     match present {
         Some(present) => refuse(&faults(state, project, present), faults(state, project, spec)),
         // A backup can be mended only once it is here.
         None if spec.origin == Origin::External => Ok(()),
         None => refuse(&[], faults(state, project, spec)),
-    }
+    }?;
+    saved_memory::check(state, project, spec, present)
 }
 
 /// Checks the machines that use the `present` profile, which becomes the `changed` one.
@@ -48,8 +46,8 @@ pub(crate) fn check_users(state: &ClusterState, present: &Profile, changed: &Pro
     let mut after = state.clone();
     after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
     machines.into_iter().try_for_each(|user| {
-        saved_memory::check_user(state, &after, user)?;
-        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
+        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))?;
+        saved_memory::check_user(state, &after, user)
     })
 }
 
@@ -76,7 +74,9 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
         return Vec::new();
     }
     let devices = state.expanded_devices(project, spec);
-    let mut faults = of_keys(&state.expanded_config(project, spec));
+    let config = state.expanded_config(project, spec);
+    let mut faults = micro::faults(spec, &config, &devices);
+    faults.extend(of_keys(&config));
     for (name, properties) in &devices {
         let fault = of_disk(state, project, name, properties);
         faults.extend(fault.map(|(key, why)| (format!("devices.{name}{key}"), why)));
@@ -87,7 +87,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
 
 fn of_keys(config: &Map) -> Vec<Fault> {
     let mut faults = Vec::new();
-    if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) {
+    if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) && !micro::is_chosen(config) {
         let why = format!("a BIOS has no secure boot: set {SECURITY_SECUREBOOT}=false, too");
         faults.push((format!("config.{SECURITY_CSM}"), why));
     }

@@ -242,7 +242,7 @@ impl InstanceDriver for FakeDriver {
     fn stateful(&self) -> Option<&dyn Stateful> {
         match self.engine {
             Engine::Lxc => None,
-            Engine::Qemu => Some(self),
+            Engine::Qemu | Engine::Vmm => Some(self),
         }
     }
 }

@@ -231,6 +231,17 @@ pub enum FirmwareKind {
     Bios,
 }
 
+/// Settings that only microVMs have.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Micro {
+    /// `vm.kernel`: a file of the host, in place of the kernel on the root disk.
+    pub kernel: Option<PathBuf>,
+    /// `vm.initrd`: the initial RAM disk for that kernel.
+    pub initrd: Option<PathBuf>,
+    /// `vm.cmdline`: more arguments for the kernel.
+    pub arguments: String,
+}
+
 /// Settings that only virtual machines have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Machine {
@@ -288,6 +299,8 @@ pub struct Machine {
     pub hardware_version: Option<String>,
     /// `raw.qemu`: extra arguments for the engine.
     pub raw: Option<String>,
+    /// `Some` if it is a microVM.
+    pub micro: Option<Box<Micro>>,
 }
 
 /// Settings of one kind of guest.

@@ -1,12 +1,12 @@
 //! The interface to guest engines: containers, virtual machines, microVMs.
 //!
 //! ```text
-//!   agent --InstanceDriver--> lxc | qemu | vmm | fake      life cycle, idempotent where said so
+//!   agent --InstanceDriver--> lxc | qemu | micro | fake    life cycle, idempotent where said so
 //!         --GuestAccess-----> the same                     exec and console inside a running guest
 //!         --GuestScreen-----> qemu                         its screen, keyboard and mouse
-//!         --Migratable------> qemu                         moves with what the guest has in memory
-//!         --Stateful--------> qemu, fake                   the same, on the guest's volume until it starts again
-//!         <--GuestCalls------ lxc | qemu                   what a guest asks its host
+//!         --Migratable------> qemu | micro                 moves with what the guest has in memory
+//!         --Stateful--------> qemu | micro | fake          the same, on the guest's volume until it starts again
+//!         <--GuestCalls------ lxc | qemu | micro           what a guest asks its host
 //!         <--Event----------- the same                     "look at this instance again"; carries no data
 //! ```
 //!
@@ -35,8 +35,8 @@ pub use calls::{Call, GuestCalls};
 pub use error::Error;
 pub use guest::{
     Attachment, Container, DeviceFile, Disk, DiskUsage, Event, FileSystemUsage, FirmwareKind, Guest, GuestSpec,
-    GuestStatus, IdMap, Limits, Link, Links, LowLevel, Machine, Measured, Medium, Nic, Probe, Proxy, RootFs, Routed,
-    State, SwitchPort, Syscalls, Traffic, Usage,
+    GuestStatus, IdMap, Limits, Link, Links, LowLevel, Machine, Measured, Medium, Micro, Nic, Probe, Proxy, RootFs,
+    Routed, State, SwitchPort, Syscalls, Traffic, Usage,
 };
 pub use migrate::{Lines, Migratable, Sending};
 pub use stateful::Stateful;
@@ -46,11 +46,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_model::InstanceId;
-use basalt_model::instance::{Engine, StopMode};
+use basalt_model::instance::{Engine, Kind, StopMode};
 use tokio::sync::mpsc;
 
-/// The engines available on this host.
-pub type Drivers = BTreeMap<Engine, Arc<dyn InstanceDriver>>;
+/// What runs each kind of guest on this host.
+pub type Drivers = BTreeMap<Kind, Arc<dyn InstanceDriver>>;
 
 /// Life cycle of the guests that one engine runs on this host.
 #[async_trait]

@@ -1,7 +1,6 @@
 //! Life cycle of virtual machines, through QEMU's processes.
 
 mod access;
-mod clock;
 mod contact;
 mod crash;
 mod discover;
@@ -13,10 +12,8 @@ mod merge;
 mod migrate;
 mod nodes;
 mod plug;
-mod quiesce;
 mod recorded;
 mod screen;
-mod share;
 mod start;
 mod stop;
 mod usage;
@@ -38,15 +35,16 @@ use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
     Migratable, Probe, State, Stateful, Usage,
 };
+use basalt_machine::{MachineEngine, Options, console};
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::accelerator::{self, Accelerator};
+use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState, Stop};
-use crate::{QemuOptions, console, passthrough};
 use contact::Sought;
 use discover::MachineRecord;
 use events::Listeners;
@@ -112,8 +110,8 @@ pub struct QemuDriver {
 impl QemuDriver {
     /// Inspects the host and creates `STATE/qemu`. Fails only without that folder or any cgroup hierarchy; `probe`
     /// reports everything else that is missing. Must be called in a runtime.
-    pub fn new(options: QemuOptions) -> Result<Self, Error> {
-        let QemuOptions { state_dir, cgroup_prefix, runner, supervisor } = options;
+    pub fn new(options: Options) -> Result<Self, Error> {
+        let Options { state_dir, cgroup_prefix, runner, supervisor } = options;
         let root = create_engine_folder(&state_dir, "qemu")?;
         let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         if layout.is_empty() {
@@ -236,6 +234,12 @@ async fn rotate(root: PathBuf) {
                 tracing::warn!(instance = %id, %error, "cannot rotate the log of a console");
             }
         }
+    }
+}
+
+impl MachineEngine for QemuDriver {
+    fn has(&self, id: InstanceId) -> bool {
+        self.folder(id).path().exists()
     }
 }
 

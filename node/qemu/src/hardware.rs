@@ -29,7 +29,6 @@ mod saved;
 use std::path::Path;
 
 use basalt_driver::{Error, FirmwareKind, GuestSpec, Machine};
-use basalt_model::InstanceId;
 use basalt_model::device::USB_PORTS;
 use basalt_model::instance::MACHINE_MEMORY;
 use serde_json::json;
@@ -42,11 +41,13 @@ use crate::screens::{Screens, VNC_SOCKET};
 use crate::tpm;
 use crate::vsock::{self, Vsock};
 use arguments::{Arguments, escape, memory_backend, words};
+pub(crate) use basalt_machine::process::user;
 pub(crate) use device::{Device, Plugged};
 pub(crate) use drive::{Drive, guest_name};
 pub(crate) use file_system::FileSystem;
 pub(crate) use headroom::{Headroom, MORE_MEMORY, processor_slots, processor_slots_here};
 pub(crate) use interface::Interface;
+pub(crate) use interface::VHOST;
 pub(crate) use place::Devices;
 pub(crate) use processor::Processor;
 pub(crate) use recorded::{NEWEST, Recorded};
@@ -81,13 +82,6 @@ pub(crate) struct Setup<'a> {
     pub(crate) nodes: &'a [u32],
     /// Whether the machine comes from another host, and waits for its memory.
     pub(crate) arrives: bool,
-}
-
-/// The user that runs the guest's QEMU: an id of its own, from a range that nothing else uses.
-pub(crate) fn user(id: InstanceId) -> u32 {
-    // Ids begin with the time, so bytes from there would be alike for neighbours.
-    let [.., a, b, c, d] = id.0.into_bytes();
-    0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
 
 /// A guest that is to have these devices, as the owner of those that it takes from the host.

@@ -2,9 +2,9 @@
 //! agent.
 //!
 //! ```text
-//!   agent --> QemuDriver --setsid--> qemu-system-x86_64 -S       not ours: own session, own cgroup      see `launch`
+//!   agent --> QemuDriver --setsid--> qemu-system-x86_64 -S       not ours: own session, own cgroup
 //!                 |  \---QMP-------> qmp.sock: state, pause, power button                               see `qmp`
-//!                 |   \--bytes-----> console.sock: the first serial port; all of it in console.log too  see `console`
+//!                 |   \--bytes-----> console.sock: the first serial port; all of it in console.log too
 //!                 |    \-SPICE, VNC-> screen.sock, vnc.sock: the screen, keyboard and mouse             see `driver::screen`
 //!                 |--- STATE/qemu/<id>/   runtime.json, run.json, machine.json, sockets, logs
 //!                 |--- cgroup files: limits, usage
@@ -21,17 +21,14 @@
 //!
 //! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
 //!
-//! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`.
+//! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`. What microVMs have, too, is in
+//! [`basalt_machine`].
 
 mod accelerator;
-pub mod agent;
-mod console;
 mod driver;
 mod firmware;
 mod hardware;
-mod launch;
 mod memory;
-mod network;
 mod numa;
 mod passthrough;
 mod probe;
@@ -41,22 +38,4 @@ mod tpm;
 mod virtiofs;
 mod vsock;
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use basalt_runtime::{CommandRunner, Supervisor};
-
 pub use driver::QemuDriver;
-
-/// Settings of the driver on its node.
-#[derive(Debug, Clone)]
-pub struct QemuOptions {
-    /// Parent of the folder `qemu/`, which holds the runtime folders.
-    pub state_dir: PathBuf,
-    /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
-    pub cgroup_prefix: String,
-    /// Runs QEMU and the host's programs.
-    pub runner: Arc<dyn CommandRunner>,
-    /// Owns the tasks that wait for guests to end.
-    pub supervisor: Supervisor,
-}

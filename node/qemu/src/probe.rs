@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use basalt_driver::Probe;
 use basalt_driver::host::find_program;
+use basalt_machine::agent;
 use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_runtime::{CommandRunner, ExecError, Invocation};
 
 use crate::accelerator::Accelerator;
-use crate::agent;
 use crate::firmware::{self, Firmware};
 use crate::vsock::{self, Vsock};
 

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
 use basalt_driver::host::record::ignore_missing;
+use basalt_machine::launch::{Launch, wait_for_socket};
 use basalt_runtime::{CommandRunner, ExecError};
 
-use crate::launch::{Launch, wait_for_socket};
 pub(crate) use listener::Listener;
 
 /// How to get the program. Cargo's usual folder is none of those in which programs are looked for.

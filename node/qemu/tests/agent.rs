@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use basalt_driver::{Error, ExecRequest, GuestAccess, GuestIo, GuestProcess, testing};
+use basalt_machine::agent::{self, Agent, Keys, Share, Templates, Transport};
 use basalt_model::InstanceId;
-use basalt_qemu::agent::{self, Agent, Keys, Share, Templates, Transport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Booting may take minutes on a busy machine.

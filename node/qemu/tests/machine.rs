@@ -18,11 +18,12 @@ use basalt_driver::{
     Attachment, Disk, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, GuestStatus, InstanceDriver, Limits,
     Links, Machine, Nic, State, testing,
 };
+use basalt_machine::Options;
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, NicBus};
 use basalt_model::hardware::Nodes;
 use basalt_model::instance::StopMode;
 use basalt_model::{Epoch, Generation, InstanceId};
-use basalt_qemu::{QemuDriver, QemuOptions};
+use basalt_qemu::QemuDriver;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
 use nix::sched::{CloneFlags, unshare};
 use uuid::Uuid;
@@ -151,7 +152,7 @@ impl Drop for TestBed {
 }
 
 fn new_driver(root: &Path, cgroup_prefix: &str) -> QemuDriver {
-    let options = QemuOptions {
+    let options = Options {
         state_dir: root.join("state"),
         cgroup_prefix: cgroup_prefix.to_owned(),
         runner: Arc::new(HostRunner),

@@ -23,7 +23,7 @@ impl NodeGuests {
     fn driver(&self, id: InstanceId) -> Result<Option<&dyn InstanceDriver>, PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
-        Ok(self.drivers.get(&instance.spec.engine()).map(|driver| &**driver))
+        Ok(self.drivers.get(&instance.spec.kind).map(|driver| &**driver))
     }
 
     fn access(&self, id: InstanceId) -> Result<&dyn GuestAccess, PortError> {

@@ -170,7 +170,7 @@ pub(super) async fn hold(ctx: &Context, view: &StateView, (instance, wanted): (&
         return None;
     }
     let permission = ctx.leases.permission();
-    let driver = ctx.drivers.get(&instance.spec.engine())?;
+    let driver = ctx.drivers.get(&instance.spec.kind)?;
     let killed = StopMode { force: true, timeout_secs: None };
     let stopped = match permission {
         Permission::Run(version) if view.version >= version => return revive(ctx, instance, wanted).await,
@@ -198,7 +198,7 @@ async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired) -> Option<
     if wanted.run.intent != Intent::Frozen {
         return None;
     }
-    let guest = ctx.drivers.get(&instance.spec.engine())?.inspect(instance.id).await.ok()??;
+    let guest = ctx.drivers.get(&instance.spec.kind)?.inspect(instance.id).await.ok()??;
     if !has_ended_paused(wanted, &guest) {
         return None;
     }

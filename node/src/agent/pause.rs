@@ -92,7 +92,7 @@ fn folder(ctx: &Context) -> PathBuf {
 
 /// Pauses a machine. Returns whether it has to be resumed.
 async fn pause(ctx: &Context, machine: &Instance) -> Result<bool, StepError> {
-    let Some(driver) = ctx.drivers.get(&machine.spec.engine()) else { return Ok(false) };
+    let Some(driver) = ctx.drivers.get(&machine.spec.kind) else { return Ok(false) };
     if driver.inspect(machine.id).await?.is_none_or(|guest| guest.state != State::Running) {
         return Ok(false);
     }
@@ -113,7 +113,7 @@ async fn resume(ctx: &Context, id: InstanceId) {
         machine.placement.is_tended() && machine.placement.home().is_some_and(|(home, _)| home == ctx.me)
     };
     let machine = view.instances.get(&id).filter(is_ours).filter(|machine| machine.run.intent != Intent::Frozen);
-    if let Some(driver) = machine.and_then(|machine| ctx.drivers.get(&machine.spec.engine()))
+    if let Some(driver) = machine.and_then(|machine| ctx.drivers.get(&machine.spec.kind))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {

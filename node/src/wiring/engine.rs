@@ -7,12 +7,14 @@ use anyhow::Context;
 use basalt_api::port::HostFacts;
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::host::boot_id;
-use basalt_driver::{Drivers, Probe};
+use basalt_driver::{Drivers, InstanceDriver, Probe};
 use basalt_lxc::{LxcDriver, LxcOptions};
-use basalt_model::instance;
+use basalt_machine::{Engines, Options};
+use basalt_micro::MicroDriver;
+use basalt_model::instance::{self, Kind};
 use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
-use basalt_qemu::{QemuDriver, QemuOptions};
+use basalt_qemu::QemuDriver;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
 
 use crate::agent::HostBoot;
@@ -23,6 +25,8 @@ use crate::lease::guard;
 
 pub(super) struct Built {
     pub(super) drivers: Drivers,
+    /// Each engine by itself: virtual machines have two.
+    engines: Vec<Arc<dyn InstanceDriver>>,
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
     pub(super) boot: HostBoot,
@@ -30,36 +34,29 @@ pub(super) struct Built {
 
 /// Builds the drivers of the configured engine.
 pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor: &Supervisor) -> anyhow::Result<Built> {
-    let mut drivers = Drivers::new();
-    let boot = match config.engine {
+    let (drivers, engines, boot) = match config.engine {
         Engine::Lxc => {
-            let driver = LxcDriver::new(LxcOptions {
-                state_dir: config.state_dir.clone(),
-                cgroup_prefix: config.cgroup_prefix.clone(),
-                runner: runner.clone(),
-                supervisor: supervisor.clone(),
-            })
-            .context("containers cannot be run on this host")?;
-            drivers.insert(instance::Engine::Lxc, Arc::new(driver));
-            let driver = QemuDriver::new(QemuOptions {
-                state_dir: config.state_dir.clone(),
-                cgroup_prefix: config.cgroup_prefix.clone(),
-                runner,
-                supervisor: supervisor.clone(),
-            })
-            .context("virtual machines cannot be run on this host")?;
-            drivers.insert(instance::Engine::Qemu, Arc::new(driver));
-            boot_id()?
+            let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
+            let options = Options { state_dir, cgroup_prefix, runner, supervisor: supervisor.clone() };
+            let Options { state_dir, cgroup_prefix, runner, supervisor } = options.clone();
+            let lxc = LxcDriver::new(LxcOptions { state_dir, cgroup_prefix, runner, supervisor });
+            let lxc: Arc<dyn InstanceDriver> = Arc::new(lxc.context("containers cannot be run on this host")?);
+            let qemu =
+                Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
+            let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
+            let machines = Arc::new(Engines::new(qemu.clone(), micro.clone()));
+            let drivers = Drivers::from([(Kind::Container, lxc.clone()), (Kind::VirtualMachine, machines)]);
+            (drivers, vec![lxc, qemu, micro], boot_id()?)
         }
         Engine::Fake => {
             let host = FakeHost::in_folder(config.state_dir.join("fake")).context("the fake engine's folder")?;
             let boot = host.boot()?.to_string();
-            drivers.insert(instance::Engine::Lxc, Arc::new(FakeDriver::new(host)));
-            boot
+            let fake: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(host));
+            (Drivers::from([(Kind::Container, fake.clone())]), vec![fake], boot)
         }
     };
     let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
-    Ok(Built { drivers, host_network: config.engine == Engine::Lxc, boot })
+    Ok(Built { drivers, engines, host_network: config.engine == Engine::Lxc, boot })
 }
 
 /// What a process needs to find the guests of this node: see [`guarded`].
@@ -100,17 +97,25 @@ pub(super) async fn abilities(
 ) -> (Abilities, HostFacts) {
     let storage_drivers = storage(runner, config.engine).await;
     let mut probes = BTreeMap::new();
-    for (engine, driver) in &engine.drivers {
+    for driver in &engine.engines {
         let probe = driver.probe().await;
         for lack in &probe.missing {
             tracing::warn!("{lack}");
         }
-        probes.insert(*engine, probe);
+        probes.insert(driver.engine(), probe);
     }
-    let able = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
-    let drivers = able.map(|(engine, version)| (engine.kind().as_str().to_owned(), version)).collect();
     let lacks_kvm = |probe: &Probe| probe.version.is_some() && probe.features.get("kvm") == Some(&false);
     let emulates = probes.get(&instance::Engine::Qemu).is_some_and(lacks_kvm);
+    if emulates {
+        // It has found out that /dev/kvm runs no ordinary guests, if there is one.
+        probes.remove(&instance::Engine::Vmm);
+    }
+    let announced = |engine: instance::Engine| match engine {
+        instance::Engine::Lxc | instance::Engine::Qemu => engine.kind().as_str(),
+        instance::Engine::Vmm => engine.as_str(),
+    };
+    let able = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
+    let drivers = able.map(|(engine, version)| (announced(engine).to_owned(), version)).collect();
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
     let abilities = Abilities { machine: Machine::read(), drivers, storage_drivers, emulates, discards_soft_limits };
     let facts = host_facts(&abilities, probes);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use basalt_api::{Api, guest};
 use basalt_driver::{Call, InstanceDriver};
-use basalt_model::instance::{Engine, Intent};
+use basalt_model::instance::{Intent, Kind};
 use basalt_model::{Cluster, InstanceId};
 use basalt_tasks::Spawner;
 use serde_json::Value;
@@ -30,7 +30,7 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
             }
         });
     }
-    if let Some(driver) = services.drivers.get(&Engine::Qemu) {
+    if let Some(driver) = services.drivers.get(&Kind::VirtualMachine) {
         let telling = tell_machines(Arc::clone(&services.cluster), Arc::clone(driver), spawner.clone());
         spawner.spawn("events for virtual machines", telling);
     }
@@ -52,7 +52,7 @@ async fn tell_machines(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
     loop {
         let own = view.instances.concerning(cluster.standing().me);
-        let running = own.filter(|own| own.spec.engine() == Engine::Qemu && own.run.intent == Intent::Running);
+        let running = own.filter(|own| own.spec.kind == Kind::VirtualMachine && own.run.intent == Intent::Running);
         let next: BTreeMap<_, _> = running.filter_map(|own| Some((own.id, guest::Seen::of(&view, own)?))).collect();
         for (id, now) in &next {
             let events = seen.get(id).map(|before| before.changes(now)).unwrap_or_default();

@@ -10,7 +10,7 @@ use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
-use basalt_model::instance::{Engine, Intent, Phase, StopMode};
+use basalt_model::instance::{Engine, Intent, Kind, Phase, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::pool::PoolKind;
 use basalt_model::snapshot::Stage;
@@ -140,7 +140,7 @@ impl Node {
         let machines = FakeDriver::of_engine(self.machines.clone(), Engine::Qemu);
         let (stays, steps) = (self.stays.clone(), self.steps.clone());
         let machines: Arc<dyn InstanceDriver> = Arc::new(Machines { driver: machines, stays, steps });
-        let drivers = BTreeMap::from([(Engine::Lxc, driver), (Engine::Qemu, machines)]);
+        let drivers = BTreeMap::from([(Kind::Container, driver), (Kind::VirtualMachine, machines)]);
         let volume_sender = Arc::new(VolumeSender {
             cluster: self.cluster.clone(),
             pools: pools.clone(),

@@ -112,7 +112,7 @@ async fn machines_go_on_after_their_host_has_booted() {
     let id = machine(&node).await;
     node.kill_agent();
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.machines.clone(), Engine::Qemu));
-    let drivers: Drivers = BTreeMap::from([(Engine::Qemu, driver)]);
+    let drivers: Drivers = BTreeMap::from([(Kind::VirtualMachine, driver)]);
     stop_guests(&drivers, &node.cluster.view()).await;
     assert_eq!((node.machines.running().unwrap(), node.machines.calls(id, Op::Save).unwrap()), (0, 1));
     node.machines.reboot().unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
-use basalt_model::instance::{Engine, Instance, Intent};
+use basalt_model::instance::{Instance, Intent, Kind};
 use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Command, Epoch, InstanceId};
 use basalt_node::agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, stop_guests};
@@ -83,7 +83,7 @@ async fn guests_stop_in_order_and_run_again_after_the_boot() {
 
     node.kill_agent();
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(node.host.clone()));
-    let drivers: Drivers = BTreeMap::from([(Engine::Lxc, driver)]);
+    let drivers: Drivers = BTreeMap::from([(Kind::Container, driver)]);
     let view = node.cluster.view();
     let ((), order) = tokio::join!(stop_guests(&drivers, &view), stops(&node));
     assert_eq!(order, [stubborn, late, early]);

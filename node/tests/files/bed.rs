@@ -12,7 +12,7 @@ use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::{InstanceDriver, testing};
 use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_model::command::{InstanceCommand, PoolCommand};
-use basalt_model::instance::{Engine, Instance, Intent, Phase, StopMode};
+use basalt_model::instance::{Instance, Intent, Kind, Phase, StopMode};
 use basalt_model::testing as records;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, StateView, Timestamp};
 use basalt_node::agent::instance::machine::{Departure, Line, MachineTransport};
@@ -150,7 +150,7 @@ impl Bed {
         let member = MemberName::new("node1").unwrap();
         let host = StorageHost { state_dir: dir.path().to_owned(), runner: runner.clone(), member };
         let pools = Arc::new(Pools::new(host));
-        let drivers = BTreeMap::from([(Engine::Lxc, driver.clone())]);
+        let drivers = BTreeMap::from([(Kind::Container, driver.clone())]);
         let files = NodeFiles { cluster: cluster.clone(), drivers: drivers.clone(), pools: pools.clone() };
         let shutdown = Shutdown::new();
         let supervisor = Supervisor::new(shutdown.clone());

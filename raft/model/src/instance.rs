@@ -114,7 +114,8 @@ impl Spec {
         named.or_else(|| self.config.get(&keys::instance::hwaddr(device))?.parse().ok())
     }
 
-    /// Returns the engine that runs the instance.
+    /// Returns the default engine of its kind, whose abilities decide which devices the instance can have. For what a microVM
+    /// lacks beside that, see the module `micro`.
     pub fn engine(&self) -> Engine {
         match self.kind {
             Kind::Container => Engine::Lxc,

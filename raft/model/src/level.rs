@@ -1,7 +1,7 @@
 //! Cluster feature levels: members of different releases use only features that all of them support.
 
 /// Feature level of this build: the highest that any of its features needs.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// Feature level from which members run virtual machines. A member downgraded to an earlier release could not manage
 /// them.
@@ -43,3 +43,6 @@ pub const OFFER_LEVEL: u32 = 7;
 
 /// Feature level from which a backup target whose member was removed can get another one.
 pub const NEW_HOME_LEVEL: u32 = 8;
+
+/// Feature level from which virtual machines can be microVMs.
+pub const MICRO_LEVEL: u32 = 9;

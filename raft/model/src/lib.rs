@@ -41,6 +41,7 @@ pub mod level;
 pub mod limit;
 mod live_move;
 pub mod member;
+pub mod micro;
 pub mod mount;
 pub mod network;
 pub mod pool;

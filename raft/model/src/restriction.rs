@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::instance::{Config, Devices};
 use crate::keys::{self, Key, instance, project};
-use crate::level::MACHINES_LEVEL;
+use crate::level::{MACHINES_LEVEL, MICRO_LEVEL};
 use crate::network::Network;
 use crate::profile::Profile;
 use crate::project::Project;
@@ -47,6 +47,8 @@ fn lowlevel(state: &ClusterState, config: &Config, key: &str) -> bool {
         // Containers of other projects may have the same numbers of the host.
         || (key == isolated.name() && !isolated.of(config))
         || (state.feature_level >= MACHINES_LEVEL && key == instance::RAW_QEMU.name())
+        // They name files of the host.
+        || (state.feature_level >= MICRO_LEVEL && [instance::VM_KERNEL.name(), instance::VM_INITRD.name()].contains(&key))
 }
 
 /// Whether the project is restricted at all.
@@ -285,13 +287,16 @@ mod tests {
 
     #[test]
     fn keys_of_guests() {
+        let state = ClusterState { feature_level: MICRO_LEVEL, ..ClusterState::default() };
         let verdict = |keys: &[(&str, &str)], config: &[(&str, &str)]| {
-            check_one(&ClusterState::default(), &project(keys), "it", (&map(config), &Devices::new())).is_ok()
+            check_one(&state, &project(keys), "it", (&map(config), &Devices::new())).is_ok()
         };
         for (key, allow, config) in [
             ("restricted.containers.nesting", "allow", ("security.nesting", "true")),
             ("restricted.containers.privilege", "allow", ("security.privileged", "1")),
             ("restricted.containers.lowlevel", "allow", ("raw.lxc", "x")),
+            ("restricted.containers.lowlevel", "allow", ("vm.kernel", "/boot/vmlinuz")),
+            ("restricted.containers.lowlevel", "allow", ("vm.initrd", "/etc/shadow")),
             ("restricted.containers.lowlevel", "allow", ("raw.idmap", "both 1000 1000")),
             ("restricted.containers.lowlevel", "allow", ("security.idmap.base", "2000000")),
             ("restricted.containers.lowlevel", "allow", ("security.idmap.isolated", "false")),

@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use basalt_machine::agent::{Port, probe_port};
 use basalt_model::InstanceId;
 use basalt_runtime::{Backoff, BoxError, chain};
 use serde_json::json;
 
 use super::{CONNECT_TIMEOUT, Host};
-use crate::agent::{Port, probe_port};
 use crate::hardware::{VSOCK_PORT, user};
 use crate::qmp::{ChardevAdd, ChardevRemove, DeviceAdd, DeviceDel, Qmp, QmpError, QueryStatus, RunState};
 use crate::vsock::{self, Backend, Vsock};

@@ -7,8 +7,7 @@ use std::io;
 
 use basalt_driver::guest::CRASHED;
 use basalt_driver::host::record::{Folder, ignore_missing};
-
-use crate::console;
+use basalt_machine::console;
 
 const FILE: &str = "crash";
 /// How many lines of the console are told, and how much of each.

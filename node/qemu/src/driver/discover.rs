@@ -1,7 +1,7 @@
 //! Finds the process of an instance: from its record, checked against the processes of the host.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
@@ -9,8 +9,11 @@ use basalt_driver::host::record::{Folder, Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, FirmwareKind};
+use basalt_machine::agent::cd;
+use basalt_machine::launch::failure;
+use basalt_machine::process::{process_of, started};
+use basalt_model::InstanceId;
 use basalt_model::device::UsbFilter;
-use basalt_model::{InstanceId, Timestamp};
 use basalt_runtime::chain;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +21,7 @@ use super::QemuDriver;
 use super::crash::with_last_words;
 use super::events::EventsSince;
 use super::start::START_TIMEOUT;
-use crate::agent::cd;
 use crate::hardware::{Device, Devices, Plugged};
-use crate::launch::failure;
 use crate::qmp::{Qmp, QueryStatus, RunState};
 
 /// How long the shell above QEMU may take to write QEMU's exit status.
@@ -120,11 +121,11 @@ impl QemuDriver {
                 }
                 Ok(_) => {
                     tracing::info!(instance = %id, start, pid = process.pid, "adopted a guest after an interrupted start");
-                    settled.last = Some(self.started(&folder, start, process));
+                    settled.last = Some(started(&folder, (start, &self.boot), process));
                 }
                 Err(error) => {
                     tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
-                    return Ok(Run { last: Some(self.started(&folder, start, process)), starting });
+                    return Ok(Run { last: Some(started(&folder, (start, &self.boot), process)), starting });
                 }
             }
         } else {
@@ -132,13 +133,6 @@ impl QemuDriver {
         }
         folder.write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
         Ok(settled)
-    }
-
-    pub(super) fn started(&self, folder: &Folder, start: u64, process: Process) -> Started {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-        let monitor = process.parent().filter(|parent| names(*parent, &folder.file("pid")));
-        Started { start, boot: self.boot.clone(), monitor, init: Some(process), at }
     }
 
     /// Why QEMU failed in the last run, which has ended.
@@ -154,18 +148,4 @@ impl QemuDriver {
         let failure = failure("QEMU", &folder.file("status"), &folder.file("qemu.log"));
         Ok(failure.map(|why| with_last_words(&folder, why)))
     }
-}
-
-/// The process that wrote its pid into the folder, if it is still the same one.
-pub(super) fn process_of(folder: &Folder) -> Option<Process> {
-    let path = folder.file("pid");
-    let process = Process::find(std::fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
-    names(process, &path).then_some(process)
-}
-
-/// Whether `path` is one of the process's arguments, as it is for QEMU and the shell above it.
-fn names(process: Process, path: &Path) -> bool {
-    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
-    let path = path.to_string_lossy();
-    line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
 }

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use basalt_driver::Event;
 use basalt_driver::host::process::Process;
+use basalt_machine::agent::{cd, mark_templates_written, set_clock};
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, chain, spawn, spawn_blocking};
 use tokio::sync::mpsc;
 
 use super::contact::Device;
 use super::limits::use_memory;
-use super::{CONNECT_TIMEOUT, Host, clock, contact, crash};
-use crate::agent::{cd, mark_templates_written};
+use super::{CONNECT_TIMEOUT, Host, contact, crash};
 use crate::hardware::Plugged;
 use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock, RingbufRead};
 
@@ -136,7 +136,7 @@ fn care(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Tas
     spawn("care for a guest", async move {
         contact::find(&host, id, device).await;
         if is_saved {
-            clock::set(&host, id).await;
+            set_clock(id, || host.agent(id).ok()).await;
             host.renew_access(id).await;
         }
         tokio::join!(use_memory(&host, id), contact::keep(&host, id));

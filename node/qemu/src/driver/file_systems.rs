@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use basalt_driver::error::CHANGE;
 use basalt_driver::{Disk, Error, GuestSpec};
+use basalt_machine::agent::{Mount, write_mounts};
 use basalt_model::InstanceId;
 
 use super::QemuDriver;
 use super::discover::MachineRecord;
-use crate::agent::{Mount, write_mounts};
 use crate::hardware::{Device, FileSystem, guest_name};
 
 /// The arguments are the source, the path and the options.

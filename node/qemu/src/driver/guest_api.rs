@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use basalt_driver::host::sockets::PLACES;
 use basalt_driver::host::{instances, step};
 use basalt_driver::{ByteStream, Call, Error, GuestCalls, GuestSpec};
+use basalt_machine::agent::{self, Access, HOST_PORT, Keys, read_access, write_access};
 use basalt_model::InstanceId;
 use basalt_runtime::spawn;
 use serde_json::Value;
@@ -19,7 +20,6 @@ use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Host, QemuDriver};
-use crate::agent::{self, Access, HOST_PORT, read_access, write_access};
 use crate::hardware;
 use crate::vsock::{self, Listener, Vsock};
 
@@ -39,7 +39,7 @@ impl QemuDriver {
         let changed = async {
             let state = self.host.machine_record(guest.id)?.state;
             let share = state.join("config");
-            let access = Access::new(&self.host.keys(guest.id, &state)?, guest.has_api);
+            let access = Access::new(&Keys::of(guest.id, &state)?, guest.has_api);
             if read_access(&share).is_none_or(|found| found == access) {
                 return Ok(());
             }
@@ -88,7 +88,7 @@ impl GuestCalls for QemuDriver {
     }
 
     async fn greet(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        let keys = self.host.machine_record(id).and_then(|record| self.host.keys(id, &record.state));
+        let keys = self.host.machine_record(id).and_then(|record| Keys::of(id, &record.state));
         Ok(Box::new(agent::accept(stream, &keys.map_err(io::Error::other)?).await?))
     }
 

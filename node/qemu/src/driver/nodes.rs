@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use basalt_driver::host::instances;
 use basalt_driver::{Error, GuestSpec};
+use basalt_machine::process::process_of;
 
 use super::QemuDriver;
-use super::discover::process_of;
+
 use crate::hardware;
 use crate::numa::Topology;
 

@@ -21,15 +21,16 @@ use basalt_driver::error::CHANGE;
 use basalt_driver::host::record::Folder;
 use basalt_driver::host::{interface_exists, step};
 use basalt_driver::{Error, GuestSpec, Machine};
+use basalt_machine::process::process_of;
+use basalt_machine::share;
 use basalt_model::InstanceId;
 use basalt_model::device::{NicBus, Passthrough, UsbFilter};
 use basalt_runtime::{BoxError, CommandRunner, chain};
 use serde_json::json;
 
-use super::discover::{MachineRecord, process_of};
-use super::{QemuDriver, qmp_error, share};
-use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged};
-use crate::network;
+use super::discover::MachineRecord;
+use super::{QemuDriver, qmp_error};
+use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged, VHOST};
 use crate::passthrough::{self, HostDevice, Owner};
 use crate::qmp::{
     BlockdevDel, ChardevAdd, ChardevRemove, DeviceAdd, Getfd, NetdevAdd, NetdevDel, Qmp, QmpError, QomList,
@@ -290,19 +291,19 @@ impl Slots<'_> {
     async fn make(&mut self, new: &Plugged) -> Result<(), BoxError> {
         match &new.device {
             Device::Interface(interface) => {
-                network::create(self.runner, interface, self.owner.user).await?;
+                interface.tap().create(self.runner, self.owner.user).await?;
                 let mut netdev = json!({
                     "type": "tap", "id": new.backend(), "ifname": interface.host_name,
                     "script": "no", "downscript": "no",
                 });
-                if Path::new(network::VHOST).exists() && interface.bus == NicBus::Virtio {
-                    let file = File::options().read(true).write(true).open(network::VHOST)?;
+                if Path::new(VHOST).exists() && interface.bus == NicBus::Virtio {
+                    let file = File::options().read(true).write(true).open(VHOST)?;
                     self.qmp.run_with(&Getfd { fdname: "vhost" }, Some(&file)).await?;
                     netdev["vhost"] = true.into();
                     netdev["vhostfd"] = "vhost".into();
                 }
                 self.qmp.run(&NetdevAdd { netdev }).await?;
-                network::attach(self.runner, interface).await?;
+                interface.tap().attach(self.runner).await?;
             }
             Device::Drive(drive) => {
                 let file = drive.open()?;
@@ -349,7 +350,7 @@ impl Slots<'_> {
         match &held.device {
             Device::Interface(interface) => {
                 self.qmp.remove(&NetdevDel { id: held.backend() }).await?;
-                network::remove(self.runner, interface).await?;
+                interface.tap().remove(self.runner).await?;
             }
             Device::Drive(_) => self.qmp.remove(&BlockdevDel { node_name: held.backend() }).await?,
             Device::FileSystem(_) => {

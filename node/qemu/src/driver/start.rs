@@ -17,21 +17,23 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Stamp, Started, Starting, ignore_missing};
 use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
+use basalt_machine::agent::cd;
+use basalt_machine::launch::{Launch, command_error, log_tail, with_status_file};
+use basalt_machine::process::{process_of, started};
+use basalt_machine::share;
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{ExecError, chain, spawn_blocking};
+use basalt_runtime::{chain, spawn_blocking};
 
-use super::discover::{MachineRecord, process_of};
+use super::discover::MachineRecord;
 use super::events::EventsSince;
+use super::file_systems::mounts;
 use super::limits::processor_limits;
 use super::plug::disks::limit;
 use super::plug::usb_filters;
 use super::recorded::{Hardware, READ};
-use super::{QemuDriver, merge, qmp_error, share};
-use crate::agent::cd;
+use super::{QemuDriver, merge, qmp_error};
 use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};
-use crate::launch::{Launch, log_tail, with_status_file};
-use crate::network;
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
@@ -205,7 +207,7 @@ impl QemuDriver {
                 return Err(error);
             }
         };
-        let last = self.started(&folder, guest.start, process);
+        let last = started(&folder, (guest.start, &self.boot), process);
         let since = match (hardware.arrives, &hardware.memory) {
             (_, Some(_)) => EventsSince::Save,
             // It has no vsock yet, which looks like a reboot.
@@ -220,7 +222,7 @@ impl QemuDriver {
     /// Attaches the interfaces of a machine to their networks.
     async fn connect(&self, id: InstanceId, devices: &Devices) -> Result<(), Error> {
         for interface in devices.interfaces() {
-            network::attach(&*self.host.runner, interface).await.map_err(command_error(id, "attach to the network"))?;
+            interface.tap().attach(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())
     }
@@ -253,7 +255,7 @@ impl QemuDriver {
             probe::check_huge_pages(hardware::memory(guest)).map_err(Error::Host)?;
         }
         let nodes = self.choose_nodes(guest)?;
-        share::prepare(&*self.host.runner, guest).await?;
+        share::prepare(&*self.host.runner, guest, mounts(guest)).await?;
         let processor = self.processor_options(&program, &hardware.recorded).await?;
         let setup = Setup {
             folder: folder.path(),
@@ -263,7 +265,7 @@ impl QemuDriver {
             processor: &processor,
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
-            vhost_net: Path::new(network::VHOST).exists(),
+            vhost_net: Path::new(hardware::VHOST).exists(),
             serves_screen: self.serves_screen(&program, machine).await?,
             devices: &hardware.devices,
             nodes: &nodes,
@@ -406,11 +408,6 @@ fn make_folder(path: &Path, mode: u32) -> std::io::Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
         other => other,
     }
-}
-
-/// Maps an error of a host command to [`Error::Step`].
-pub(super) fn command_error(id: InstanceId, doing: &'static str) -> impl FnOnce(ExecError) -> Error {
-    move |error| Error::Step { id, doing, detail: chain(&error), source: Some(Box::new(error)) }
 }
 
 #[cfg(test)]

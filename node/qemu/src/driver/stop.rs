@@ -6,18 +6,16 @@ use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Stamp;
 use basalt_driver::host::step;
+use basalt_machine::launch::command_error;
+use basalt_machine::process::{kill, process_of};
 use basalt_model::InstanceId;
 
-use super::discover::process_of;
-use super::start::command_error;
 use super::{QemuDriver, qmp_error};
+use crate::passthrough;
 use crate::qmp::{Cont, Powerdown, QueryStatus, RunState};
-use crate::{network, passthrough};
 
 /// A booting guest does not react to its power button, and some guests want a second press.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a killed process may take to end.
-const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl QemuDriver {
     /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
@@ -30,7 +28,7 @@ impl QemuDriver {
         passthrough::give_back(id, &[]).await.map_err(step(id, "give the host its hardware back"))?;
         if let Some(devices) = self.host.machine_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
-                let removed = network::remove(&*self.host.runner, interface).await;
+                let removed = interface.tap().remove(&*self.host.runner).await;
                 removed.map_err(command_error(id, "remove its network interfaces"))?;
             }
         }
@@ -42,11 +40,7 @@ impl QemuDriver {
         let id = stamp.id;
         let process = self.discover(stamp, false).await?.process;
         if let Some(process) = process.or_else(|| process_of(&self.folder(id))) {
-            process.kill().map_err(step(id, "kill"))?;
-            if !process.ended_within(KILL_TIMEOUT).await.map_err(step(id, "kill"))? {
-                let detail = format!("process {} did not die: it is stuck in the kernel", process.pid);
-                return Err(Error::Step { id, doing: "kill", detail, source: None });
-            }
+            kill(id, process).await?;
         }
         self.clean_up(id).await
     }

@@ -6,21 +6,16 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, Machine, Medium};
+use basalt_machine::agent::cd;
+use basalt_machine::disk;
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nix::fcntl::OFlag;
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
-
-use crate::agent::cd;
 
 /// Longer names are replaced by their hash: guests see only a short name of a disk.
 const MAX_NAME: usize = 25;
-/// The same for disks that are not on SCSI: their serial numbers have at most 20 characters.
-const MAX_SHORT_NAME: usize = 14;
 /// Name of the root disk.
 pub(super) const ROOT: &str = "root";
 
@@ -148,7 +143,7 @@ impl Drive {
             Medium::Cd => "scsi-cd",
         };
         let port = || format!("port{place}");
-        let serial = || format!("incus_{}", short(&self.name, MAX_SHORT_NAME));
+        let serial = || disk::serial(&self.name);
         match self.io.bus {
             DiskBus::VirtioScsi => json!({
                 "driver": scsi, "bus": "scsi.0", "channel": 0, "scsi-id": 0, "lun": place, "device_id": id, "serial": id,
@@ -169,14 +164,5 @@ impl Drive {
 
 /// What a guest sees as the name of a device.
 pub(crate) fn guest_name(device: &str) -> String {
-    format!("incus_{}", short(device, MAX_NAME))
-}
-
-fn short(name: &str, longest: usize) -> String {
-    if name.len() <= longest {
-        return name.to_owned();
-    }
-    let mut hash = URL_SAFE_NO_PAD.encode(Sha256::digest(name.as_bytes()));
-    hash.truncate(longest);
-    hash
+    disk::name(device, MAX_NAME)
 }

@@ -1,12 +1,14 @@
 //! Network interfaces of virtual machines.
 
-use basalt_driver::{Attachment, Error, Machine, Nic, SwitchPort};
+use basalt_driver::{Error, Machine, Nic};
+use basalt_machine::tap::Tap;
 use basalt_model::Mac;
 use basalt_model::device::NicBus;
-use basalt_runtime::Invocation;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// Where it exists, the kernel moves packets without QEMU.
+pub(crate) const VHOST: &str = "/dev/vhost-net";
 /// The kernel's limit for a tap.
 const MAX_QUEUES: u32 = 256;
 
@@ -32,26 +34,16 @@ pub(crate) struct Interface {
 
 impl Interface {
     pub(crate) fn of(nic: &Nic) -> Result<Self, Error> {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-        let host_name = nic.host_name.clone();
-        if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(plain) {
-            return Err(Error::Unsupported(format!("device {}: interface name {host_name:?}", nic.device)));
-        }
-        let (bridge, registration) = match &nic.attachment {
-            Attachment::Bridge(bridge) => (Some(bridge.clone()), Vec::new()),
-            Attachment::Kernel | Attachment::Loose => (None, Vec::new()),
-            Attachment::Vlans(..)
-            | Attachment::Ipvlan(..)
-            | Attachment::Macvlan(_)
-            | Attachment::Physical(_)
-            | Attachment::Routed(_) => {
-                let why = "only containers can have such an interface; use a plain port of a bridge";
-                return Err(Error::Unsupported(format!("device {}: {why}", nic.device)));
-            }
-            Attachment::Userspace(port) => (None, registration(&host_name, port)),
-        };
-        let (name, mac, mtu) = (nic.device.clone(), nic.mac, nic.mtu);
+        let Tap { host_name, mtu, bridge, registration } = Tap::of(nic)?;
+        let (name, mac) = (nic.device.clone(), nic.mac);
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, bus: NicBus::Virtio, more_queues: 0 })
+    }
+
+    /// Its end on the host. QEMU makes those that a machine starts with, and they end with it. It lacks the rights to make one
+    /// that is plugged in later.
+    pub(crate) fn tap(&self) -> Tap {
+        let Interface { host_name, mtu, bridge, registration, .. } = self.clone();
+        Tap { host_name, mtu, bridge, registration }
     }
 
     /// The interface with its settings in the machine's configuration, as a machine of this revision has it.
@@ -113,40 +105,9 @@ impl Interface {
     }
 }
 
-/// Registers a new interface with a userspace switch, in two transactions: within one, the switch would see no change.
-fn registration(interface: &str, to: &SwitchPort) -> Vec<Vec<String>> {
-    let switch = || {
-        Invocation::new("ovs-vsctl").args(["--timeout=10".to_owned(), format!("--db=unix:{}", to.database.display())])
-    };
-    let ids = to.keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", to.port));
-    let add = ["--may-exist", "add-port", &to.bridge, interface, "--", "set", "interface", interface];
-    let commands = [switch().args(["--if-exists", "del-port", interface]), switch().args(add).args(ids)];
-    commands.iter().map(Invocation::argv).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_interface_is_registered_again() {
-        let port = SwitchPort {
-            database: "/run/db.sock".into(),
-            bridge: "br-int".into(),
-            port: "p1".into(),
-            keys: vec!["iface-id", "own"],
-        };
-        let lines: Vec<String> = registration("t1", &port).iter().map(|command| command.join(" ")).collect();
-        let switch = "ovs-vsctl --timeout=10 --db=unix:/run/db.sock";
-        let ids = r#"external_ids:iface-id="p1" external_ids:own="p1""#;
-        assert_eq!(
-            lines,
-            [
-                format!("{switch} --if-exists del-port t1"),
-                format!("{switch} --may-exist add-port br-int t1 -- set interface t1 {ids}"),
-            ]
-        );
-    }
 
     #[test]
     fn an_interface_stays_when_only_the_host_changes() {

@@ -72,7 +72,7 @@ fn leaving(view: &StateView, ctx: &Context, departure: Departure) -> Result<(Ins
 }
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
-    ctx.drivers.get(&instance.spec.engine()).ok_or_else(|| "this member cannot run it any more".into())
+    ctx.drivers.get(&instance.spec.kind).ok_or_else(|| "this member cannot run it any more".into())
 }
 
 impl Agent {
@@ -262,7 +262,7 @@ fn advance(Departure { id, target_epoch }: Departure, stage: LiveStage) -> Comma
 async fn stay(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
-    let driver = instance.and_then(|instance| ctx.drivers.get(&instance.spec.engine()));
+    let driver = instance.and_then(|instance| ctx.drivers.get(&instance.spec.kind));
     let Some(engine) = driver.and_then(|driver| driver.migratable()) else { return };
     for _ in 0..ATTEMPTS {
         match engine.stay(id).await {
@@ -318,7 +318,7 @@ pub(in crate::agent) async fn resume_all(ctx: &Context, view: &StateView) {
             && instance.phase() == Some(Phase::Running)
     };
     for instance in view.concerning(ctx.me).filter(runs) {
-        let Some(driver) = ctx.drivers.get(&instance.spec.engine()) else { continue };
+        let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let is_left = match guest.state {
             State::Frozen => guest.failure.is_none(),

@@ -85,7 +85,7 @@ pub(super) async fn while_saved<T>(
     name: Uuid,
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let driver = agent.ctx.drivers.get(&instance.spec.engine()).ok_or("this member cannot run it any more")?;
+    let driver = agent.ctx.drivers.get(&instance.spec.kind).ok_or("this member cannot run it any more")?;
     // Nobody else resumes it.
     let turn = agent.paused.turn(instance.id).await;
     let done = match save(&**driver, view, instance, name).await {
@@ -151,7 +151,7 @@ pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, ru
 }
 
 async fn look(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
-    let driver = ctx.drivers.get(&instance.spec.engine());
+    let driver = ctx.drivers.get(&instance.spec.kind);
     let Some(engine) = driver.and_then(|driver| driver.stateful()) else { return Ok(None) };
     let folder = spec::machine_disk(ctx, view, instance).await?.state;
     Ok(engine.saved(&folder).await?.filter(|name| belongs(instance, *name)))

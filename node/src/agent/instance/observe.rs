@@ -86,8 +86,8 @@ pub(super) async fn guest(
     instance: Option<&Instance>,
 ) -> Result<Option<GuestStatus>, StepError> {
     let mut guest = None;
-    let own = instance.map(|instance| instance.spec.engine());
-    for (_, driver) in ctx.drivers.iter().filter(|(engine, _)| own.is_none_or(|own| own == **engine)) {
+    let own = instance.map(|instance| instance.spec.kind);
+    for (_, driver) in ctx.drivers.iter().filter(|(kind, _)| own.is_none_or(|own| own == **kind)) {
         let found = driver.inspect(id).await;
         guest = found.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
     }

@@ -11,6 +11,7 @@ use basalt_model::keys::instance::{
 };
 use basalt_model::keys::parse::{is_false, is_true};
 use basalt_model::member::Offer;
+use basalt_model::micro;
 
 use crate::agent::error::StepError;
 
@@ -27,6 +28,10 @@ struct Host {
 /// Refuses to start an instance that lacks something.
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
+    let devices = view.expanded_devices(&instance.project, &instance.spec);
+    if let Some((field, why)) = micro::faults(&instance.spec, &config, &devices).into_iter().next() {
+        return Err(StepError::Refused(format!("{field}: {why}")));
+    }
     let offer = instance.placement.home().and_then(|(home, _)| view.members.get(&home)?.announced.offer);
     let lack = lack(instance.spec.kind, &config, Host { old_groups: Path::new(SYSTEMD_GROUPS).exists(), offer });
     lack.map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
@@ -37,6 +42,8 @@ fn lack(kind: Kind, config: &Config, Host { old_groups, offer }: Host) -> Option
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
     match kind {
+        // It has no firmware.
+        Kind::VirtualMachine if micro::is_chosen(config) => None,
         Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not start with secure boot: set {SECURITY_SECUREBOOT}=false"))
         }

@@ -228,7 +228,7 @@ pub(super) async fn tell_machine_type(
 ) -> Result<(), StepError> {
     const KEY: &str = keys::VOLATILE_VM_DEFINITION.name();
     let Guest::Machine(machine) = &spec.guest else { return Ok(()) };
-    let engine = ctx.drivers.get(&instance.spec.engine()).and_then(|driver| driver.migratable());
+    let engine = ctx.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
     let Some(engine) = engine else { return Ok(()) };
     let version = machine.hardware_version.as_deref();
     let Some(kept) = engine.machine_type(&machine.state, version).await? else { return Ok(()) };

@@ -206,7 +206,7 @@ impl VolumeSender {
     async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = mover(&view, id) else { return Ok(()) };
-        let engine = self.drivers.get(&instance.spec.engine()).and_then(|driver| driver.migratable());
+        let engine = self.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
         let Some(engine) = engine else { return Ok(()) };
         let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
         // A machine with a volume of files is stopped for the last changes.

@@ -9,17 +9,20 @@ pub enum Engine {
     Lxc,
     /// Virtual machines by QEMU.
     Qemu,
+    /// MicroVMs by `basalt-vmm`.
+    Vmm,
 }
 
 impl Engine {
     /// All engines.
-    pub const ALL: [Engine; 2] = [Engine::Lxc, Engine::Qemu];
+    pub const ALL: [Engine; 3] = [Engine::Lxc, Engine::Qemu, Engine::Vmm];
 
     /// Returns the engine's own name, as the API shows it.
     pub fn as_str(self) -> &'static str {
         match self {
             Engine::Lxc => "lxc",
             Engine::Qemu => "qemu",
+            Engine::Vmm => "micro",
         }
     }
 
@@ -28,7 +31,7 @@ impl Engine {
     pub fn abilities(self) -> &'static [Ability] {
         match self {
             Engine::Lxc => &[Ability::Mounts, Ability::Interfaces],
-            Engine::Qemu => &[Ability::Drives],
+            Engine::Qemu | Engine::Vmm => &[Ability::Drives],
         }
     }
 
@@ -36,7 +39,7 @@ impl Engine {
     pub fn kind(self) -> Kind {
         match self {
             Engine::Lxc => Kind::Container,
-            Engine::Qemu => Kind::VirtualMachine,
+            Engine::Qemu | Engine::Vmm => Kind::VirtualMachine,
         }
     }
 }

@@ -3,8 +3,8 @@
 use uuid::Uuid;
 
 use super::check::{
-    ALLOWANCE, BOOL, CPU, Check, HOST_IDS, INTERVAL, LXC, MAC, MEMORY, MODULES, NODES, RLIMIT, SCHEDULE, SECCOMP, SIZE,
-    SNAPSHOT_PATTERN, SPAN, SSH_KEY, SYSCALLS, SYSCTL, TEXT, TIMES, VARIABLE, number, one_of, text,
+    ALLOWANCE, BOOL, CPU, Check, HOST_IDS, INTERVAL, LINE, LXC, MAC, MEMORY, MODULES, NODES, RLIMIT, SCHEDULE, SECCOMP,
+    SIZE, SNAPSHOT_PATTERN, SPAN, SSH_KEY, SYSCALLS, SYSCTL, TEXT, TIMES, VARIABLE, number, one_of, text,
 };
 use super::parse::Span;
 use super::{Config, Entry, Family, Key, OptionalKey, table};
@@ -12,7 +12,7 @@ use crate::VaultName;
 use crate::hardware::Nodes;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
-use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
+use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, MICRO_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
 use crate::limit::Allowance;
 use crate::limit::Cpu;
 use crate::limit::Memory;
@@ -225,6 +225,16 @@ table! {
     SNAPSHOTS_SCHEDULE_STOPPED: Key<bool> = "snapshots.schedule.stopped", BOOL, "false",
         "Whether they are also taken while the instance is stopped.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
+    VM_CMDLINE: OptionalKey<String> = "vm.cmdline", LINE, "",
+        "MicroVMs: arguments to append to the kernel's command line.", since(MICRO_LEVEL), only(VirtualMachine);
+    VM_ENGINE: Key<&'static str> = "vm.engine", one_of(&["qemu", "micro"]), "qemu",
+        "What runs the machine. With micro, it is a microVM: Linux without firmware, a screen or hardware of the member.",
+        since(MICRO_LEVEL), only(VirtualMachine);
+    VM_INITRD: OptionalKey<String> = "vm.initrd", LINE, "",
+        "MicroVMs: file of the member with the initial RAM disk for vm.kernel.", since(MICRO_LEVEL), only(VirtualMachine);
+    VM_KERNEL: OptionalKey<String> = "vm.kernel", LINE, "that on the root disk",
+        "MicroVMs: file of the member with the Linux kernel to boot, a bzImage or an ELF file.", since(MICRO_LEVEL),
+        only(VirtualMachine);
     VOLATILE_APPLY_TEMPLATE: OptionalKey<&'static str> = "volatile.apply_template",
         one_of(&["create", "copy", "rename"]), "",
         "Fills in the image's templates for this event at the next start, which removes the key.", live,

@@ -10,6 +10,8 @@ use std::time::Duration;
 use basalt_driver::host::record::ignore_missing;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestSpec, Lines};
+use basalt_machine::launch::command_error;
+use basalt_machine::launch::log_tail;
 use basalt_model::InstanceId;
 use basalt_runtime::{chain, spawn, spawn_blocking};
 use serde_json::json;
@@ -18,11 +20,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::{DISK_SOCKET, Description, DiskLine, LOOK, READY, SOON, drives, pair, pump, split, went_on};
-use crate::driver::start::command_error;
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Interface, guest_name};
-use crate::launch::log_tail;
-use crate::network;
 use crate::qmp::{
     BlockExportAdd, Getfd, MigrateIncoming, MigrateSetParameters, NbdServerStart, NbdServerStop, Qmp, QmpError,
     QueryMigrate, QueryStatus, RunState,
@@ -74,7 +73,7 @@ impl QemuDriver {
         self.make(&guest, &hardware, None).await?;
         // Its network needs a moment to learn of them, and does so while the machine runs on at its old home.
         for interface in hardware.devices.interfaces() {
-            network::register(&*self.host.runner, interface).await;
+            interface.tap().register(&*self.host.runner).await;
         }
         // Most of the disk was just copied. Later, the machine would be paused for as long as this takes.
         self.written(guest.id).await
@@ -164,7 +163,7 @@ impl QemuDriver {
     /// Brings up interfaces of a machine that comes here.
     pub(super) async fn bring_up(&self, id: InstanceId, interfaces: Vec<&Interface>) -> Result<(), Error> {
         for interface in interfaces {
-            let done = network::bring_up(&*self.host.runner, interface).await;
+            let done = interface.tap().bring_up(&*self.host.runner).await;
             done.map_err(command_error(id, "attach to the network"))?;
         }
         Ok(())

@@ -144,7 +144,7 @@ async fn take_snapshot(
 
 /// Returns the guest's phase after a failed step.
 pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
-    let Some(driver) = ctx.drivers.get(&instance.spec.engine()) else { return Phase::Failed };
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Phase::Failed };
     match driver.inspect(instance.id).await.map(|found| found.map(|guest| guest.state)) {
         Ok(Some(State::Running)) => Phase::Running,
         Ok(Some(State::Frozen)) => Phase::Frozen,
@@ -154,7 +154,7 @@ pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
 
 /// Whether the guest has not run since the host has booted, but did before.
 pub(super) async fn waits_since_boot(ctx: &Context, instance: &Instance) -> bool {
-    let Some(driver) = ctx.drivers.get(&instance.spec.engine()) else { return false };
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return false };
     matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
 }
 
@@ -342,7 +342,7 @@ async fn translate(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
     let kind = instance.spec.kind;
-    let driver = ctx.drivers.get(&instance.spec.engine());
+    let driver = ctx.drivers.get(&kind);
     driver.ok_or_else(|| StepError::Missing(format!("this member cannot run instances of type {}", kind.as_str())))
 }
 

@@ -17,7 +17,7 @@ use crate::agent::{Agent, Context};
 const LOOK: Duration = Duration::from_secs(5);
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
-    let driver = ctx.drivers.get(&instance.spec.engine());
+    let driver = ctx.drivers.get(&instance.spec.kind);
     driver.ok_or_else(|| StepError::Missing("this member cannot run virtual machines".into()))
 }
 

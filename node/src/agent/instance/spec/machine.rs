@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use basalt_driver::{FirmwareKind, Machine};
+use basalt_driver::{FirmwareKind, Machine, Micro};
 use basalt_model::ClusterState;
 use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough};
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::keys::parse::is_true;
 use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::micro;
 use uuid::Uuid;
 
 use super::{MachineDisk, family};
@@ -50,7 +51,7 @@ pub(super) fn build(
     Chosen { processors, vsock_id, generation_id }: Chosen,
     disk: MachineDisk,
 ) -> Machine {
-    let windows = keys::IMAGE.of(config).any(|(name, value)| name == "os" && is_windows(value));
+    let windows = micro::is_windows(config);
     Machine {
         uuid: keys::VOLATILE_UUID.of(config).unwrap_or(instance.id.0),
         generation_id,
@@ -83,12 +84,14 @@ pub(super) fn build(
         vsock_id,
         hardware_version: keys::HARDWARE_VERSION.of(config),
         raw: keys::RAW_QEMU.of(config),
+        micro: micro::is_chosen(config).then(|| {
+            Box::new(Micro {
+                kernel: keys::VM_KERNEL.of(config).map(Into::into),
+                initrd: keys::VM_INITRD.of(config).map(Into::into),
+                arguments: keys::VM_CMDLINE.of(config).unwrap_or_default(),
+            })
+        }),
     }
-}
-
-/// Whether an image's `os` stands for Windows, as in `Windows` or `Windows Server 2022`.
-fn is_windows(os: &str) -> bool {
-    os.to_lowercase().contains("windows")
 }
 
 /// Returns the limits on its disks, by device. The root disk counts as `root`.

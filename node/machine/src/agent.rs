@@ -1,0 +1,107 @@
+//! The agent inside a guest: that of Incus or LXD, from the host's package, reached over vsock(7).
+//!
+//! ```text
+//!   before the start   Keys, Share: what the guest mounts as `config`, and starts the agent from        keys, share
+//!   Agent --vsock--> TLS, both sides pinned --> HTTP, one connection for each call                      client
+//!           state                     processes, memory, addresses                              state, report
+//!           exec --> our pipes or socket <--copied--> websockets <--> process in the guest              exec, pump
+//!           script                    shell scripts of ours: the clock, frozen file systems             script, quiesce
+//!           files --> a stream of SFTP
+//!   guest --> its agent --vsock--> TLS, the same certificates --> whoever answers                       calls
+//!   probe_port --vsock--> does it listen?                                                               port
+//! ```
+//!
+//! **Invariants.** Guests are not trusted: the size of an answer is bounded, and every call except the wait for a
+//! process has a deadline. No state is kept between calls, so the agent may stop, restart and be replaced.
+//!
+//! **Failure.** [`Error::Absent`] says that no agent answers: the guest has none, or it has not started yet.
+
+mod calls;
+pub mod cd;
+mod client;
+mod error;
+mod exec;
+mod keys;
+mod port;
+mod pump;
+mod quiesce;
+mod report;
+mod script;
+mod share;
+mod state;
+
+use std::time::Duration;
+
+use basalt_driver::{ByteStream, ExecRequest, GuestIo, GuestProcess};
+use basalt_model::InstanceId;
+
+use self::client::Client;
+
+pub use calls::{Access, HOST_PORT, accept};
+pub use client::Transport;
+pub use error::Error;
+pub use keys::{Identity, Keys};
+pub use port::{Port, probe_port};
+pub use script::{SCRIPT_TIMEOUT, run_script, set_clock};
+pub use share::{
+    METADATA, Mount, NamedInterface, Share, ShareError, Templates, mark_templates_written, program, read_access,
+    write_access, write_mounts,
+};
+pub use state::{Address, Counters, Cpu, CpuSeconds, Disk, FileSystem, Interface, Memory, Metrics, Server, State};
+
+/// Time limit of a call that waits for nothing in particular. A guest may be short of CPU time.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Client of the agent in one guest.
+#[derive(Debug, Clone)]
+pub struct Agent {
+    id: InstanceId,
+    client: Client,
+}
+
+impl Agent {
+    /// Does not connect yet.
+    ///
+    /// The keys are unusable, unlike those of [`Keys::load_or_make`].
+    pub fn new(id: InstanceId, transport: Transport, keys: &Keys) -> Result<Self, Error> {
+        Ok(Self { id, client: Client::new(transport, keys)? })
+    }
+
+    /// Name and version of the agent. The cheapest way to check that it is running.
+    ///
+    /// [`Error::Absent`] until it is.
+    pub async fn server(&self) -> Result<Server, Error> {
+        self.client.get("/1.0", CALL_TIMEOUT).await
+    }
+
+    /// Processes, memory and network of the guest.
+    ///
+    /// # Errors
+    /// The agent is absent or does not answer.
+    pub async fn state(&self) -> Result<State, Error> {
+        self.client.get("/1.0/state", CALL_TIMEOUT).await
+    }
+
+    /// CPU time, memory and disks of the guest.
+    ///
+    /// # Errors
+    /// The agent is absent or does not answer.
+    pub async fn metrics(&self) -> Result<Metrics, Error> {
+        self.client.get("/1.0/metrics", CALL_TIMEOUT).await
+    }
+
+    /// Runs a program in the guest. Dropping the process kills it.
+    ///
+    /// The agent is absent or refuses. A missing program is no error: it exits with 127.
+    pub async fn exec(&self, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
+        exec::start(self.id, &self.client, request).await
+    }
+
+    /// Opens a stream on which the agent serves the guest's files over SFTP version 3, as the guest's root user.
+    ///
+    /// # Errors
+    /// The agent is absent or refuses.
+    pub async fn files(&self) -> Result<Box<dyn ByteStream>, Error> {
+        Ok(Box::new(self.client.upgrade("/1.0/sftp", "sftp", CALL_TIMEOUT).await?))
+    }
+}

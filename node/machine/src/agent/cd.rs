@@ -1,0 +1,40 @@
+//! The share for the agent as a CD, for systems whose kernels cannot mount it: those of Red Hat and its relatives.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use basalt_driver::host::find_program;
+use basalt_runtime::{BoxError, CommandRunner, Invocation};
+
+const PROGRAM: &str = "genisoimage";
+/// Size of the image in bytes, with room for the largest agent. It is always the same: a machine that reboots, or comes from
+/// another host, finds new content in the drive that it knows.
+pub const SIZE: u64 = 64 << 20;
+
+/// Checks that the host can make the CD; the error says what to install.
+pub fn check() -> Result<(), String> {
+    let missing =
+        || format!("this member has no {PROGRAM}, which makes the CD with the agent: apt-get install {PROGRAM}");
+    find_program(PROGRAM).map(drop).ok_or_else(missing)
+}
+
+/// The image, in the folder for a machine's state.
+pub fn image(state: &Path) -> PathBuf {
+    state.join("agent.iso")
+}
+
+/// Writes the image anew, in the same file: the engine may have it open.
+pub async fn write(runner: &dyn CommandRunner, state: &Path) -> Result<(), BoxError> {
+    check()?;
+    let image = image(state);
+    // It contains the key of the agent.
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&image)?;
+    let [image, share] = [image, state.join("config")].map(|path| path.to_string_lossy().into_owned());
+    runner.run(Invocation::new(PROGRAM).args(["-quiet", "-R", "-V", "incus-agent", "-o", &image, &share])).await?;
+    if file.metadata()?.len() > SIZE {
+        return Err(io::Error::other(format!("the agent and its files take more than {} MiB", SIZE >> 20)).into());
+    }
+    Ok(file.set_len(SIZE)?)
+}

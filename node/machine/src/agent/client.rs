@@ -1,0 +1,243 @@
+//! Connections to the agent in a guest.
+//!
+//! ```text
+//!   Transport::Kernel   socket of the family vsock to (context id, 8443)                         \
+//!   Transport::Socket   Unix socket of a program: "CONNECT 8443\n", "OK ...\n", then bytes        +--> TLS --> HTTP/1.1
+//! ```
+//! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, VsockAddr, connect, socket};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+
+use basalt_runtime::{BoxError, spawn, spawn_blocking};
+
+use super::error::Error;
+use super::keys::{Identity, Keys};
+
+/// The port that agents listen on.
+const PORT: u32 = 8443;
+/// The host name in their certificates.
+pub(super) const NAME: &str = "unspecified";
+/// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Largest answer in bytes; the longest is the state of a guest with many interfaces. A hostile guest can make it take many
+/// times as much memory here.
+const MAX_ANSWER: usize = 1 << 20;
+/// Longest line in bytes that vhost-device-vsock answers.
+const MAX_LINE: usize = 64;
+/// Largest message on a websocket in bytes. Agents send at most 128 KiB.
+const MAX_MESSAGE: usize = 4 << 20;
+
+type Stream = TlsStream<UnixStream>;
+/// The sender of requests, and the connection that must be polled for them to make progress.
+type Http = (http1::SendRequest<Full<Bytes>>, http1::Connection<TokioIo<Stream>, Full<Bytes>>);
+pub(super) type WebSocket = WebSocketStream<Stream>;
+
+/// Transport of vsock(7) between host and guest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Transport {
+    /// The host's kernel, by the guest's context id.
+    Kernel(u32),
+    /// The program vhost-device-vsock or basalt-vmm, by its Unix socket.
+    Socket(PathBuf),
+}
+
+/// HTTP client for one agent.
+#[derive(Clone)]
+pub(super) struct Client {
+    transport: Transport,
+    tls: TlsConnector,
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").field("transport", &self.transport).finish_non_exhaustive()
+    }
+}
+
+/// The envelope of all answers.
+#[derive(Deserialize)]
+struct Answer<T> {
+    #[serde(default)]
+    error: String,
+    metadata: Option<T>,
+}
+
+impl Client {
+    pub(super) fn new(transport: Transport, keys: &Keys) -> Result<Self, Error> {
+        let unusable = |source| Error::Host { doing: "use the keys of the agent in the guest", source };
+        Ok(Self { transport, tls: Arc::new(tls_config(keys).map_err(unusable)?).into() })
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<T, Error> {
+        with_deadline(deadline, path, self.call(Method::GET, path, Bytes::new())).await
+    }
+
+    pub(super) async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        deadline: Duration,
+    ) -> Result<T, Error> {
+        with_deadline(deadline, path, self.call(Method::POST, path, body.into())).await
+    }
+
+    /// Sends what the agent only confirms.
+    pub(super) async fn send(&self, method: Method, path: &str, body: &Value, deadline: Duration) -> Result<(), Error> {
+        let sent = async { self.answer::<Value>(method, path, body.to_string().into()).await.map(drop) };
+        with_deadline(deadline, path, sent).await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<T, Error> {
+        self.answer(method, path, body).await?.ok_or_else(|| Error::failed(path, "an empty answer"))
+    }
+
+    async fn answer<T: DeserializeOwned>(&self, method: Method, path: &str, body: Bytes) -> Result<Option<T>, Error> {
+        let request = Request::builder().method(method).uri(path).header(CONTENT_TYPE, "application/json");
+        let (mut sender, connection) = self.http(path).await?;
+        let _connection = spawn("agent call", connection);
+        let request = request.header(HOST, NAME).body(Full::new(body)).map_err(|e| Error::failed(path, e))?;
+        let response = sender.send_request(request).await.map_err(|e| Error::failed(path, e))?;
+        let body =
+            Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(|e| Error::failed(path, e))?;
+        let answer: Answer<T> = serde_json::from_slice(&body.to_bytes()).map_err(|e| Error::failed(path, e))?;
+        match answer.error.is_empty() {
+            true => Ok(answer.metadata),
+            false => Err(Error::Refused(answer.error)),
+        }
+    }
+
+    /// Upgrades a connection to another protocol.
+    pub(super) async fn upgrade(
+        &self,
+        path: &str,
+        protocol: &'static str,
+        deadline: Duration,
+    ) -> Result<TokioIo<Upgraded>, Error> {
+        let upgraded = async {
+            let (mut sender, connection) = self.http(path).await?;
+            let _connection = spawn("agent upgrade", connection.with_upgrades());
+            let request = Request::builder().uri(path).header(HOST, NAME);
+            let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, protocol);
+            let request = request.body(Full::default()).map_err(|e| Error::failed(path, e))?;
+            let response = sender.send_request(request).await.map_err(|e| Error::failed(path, e))?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(Error::failed(path, format!("status {}", response.status())));
+            }
+            hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| Error::failed(path, e))
+        };
+        with_deadline(deadline, path, upgraded).await
+    }
+
+    pub(super) async fn websocket(&self, path: &str, deadline: Duration) -> Result<WebSocket, Error> {
+        let opened = async {
+            let config =
+                WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE)).max_frame_size(Some(MAX_MESSAGE));
+            let address = format!("ws://{NAME}{path}");
+            let opened = tokio_tungstenite::client_async_with_config(address, self.open().await?, Some(config));
+            Ok(Box::pin(opened).await.map_err(|e| Error::failed("attach to a process", e))?.0)
+        };
+        with_deadline(deadline, "attach to a process", opened).await
+    }
+
+    async fn http(&self, path: &str) -> Result<Http, Error> {
+        http1::handshake(TokioIo::new(self.open().await?)).await.map_err(|e| Error::failed(path, e))
+    }
+
+    async fn open(&self) -> Result<Stream, Error> {
+        let opened = async {
+            let stream = match &self.transport {
+                Transport::Kernel(guest) => connect_vsock(*guest).await?,
+                Transport::Socket(path) => connect_through_program(UnixStream::connect(path).await?).await?,
+            };
+            let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
+            self.tls.connect(name, stream).await
+        };
+        match tokio::time::timeout(CONNECT_TIMEOUT, opened).await {
+            Ok(Ok(stream)) => Ok(stream),
+            // Something answers that is not the agent with our keys.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => Err(Error::failed("connect", error)),
+            Ok(Err(error)) => {
+                tracing::debug!(transport = ?self.transport, %error, "the agent does not answer");
+                Err(Error::Absent)
+            }
+            Err(_late) => Err(Error::Absent),
+        }
+    }
+}
+
+async fn with_deadline<T>(
+    deadline: Duration,
+    doing: &str,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let late = |_| Err(Error::Timeout { doing: doing.to_owned(), after: deadline });
+    tokio::time::timeout(deadline, work).await.unwrap_or_else(late)
+}
+
+pub(super) fn certificate(pair: &Identity) -> Result<CertificateDer<'static>, pem::Error> {
+    CertificateDer::from_pem_slice(pair.certificate.as_bytes())
+}
+
+/// Trusts only the agent's own certificate.
+fn tls_config(keys: &Keys) -> Result<ClientConfig, BoxError> {
+    let mut trusted = RootCertStore::empty();
+    trusted.add(certificate(&keys.agent)?)?;
+    let key = PrivateKeyDer::from_pem_slice(keys.client.key.as_bytes())?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13])?;
+    Ok(builder.with_root_certificates(trusted).with_client_auth_cert(vec![certificate(&keys.client)?], key)?)
+}
+
+async fn connect_vsock(guest: u32) -> io::Result<UnixStream> {
+    // The kernel gives up after two seconds.
+    let connected = spawn_blocking("vsock", move || {
+        let socket = socket(AddressFamily::Vsock, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+        connect(std::os::fd::AsRawFd::as_raw_fd(&socket), &VsockAddr::new(guest, PORT))?;
+        io::Result::Ok(socket)
+    });
+    // Reading, writing and closing are the same for stream sockets of all families.
+    let stream = std::os::unix::net::UnixStream::from(connected.await.map_err(io::Error::other)??);
+    stream.set_nonblocking(true)?;
+    UnixStream::from_std(stream)
+}
+
+/// Asks vhost-device-vsock for the agent's port. What follows its answer comes from the guest, so not a byte more is
+/// read.
+pub(super) async fn connect_through_program(mut stream: UnixStream) -> io::Result<UnixStream> {
+    stream.write_all(format!("CONNECT {PORT}\n").as_bytes()).await?;
+    let mut line = Vec::new();
+    while line.last() != Some(&b'\n') && line.len() < MAX_LINE {
+        line.push(stream.read_u8().await?);
+    }
+    match line.starts_with(b"OK ") {
+        true => Ok(stream),
+        false => Err(io::Error::new(io::ErrorKind::ConnectionRefused, String::from_utf8_lossy(&line).into_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,133 @@
+//! Two self-signed certificates for each instance: the agent's and ours. Each side accepts only the other's.
+//!
+//! Both work in either direction, as the agent presents its own when it calls its host. They are P-256 like all our
+//! keys: larger ones are many times slower in an emulated guest. They never expire, since a guest's clock may show any
+//! time.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use basalt_model::InstanceId;
+use basalt_runtime::chain;
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
+};
+
+use super::client::NAME;
+
+/// A certificate and its key, both PEM.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Identity {
+    pub certificate: String,
+    pub key: String,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Identity").field("certificate", &self.certificate).finish_non_exhaustive()
+    }
+}
+
+/// The keys of one instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Keys {
+    pub agent: Identity,
+    pub client: Identity,
+}
+
+/// Why keys could not be loaded or created.
+#[derive(Debug, thiserror::Error)]
+pub enum KeysError {
+    #[error("cannot create a certificate for the agent in the guest")]
+    Make(#[from] rcgen::Error),
+    #[error("cannot {doing} {}", .path.display())]
+    File { doing: &'static str, path: PathBuf, source: io::Error },
+}
+
+impl Keys {
+    /// Like [`Self::load_or_make`], with the error of a driver.
+    pub fn of(id: InstanceId, folder: &Path) -> Result<Self, basalt_driver::Error> {
+        Keys::load_or_make(folder).map_err(|error| basalt_driver::Error::Step {
+            id,
+            doing: "read the keys of the guest's agent",
+            detail: chain(&error),
+            source: Some(Box::new(error)),
+        })
+    }
+
+    /// Reads the keys from `folder`, which must exist; creates them if one is missing.
+    ///
+    /// # Errors
+    /// A file cannot be read or written.
+    pub fn load_or_make(folder: &Path) -> Result<Self, KeysError> {
+        if let (Some(agent), Some(client)) = (load(folder, "agent")?, load(folder, "client")?) {
+            return Ok(Self { agent, client });
+        }
+        let keys = Self { agent: generate("Agent")?, client: generate("Basalt")? };
+        save(folder, "agent", &keys.agent)?;
+        save(folder, "client", &keys.client)?;
+        Ok(keys)
+    }
+}
+
+fn generate(common_name: &str) -> Result<Identity, KeysError> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let mut params = CertificateParams::new(vec![NAME.to_owned()])?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    Ok(Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+}
+
+fn load(folder: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
+    let read = |ending| {
+        let path = folder.join(format!("{name}.{ending}"));
+        match std::fs::read_to_string(&path) {
+            // A file that a power failure left empty counts as missing.
+            Ok(text) => Ok(Some(text).filter(|text| !text.is_empty())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(KeysError::File { doing: "read", path, source }),
+        }
+    };
+    Ok(read("crt")?.zip(read("key")?).map(|(certificate, key)| Identity { certificate, key }))
+}
+
+/// Writes the key first: the pair counts as complete once it has its certificate.
+fn save(folder: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> {
+    for (ending, text) in [("key", &pair.key), ("crt", &pair.certificate)] {
+        let path = folder.join(format!("{name}.{ending}"));
+        let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+        written.map_err(|source| KeysError::File { doing: "write", path, source })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_made_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let made = Keys::load_or_make(folder.path()).unwrap();
+        assert_eq!(Keys::load_or_make(folder.path()).unwrap(), made);
+        assert_ne!(made.agent, made.client);
+        // An incomplete pair is not used.
+        std::fs::write(folder.path().join("client.crt"), "").unwrap();
+        assert_ne!(Keys::load_or_make(folder.path()).unwrap().client, made.client);
+    }
+
+    #[test]
+    fn only_we_can_read_them() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let folder = tempfile::tempdir().unwrap();
+        Keys::load_or_make(folder.path()).unwrap();
+        for file in std::fs::read_dir(folder.path()).unwrap() {
+            assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! File systems that are frozen while a disk is copied. A script in the guest does that, and waits until we close its input. The
+//! guest needs `fsfreeze`, which belongs to util-linux and BusyBox.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_driver::{GuestIo, GuestProcess, Quiesced};
+use basalt_runtime::spawn_blocking;
+use tokio::time::timeout;
+
+use super::Agent;
+use super::script::to_run;
+
+/// How long the guest may take for each step. It may have much to write.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Its arguments are a list of what is mounted, the most important one of these, and after how many seconds the file systems go on
+/// in any case: nobody could log in to a guest whose host has forgotten it. It prints a line once they are frozen, and fails if
+/// they were not until the end.
+const SCRIPT: &str = r#"
+trap '' PIPE
+set -f
+call() { fsfreeze "$1" "$(printf %b "${2#*=}")" 2>/dev/null; }
+all= held=
+while read -r _ _ device _ at rest; do
+    case $rest in *" - "*" /dev/"*) ;; *) continue ;; esac
+    case " $all" in *" $device="*) ;; *) all="$device=$at $all" ;; esac
+done <"$1"
+(
+    trap 'kill $!; exit' TERM
+    sleep "$3" &
+    wait $!
+    for at in $all; do call --unfreeze "$at"; done
+) </dev/null >/dev/null 2>&1 &
+for at in $all; do call --freeze "$at" && held="$held $at"; done
+code=1
+case "$held " in *"=$2 "*) code=0; echo; read -r _ ;; esac
+kill $! 2>/dev/null
+for at in $held; do call --unfreeze "$at" || code=1; done
+exit $code
+"#;
+const ARGUMENTS: [&str; 3] = ["/proc/self/mountinfo", "/", "30"];
+
+/// The script, once the file systems are frozen.
+#[derive(Debug)]
+struct Waiting {
+    stdin: OwnedFd,
+    process: Box<dyn GuestProcess>,
+}
+
+#[async_trait]
+impl Quiesced for Waiting {
+    async fn end(self: Box<Self>) -> bool {
+        let Waiting { stdin, mut process } = *self;
+        drop(stdin);
+        matches!(timeout(TIMEOUT, process.wait()).await, Ok(Ok(0)))
+    }
+}
+
+impl Agent {
+    /// Freezes the file systems of the guest. `None` if it cannot do that.
+    pub async fn quiesce(&self) -> Option<Box<dyn Quiesced>> {
+        let (io, process) = timeout(TIMEOUT, Box::pin(self.exec(to_run(SCRIPT, &ARGUMENTS)))).await.ok()?.ok()?;
+        let GuestIo::Pipes { stdin, stdout, .. } = io else { return None };
+        let script = Box::new(Waiting { stdin, process });
+        let line = move || File::from(stdout).read(&mut [0]).is_ok_and(|read| read > 0);
+        if matches!(timeout(TIMEOUT, spawn_blocking("wait for the guest's disks", line)).await, Ok(Ok(true))) {
+            return Some(script);
+        }
+        // It may only be late: then it must not keep them frozen.
+        script.end().await;
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    /// Stands in for the program. Freezes what is not called `boot`.
+    const FSFREEZE: &str = r#"#!/bin/sh
+echo "$*" >>"${0%/*}/log"
+case $1 in
+    --freeze) [ "${2##*/}" != boot ] && mkdir "${0%/*}/${2##*/}" ;;
+    --unfreeze) rmdir "${0%/*}/${2##*/}" ;;
+esac
+"#;
+    const MOUNTED: &str = "\
+        22 1 8:2 / /no-such/root rw,relatime shared:1 - ext4 /dev/sda2 rw\n\
+        23 22 0:5 / /no-such/proc rw - proc proc rw\n\
+        24 22 8:1 / /no-such/boot rw - vfat /dev/sda1 rw\n\
+        25 22 8:3 / /no-such/my\\040data rw - ext4 /dev/sda3 rw\n\
+        26 22 8:3 /sub /no-such/again rw - ext4 /dev/sda3 rw\n";
+
+    /// Runs the script, and thaws a file system behind its back if one is `lost`. Returns whether it succeeds, and its calls.
+    #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the script works")]
+    fn run(folder: &Path, root: &str, lost: Option<&str>) -> (bool, String) {
+        std::fs::write(folder.join("mounted"), MOUNTED).unwrap();
+        let program = folder.join("fsfreeze");
+        std::fs::write(&program, FSFREEZE).unwrap();
+        std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+        let mut script = Command::new("/bin/sh");
+        script.args(["-c", SCRIPT, "sh"]).arg(folder.join("mounted")).args([root, "1000"]);
+        script.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
+        let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let frozen = script.stdout.take().unwrap().read(&mut [0]).unwrap() > 0;
+        if let Some(lost) = lost {
+            std::fs::remove_dir(folder.join(lost)).unwrap();
+        }
+        drop(script.stdin.take());
+        let succeeded = script.wait().unwrap().success();
+        assert!(frozen || !succeeded);
+        let calls = std::fs::read_to_string(folder.join("log")).unwrap();
+        std::fs::remove_file(folder.join("log")).unwrap();
+        (succeeded, calls.replace("/no-such/", ""))
+    }
+
+    #[test]
+    fn each_file_system_is_frozen_once_and_always_thawed() {
+        let folder = tempfile::tempdir().unwrap();
+        let calls = "--freeze my data\n--freeze boot\n--freeze root\n--unfreeze my data\n--unfreeze root\n";
+        assert_eq!(run(folder.path(), "/no-such/root", None), (true, calls.to_owned()));
+        assert_eq!(run(folder.path(), "/no-such/root", Some("my data")), (false, calls.to_owned()), "it went on early");
+        assert_eq!(run(folder.path(), "/no-such/boot", None), (false, calls.to_owned()), "the root cannot be frozen");
+    }
+}

@@ -1,0 +1,135 @@
+//! What an agent reports of its guest, in the terms of drivers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use basalt_driver::{DiskUsage, FileSystemUsage, Link, Links, Measured, Traffic};
+
+use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
+
+/// How long a guest may take to report. Listing instances waits for it.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of each kind a guest may tell, and how long its names may be: it is not trusted.
+const MOST: usize = 64;
+const LONGEST_NAME: usize = 256;
+/// How the kernel of a guest tells apart what its CPUs do.
+const MODES: [&str; 8] = ["idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user"];
+/// Uses of memory: what agents call them, and what the kernel calls them in control groups.
+const MEMORY: [(&str, &str); 10] = [
+    ("active_anon", "active_anon"),
+    ("active_file", "active_file"),
+    ("inactive_anon", "inactive_anon"),
+    ("inactive_file", "inactive_file"),
+    ("cached", "file"),
+    ("dirty", "file_dirty"),
+    ("mapped", "file_mapped"),
+    ("writeback", "file_writeback"),
+    ("shmem", "shmem"),
+    ("unevictable", "unevictable"),
+];
+
+impl Agent {
+    /// The interfaces of the guest, and what is measured inside. `None` if the agent does not answer in time.
+    pub async fn report(&self) -> Result<Option<Links>, basalt_driver::Error> {
+        // Those of old releases have no metrics.
+        let asked = async { Ok((self.state().await?, self.metrics().await.ok())) };
+        match tokio::time::timeout(TIMEOUT, asked).await {
+            Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
+                processes: u64::try_from(state.processes).unwrap_or(0),
+                links: state.network.into_iter().map(link).collect(),
+                measured: metrics.map(measured),
+            })),
+            Ok(Err(Error::Absent)) | Err(_) => Ok(None),
+            Ok(Err(error)) => Err(error.into_driver_error(self.id)),
+        }
+    }
+}
+
+fn link((name, interface): (String, Interface)) -> Link {
+    let number = |count: i64| u64::try_from(count).unwrap_or(0);
+    let counters = interface.counters;
+    let address = |of: &Address| Some((of.address.parse().ok()?, of.netmask.parse().ok()?));
+    Link {
+        name,
+        mac: interface.hwaddr.parse().ok(),
+        mtu: u32::try_from(interface.mtu).unwrap_or(0),
+        up: interface.state == "up",
+        addresses: interface.addresses.iter().filter_map(address).collect(),
+        received: Traffic {
+            bytes: number(counters.bytes_received),
+            packets: number(counters.packets_received),
+            errors: number(counters.errors_received),
+            dropped: number(counters.packets_dropped_inbound),
+        },
+        sent: Traffic {
+            bytes: number(counters.bytes_sent),
+            packets: number(counters.packets_sent),
+            errors: number(counters.errors_sent),
+            dropped: number(counters.packets_dropped_outbound),
+        },
+    }
+}
+
+fn measured(told: Metrics) -> Measured {
+    let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(LONGEST_NAME).collect() };
+    let bytes = |of: &str| told.memory.get(&format!("memory_{of}_bytes")).copied();
+    let mut cpu_ns = BTreeMap::new();
+    for cpu in told.cpus.iter().take(MOST) {
+        let Some(number) = cpu.cpu.strip_prefix("cpu").and_then(|number| number.parse().ok()) else { continue };
+        for mode in MODES {
+            if let Some(seconds) = cpu.seconds.get(&format!("cpu_seconds_{mode}")) {
+                cpu_ns.insert((number, mode), (seconds * 1e9) as u64);
+            }
+        }
+    }
+    let disk = |disk: &Disk| {
+        let used = DiskUsage {
+            read_bytes: disk.disk_read_bytes,
+            reads: disk.disk_reads_completed,
+            written_bytes: disk.disk_written_bytes,
+            writes: disk.disk_writes_completed,
+        };
+        (name(&disk.device), used)
+    };
+    let file_system = |one: &FileSystem| {
+        let used = FileSystemUsage {
+            device: name(&one.device),
+            kind: name(&one.fstype),
+            path: name(&one.mountpoint),
+            size: one.filesystem_size_bytes,
+            free: one.filesystem_free_bytes,
+            available: one.filesystem_avail_bytes,
+        };
+        ((used.device.clone(), used.path.clone()), used)
+    };
+    // One that is mounted twice counts once.
+    let file_systems: BTreeMap<_, _> = told.filesystem.iter().take(MOST).map(file_system).collect();
+    let parts = MEMORY.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
+    Measured {
+        cpu_ns,
+        memory_parts: parts.collect(),
+        memory_free: bytes("mem_free").zip(bytes("mem_available")),
+        disks: told.disk.iter().take(MOST).map(disk).collect(),
+        file_systems: file_systems.into_values().collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agent_tells_what_its_guest_does() {
+        let told = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5,"cpu_seconds_steal":0.25},{"cpu":"x"}],
+            "cpus":2,"disk":[{"device":"sda\n","disk_read_bytes":1,"disk_reads_completed":2,"disk_written_bytes":3,
+            "disk_writes_completed":4}],"filesystem":[{"device":"/dev/sda1","mountpoint":"/","fstype":"ext4",
+            "filesystem_avail_bytes":7,"filesystem_free_bytes":8,"filesystem_size_bytes":9}],"network":null,
+            "memory":{"memory_cached_bytes":5,"memory_mem_free_bytes":6,"memory_mem_available_bytes":7},"procs_total":3}"#;
+        let found = measured(serde_json::from_str(told).unwrap());
+        assert_eq!(found.cpu_ns, [((1, "steal"), 250_000_000), ((1, "user"), 1_500_000_000)].into());
+        assert_eq!((found.memory_parts["file"], found.memory_free), (5, Some((6, 7))));
+        assert_eq!(found.disks["sda"], DiskUsage { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 });
+        assert_eq!((found.file_systems[0].path.as_str(), found.file_systems[0].available), ("/", 7));
+        assert_eq!(measured(serde_json::from_str(r#"{"disk":null}"#).unwrap()), Measured::default());
+    }
+}

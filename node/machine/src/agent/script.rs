@@ -1,0 +1,52 @@
+//! Shell scripts of ours that run in a guest.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use basalt_driver::ExecRequest;
+use basalt_model::InstanceId;
+
+use super::Agent;
+
+/// How long a guest may take for a short script.
+pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Its argument is the time in seconds since 1970.
+const SET_CLOCK: &str = r#"date -s "@$1""#;
+/// The guest's agent may not be reached at once.
+const ATTEMPTS: usize = 10;
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The request to run a script of ours in a guest.
+pub(super) fn to_run(script: &str, arguments: &[&str]) -> ExecRequest {
+    let words = ["/bin/sh", "-c", script, "sh"].into_iter().chain(arguments.iter().copied());
+    ExecRequest {
+        command: words.map(str::to_owned).collect(),
+        environment: [("PATH".to_owned(), "/usr/sbin:/usr/bin:/sbin:/bin".to_owned())].into(),
+        cwd: Some("/".into()),
+        ..ExecRequest::default()
+    }
+}
+
+/// Runs a script in a guest. Returns its exit code, or `None` if the agent does not answer within the `limit`.
+pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: Duration) -> Option<i32> {
+    let run = async {
+        let (_streams, mut process) = agent.exec(to_run(script, arguments)).await.ok()?;
+        process.wait().await.ok()
+    };
+    tokio::time::timeout(limit, Box::pin(run)).await.ok().flatten()
+}
+
+/// Sets the clock of a guest that goes on with saved memory to that of the host, if it has an agent. Otherwise it stands where
+/// it was, and programs that correct it may take hours.
+pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
+    for _ in 0..ATTEMPTS {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        if let Some(agent) = agent()
+            && let Some(code) = run_script(&agent, SET_CLOCK, &[&now.to_string()], SCRIPT_TIMEOUT).await
+        {
+            tracing::debug!(instance = %id, code, "set the clock of the guest");
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    tracing::info!(instance = %id, "cannot set the clock of the guest, which stands where its memory was saved");
+}

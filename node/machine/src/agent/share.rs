@@ -1,0 +1,333 @@
+//! The share for the agent: the folder that a guest mounts as `config`, laid out as images for Incus and LXD expect it.
+//!
+//! ```text
+//!   incus-agent, lxd-agent     the host's agent, and a link to it with the other name
+//!   agent.crt, agent.key       its certificate            server.crt     ours, the only one that it accepts
+//!   agent.conf                 what it may ask of its host
+//!   agent-mounts.json          folders of the host        files/         rendered templates of the image
+//!   nics/                      names for its interfaces
+//!   install.sh, systemd/, udev/    for images that do not know of agents
+//! ```
+//! Unchanged files are not written again, so that snapshots of the volume below stay small.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::calls::Access;
+use super::keys::Keys;
+
+/// Where packages install the agent, the newer package first.
+const PROGRAMS: &[&str] = &["/usr/libexec/incus/incus-agent", "/usr/bin/lxd-agent"];
+/// Images of either kind look for either name.
+const NAMES: [&str; 2] = ["incus-agent", "lxd-agent"];
+
+/// Name of the file, among the templates, that says where each one goes.
+pub const METADATA: &str = "metadata.yaml";
+
+/// Name of the file that says what the agent may ask of its host.
+const ACCESS: &str = "agent.conf";
+
+/// Where cloud-init looks for new data.
+const CLOUD_INIT: &str = "/var/lib/cloud/";
+
+const READ: u32 = 0o400;
+const RUN: u32 = 0o500;
+const ENTER: u32 = 0o700;
+
+/// For images that do not start an agent themselves: path, mode, content.
+const INSTALLER: &[(&str, u32, &str)] = &[
+    ("install.sh", RUN, include_str!("guest/install.sh")),
+    ("systemd/incus-agent.service", READ, include_str!("guest/incus-agent.service")),
+    ("systemd/incus-agent-setup", RUN, include_str!("guest/incus-agent-setup")),
+    ("udev/99-incus-agent.rules", READ, include_str!("guest/99-incus-agent.rules")),
+];
+
+/// Why the share could not be written.
+#[derive(Debug, thiserror::Error)]
+pub enum ShareError {
+    #[error("this host has no agent for virtual machines: install the package incus-agent or lxd-agent")]
+    NoProgram,
+    /// The name would lead out of the folder.
+    #[error("{0:?} is not a valid template name")]
+    Name(String),
+    #[error("cannot write {}", .path.display())]
+    File { path: PathBuf, source: io::Error },
+}
+
+/// Path of the host's agent for guests.
+///
+/// # Errors
+/// Neither package is installed.
+pub fn program() -> Result<&'static Path, ShareError> {
+    PROGRAMS.iter().map(Path::new).find(|path| path.is_file()).ok_or(ShareError::NoProgram)
+}
+
+/// Files that the agent writes into its guest when it starts.
+#[derive(Debug, Clone, Copy)]
+pub struct Templates<'a> {
+    /// The image's `metadata.yaml`, which says where each file goes.
+    pub metadata: &'a [u8],
+    /// The rendered templates that are due at this start, by name.
+    pub rendered: &'a BTreeMap<String, Vec<u8>>,
+}
+
+/// A host folder that the agent mounts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Mount {
+    /// Tag of the device.
+    pub source: String,
+    /// Path in the guest.
+    pub target: String,
+    /// `9p` or `virtiofs`.
+    pub fstype: String,
+    pub options: Vec<String>,
+}
+
+/// An interface that the agent names when it starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct NamedInterface {
+    pub device_name: String,
+    pub nic_name: String,
+    pub mac_address: String,
+    /// 0 leaves it as it is.
+    pub mtu: u32,
+}
+
+/// Contents of the share.
+#[derive(Debug, Clone, Copy)]
+pub struct Share<'a> {
+    /// From [`program`].
+    pub program: &'a Path,
+    pub keys: &'a Keys,
+    pub templates: Option<Templates<'a>>,
+    pub mounts: &'a [Mount],
+    pub interfaces: &'a [NamedInterface],
+    /// Whether programs in the guest can call the host.
+    pub has_api: bool,
+    /// User and group of the engine, which reads the folder on behalf of the guest.
+    pub owner: (u32, u32),
+}
+
+impl Share<'_> {
+    /// Brings the folder up to date. Blocks: the agent is a file of some megabytes.
+    ///
+    /// A file cannot be written, or the name of a template is invalid.
+    pub fn write(&self, folder: &Path) -> Result<(), ShareError> {
+        let owner = self.owner;
+        let root = Folder { path: folder.to_owned(), owner };
+        root.make()?;
+        root.program(self.program)?;
+        root.file("agent.crt", READ, self.keys.agent.certificate.as_bytes())?;
+        root.file("agent.key", READ, self.keys.agent.key.as_bytes())?;
+        root.file("server.crt", READ, self.keys.client.certificate.as_bytes())?;
+        root.access(&Access::new(self.keys, self.has_api))?;
+        root.mounts(self.mounts)?;
+        for (path, mode, text) in INSTALLER {
+            let path = Path::new(path);
+            let within = root.below(path.parent().unwrap_or(Path::new("")))?;
+            within.file(&path.file_name().unwrap_or_default().to_string_lossy(), *mode, text.as_bytes())?;
+        }
+        self.interfaces(&root.below(Path::new("nics"))?)?;
+        self.templates(&root.below(Path::new("files"))?)
+    }
+
+    fn interfaces(&self, folder: &Folder) -> Result<(), ShareError> {
+        let wanted: BTreeMap<String, &NamedInterface> =
+            self.interfaces.iter().map(|interface| (format!("{}.json", interface.device_name), interface)).collect();
+        folder.keep_only(&wanted.keys().map(String::as_str).collect())?;
+        wanted.iter().try_for_each(|(name, interface)| folder.json(name, interface))
+    }
+
+    /// Replaces the templates of the last start by those due at this one.
+    fn templates(&self, files: &Folder) -> Result<(), ShareError> {
+        let mut wanted = BTreeMap::new();
+        if let Some(templates) = self.templates {
+            wanted.insert(METADATA.to_owned(), templates.metadata);
+            for (name, rendered) in templates.rendered {
+                let mut parts = Path::new(name).components();
+                let (Some(Component::Normal(_)), None) = (parts.next(), parts.next()) else {
+                    return Err(ShareError::Name(name.clone()));
+                };
+                wanted.insert(format!("{name}.out"), rendered);
+            }
+        }
+        files.keep_only(&wanted.keys().map(String::as_str).collect())?;
+        wanted.iter().try_for_each(|(name, content)| files.file(name, READ, content))
+    }
+}
+
+/// Properties of an image are text as written: the release `22.10` is not the number 22.1.
+#[derive(Deserialize)]
+struct Texts {
+    properties: Option<BTreeMap<String, Option<String>>>,
+}
+
+/// Updates the share when the guest reboots from inside, as its agent then finds the files of this start again. If the
+/// agent had begun its work (`began`), it has written them, and must now write only missing ones. For cloud-init's
+/// files that is always so: after writing them, the agent reboots the guest once more before it begins.
+///
+/// # Errors
+/// The list of files cannot be read or replaced.
+pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareError> {
+    let path = share.join("files");
+    let failed = |source| ShareError::File { path: path.join(METADATA), source };
+    let text = match std::fs::read_to_string(path.join(METADATA)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        other => other.map_err(failed)?,
+    };
+    let invalid = |error: serde_saphyr::Error| failed(io::Error::other(error));
+    let mut metadata: Value = serde_saphyr::from_str(&text).map_err(invalid)?;
+    let texts: Texts = serde_saphyr::from_str(&text).map_err(invalid)?;
+    if let Some(properties) = texts.properties {
+        metadata["properties"] = properties.into_iter().collect();
+    }
+    for (path, template) in metadata["templates"].as_object_mut().into_iter().flatten() {
+        if began || path.starts_with(CLOUD_INIT) {
+            template["create_only"] = true.into();
+        }
+    }
+    let owner = path.metadata().map_err(failed)?;
+    // JSON is valid YAML.
+    let files = Folder { path: path.clone(), owner: (owner.uid(), owner.gid()) };
+    files.file(METADATA, READ, metadata.to_string().as_bytes())
+}
+
+/// Replaces the list of folders that the agent mounts when it starts.
+///
+/// # Errors
+/// The list cannot be replaced.
+pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
+    Folder::of(share)?.mounts(mounts)
+}
+
+/// Returns what the agent may ask of its host, as it finds it when it starts. `None` if the host has no agent.
+pub fn read_access(share: &Path) -> Option<Access> {
+    serde_json::from_slice(&std::fs::read(share.join(ACCESS)).ok()?).ok()
+}
+
+/// Replaces what the agent may ask of its host, from when it starts again.
+///
+/// # Errors
+/// The file cannot be replaced.
+pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
+    Folder::of(share)?.access(access)
+}
+
+/// A folder that only the engine's user can enter.
+struct Folder {
+    path: PathBuf,
+    owner: (u32, u32),
+}
+
+impl Folder {
+    /// A share that exists.
+    fn of(share: &Path) -> Result<Self, ShareError> {
+        let failed = |source| ShareError::File { path: share.to_owned(), source };
+        let owner = share.metadata().map_err(failed)?;
+        Ok(Folder { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
+    }
+
+    fn failed(&self, name: &str) -> impl Fn(io::Error) -> ShareError + use<> {
+        let path = self.path.join(name);
+        move |source| ShareError::File { path: path.clone(), source }
+    }
+
+    fn own(&self, path: &Path, mode: u32) -> io::Result<()> {
+        std::fs::set_permissions(path, Permissions::from_mode(mode))?;
+        chown(path, Some(self.owner.0), Some(self.owner.1))
+    }
+
+    fn make(&self) -> Result<(), ShareError> {
+        let made = std::fs::create_dir_all(&self.path).and_then(|()| self.own(&self.path, ENTER));
+        made.map_err(self.failed(""))
+    }
+
+    fn below(&self, name: &Path) -> Result<Folder, ShareError> {
+        let folder = Folder { path: self.path.join(name), owner: self.owner };
+        folder.make()?;
+        Ok(folder)
+    }
+
+    fn file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {
+        let path = self.path.join(name);
+        let write = || {
+            if std::fs::read(&path).is_ok_and(|old| old == content) {
+                return self.own(&path, mode);
+            }
+            remove(&path)?;
+            std::fs::write(&path, content)?;
+            self.own(&path, mode)
+        };
+        write().map_err(self.failed(name))
+    }
+
+    fn mounts(&self, mounts: &[Mount]) -> Result<(), ShareError> {
+        self.json("agent-mounts.json", mounts)
+    }
+
+    fn access(&self, access: &Access) -> Result<(), ShareError> {
+        self.json(ACCESS, access)
+    }
+
+    fn json<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<(), ShareError> {
+        let text = serde_json::to_vec(value).map_err(|error| self.failed(name)(error.into()))?;
+        self.file(name, READ, &text)
+    }
+
+    /// Copies the agent if it has changed, by size and time: it is too large to compare.
+    fn program(&self, from: &Path) -> Result<(), ShareError> {
+        let own = from.file_name().and_then(|name| name.to_str()).unwrap_or(NAMES[0]);
+        let (name, link) = if own == NAMES[1] { (NAMES[1], NAMES[0]) } else { (NAMES[0], NAMES[1]) };
+        let path = self.path.join(name);
+        let copy = || {
+            let (new, old) = (from.metadata()?, path.symlink_metadata());
+            let modified = new.modified()?;
+            let same = |old: std::fs::Metadata| {
+                old.is_file() && old.len() == new.len() && old.modified().is_ok_and(|at| at == modified)
+            };
+            if !old.is_ok_and(same) {
+                remove(&path)?;
+                std::fs::copy(from, &path)?;
+                // Set last, so that an incomplete copy counts as changed.
+                File::options().write(true).open(&path)?.set_modified(modified)?;
+            }
+            self.own(&path, RUN)?;
+            let link = self.path.join(link);
+            if !std::fs::read_link(&link).is_ok_and(|target| target == Path::new(name)) {
+                remove(&link)?;
+                symlink(name, &link)?;
+            }
+            Ok(())
+        };
+        copy().map_err(self.failed(name))
+    }
+
+    fn keep_only(&self, names: &BTreeSet<&str>) -> Result<(), ShareError> {
+        let clean = || {
+            for entry in std::fs::read_dir(&self.path)? {
+                let entry = entry?;
+                if !entry.file_name().to_str().is_some_and(|name| names.contains(name)) {
+                    remove(&entry.path())?;
+                }
+            }
+            Ok(())
+        };
+        clean().map_err(self.failed(""))
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! The first serial port: a byte stream for the attached client, and a log file of everything the guest prints.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+
+use async_trait::async_trait;
+use basalt_driver::host::process::Process;
+use basalt_driver::host::record::{Folder, ignore_missing};
+use basalt_driver::host::step;
+use basalt_driver::{Error, GuestIo, GuestProcess};
+use basalt_model::InstanceId;
+use tokio::net::UnixStream;
+
+/// How much of the log is returned, in bytes.
+const MAX_LOG: u64 = 1 << 20;
+/// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
+const ROTATE_AT: u64 = 2 * MAX_LOG;
+
+/// Recent console output.
+pub fn log(folder: &Folder) -> io::Result<Vec<u8>> {
+    let mut log = tail(&folder.file("console.old"))?;
+    log.extend(tail(&folder.file("console.log"))?);
+    let excess = log.len().saturating_sub(usize::try_from(MAX_LOG).unwrap_or(usize::MAX));
+    log.drain(..excess);
+    Ok(log)
+}
+
+/// Clears the log. The engine has the files open, and appends to them, wherever their ends are.
+pub fn clear(folder: &Folder) -> io::Result<()> {
+    let empty = |name| File::options().write(true).open(folder.file(name)).and_then(|file| file.set_len(0));
+    ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(empty(name)))
+}
+
+/// Rotates the log if it has grown too large. Output printed between reading and truncating is lost.
+pub fn rotate(folder: &Folder) -> io::Result<()> {
+    let path = folder.file("console.log");
+    match std::fs::metadata(&path) {
+        Ok(file) if file.len() > ROTATE_AT => {}
+        Ok(_) => return Ok(()),
+        Err(error) => return ignore_missing(Err(error)),
+    }
+    std::fs::write(folder.file("console.old"), tail(&path)?)?;
+    File::options().write(true).open(path)?.set_len(0)
+}
+
+fn tail(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let from = file.metadata()?.len().saturating_sub(MAX_LOG);
+    file.seek(SeekFrom::Start(from))?;
+    let mut tail = Vec::new();
+    file.take(MAX_LOG).read_to_end(&mut tail)?;
+    Ok(tail)
+}
+
+/// Attaches to the serial port of a running machine. Its engine serves one client at a time: the next one gets the guest's
+/// output when that one has left.
+pub async fn attach(
+    id: InstanceId,
+    folder: &Folder,
+    machine: Process,
+) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
+    let stream = UnixStream::connect(folder.file("console.sock")).await;
+    let stream = stream.and_then(UnixStream::into_std).map_err(step(id, "attach to the console"))?;
+    Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, machine })))
+}
+
+/// A client of the guest's serial port, attached until the engine ends.
+#[derive(Debug)]
+struct ConsoleClient {
+    id: InstanceId,
+    machine: Process,
+}
+
+#[async_trait]
+impl GuestProcess for ConsoleClient {
+    fn signal(&self, _signal: i32) -> Result<(), Error> {
+        Err(Error::Unsupported("a serial port takes no signals".into()))
+    }
+
+    /// A serial port has no size.
+    fn resize(&self, _columns: u16, _rows: u16) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn wait(&mut self) -> Result<i32, Error> {
+        self.machine.ended().await.map(|()| 0).map_err(step(self.id, "wait for the end"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn the_log_is_bounded_and_keeps_its_end() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = Folder::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(folder.path()).unwrap();
+        assert_eq!(log(&folder).unwrap(), b"");
+        rotate(&folder).unwrap();
+        let file = File::create(folder.file("console.log")).unwrap();
+        file.write_all_at(b"last words", ROTATE_AT).unwrap();
+        rotate(&folder).unwrap();
+        assert_eq!(file.metadata().unwrap().len(), 0);
+        file.write_all_at(b", and more", 0).unwrap();
+        let log_now = log(&folder).unwrap();
+        assert!(log_now.ends_with(b"last words, and more") && log_now.len() == 1 << 20);
+        clear(&folder).unwrap();
+        assert_eq!(log(&folder).unwrap(), b"");
+    }
+}

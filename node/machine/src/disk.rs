@@ -1,0 +1,20 @@
+//! Names by which a guest knows its disks, the same as in Incus.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest, Sha256};
+
+/// The serial number of a disk that is not on SCSI, which has at most 20 characters.
+pub fn serial(device: &str) -> String {
+    name(device, 14)
+}
+
+/// The name of a device. One with more than the `longest` number of characters is replaced by its hash.
+pub fn name(device: &str, longest: usize) -> String {
+    if device.len() <= longest {
+        return format!("incus_{device}");
+    }
+    let mut hash = URL_SAFE_NO_PAD.encode(Sha256::digest(device.as_bytes()));
+    hash.truncate(longest);
+    format!("incus_{hash}")
+}

@@ -1,0 +1,137 @@
+//! Starts programs that outlive the agent, and reports how they ended.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use basalt_driver::Error;
+use basalt_model::InstanceId;
+use basalt_runtime::{CommandRunner, ExecError, Invocation, chain};
+
+/// Enters the control groups before the program runs, so that all its memory is counted there. Standard input becomes
+/// descriptor 3.
+const ENTER_GROUPS: &str = r#"umask 077; exec 3<&0 </dev/null; while [ "$1" != -- ]; do echo 0 >"$1" || exit 1; shift; done; shift; exec "$@""#;
+
+/// Runs a program and writes its exit status to a file. Only the program keeps descriptor 3: its socket must not look
+/// served after its end.
+const KEEP_STATUS: &str = r#"file=$1; shift; "$@" & exec 3<&-; wait $!; echo $? >"$file""#;
+/// How long a program may take to listen.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How many lines of a program's log are shown when it fails.
+const LOG_LINES: usize = 8;
+
+/// Wraps `command` in a shell that writes its exit status to `file`, and ends right after it.
+pub fn with_status_file(file: &Path, command: Vec<String>) -> Vec<String> {
+    let shell = ["/bin/sh", "-c", KEEP_STATUS, "sh"].map(str::to_owned);
+    shell.into_iter().chain([file.to_string_lossy().into_owned()]).chain(command).collect()
+}
+
+/// Why a program failed, from its exit status file; `None` if it did not, or if that is unknown.
+pub fn failure(program: &str, status: &Path, log: &Path) -> Option<String> {
+    let status: u8 = std::fs::read_to_string(status).ok()?.trim().parse().ok()?;
+    let why = match status {
+        0 => return None,
+        137 => format!("{program} was killed (signal 9); the kernel's log shows whether memory ran out"),
+        129.. => format!("{program} was killed by signal {}", status - 128),
+        _ => format!("{program} failed with status {status}"),
+    };
+    let output = log_tail(log);
+    Some(if output.is_empty() { why } else { format!("{why}. Its last output: {output}") })
+}
+
+/// Waits until a program listens on its socket.
+pub async fn wait_for_socket(program: &str, socket: &Path, log: &Path) -> Result<(), ExecError> {
+    let deadline = Instant::now() + LISTEN_TIMEOUT;
+    while !socket.exists() {
+        if Instant::now() > deadline {
+            let source = io::Error::other(format!("it does not listen: {}", log_tail(log).trim()));
+            return Err(ExecError::Io { program: program.to_owned(), source });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Maps an error of a host command to [`Error::Step`].
+pub fn command_error(id: InstanceId, doing: &'static str) -> impl FnOnce(ExecError) -> Error {
+    move |error| Error::Step { id, doing, detail: chain(&error), source: Some(Box::new(error)) }
+}
+
+/// The end of a program's log.
+pub fn log_tail(log: &Path) -> String {
+    let log = std::fs::read(log).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    let lines: Vec<&str> = log.lines().collect();
+    lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+}
+
+/// A program to start in a session of its own.
+#[derive(Debug)]
+pub struct Launch<'a> {
+    /// Files through which it enters its control groups.
+    pub groups: &'a [PathBuf],
+    /// Receives its output.
+    pub log: &'a Path,
+    /// Its descriptor 3.
+    pub socket: OwnedFd,
+    pub command: Vec<String>,
+}
+
+impl Launch<'_> {
+    /// Returns once the program has been started. Whether it works shows on its socket and in its log.
+    pub async fn run(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
+        let failed = |source: io::Error| ExecError::Io { program: self.command[0].clone(), source };
+        let log = File::options().create(true).append(true).open(self.log).map_err(failed)?;
+        let errors = log.try_clone().map_err(failed)?;
+        let groups = self.groups.iter().map(|path| path.to_string_lossy().into_owned());
+        let invocation = Invocation::new("setsid")
+            .args(["--fork", "/bin/sh", "-c", ENTER_GROUPS, "sh"])
+            .args(groups)
+            .arg("--")
+            .args(self.command)
+            .folder("/");
+        runner.attach(invocation, [self.socket, log.into(), errors.into()]).await?.wait().await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_runtime::HostRunner;
+
+    use super::*;
+
+    /// Runs `script` under the shell that keeps its status, and returns the failure that is reported.
+    async fn end_of(script: &str) -> Option<String> {
+        let folder = tempfile::tempdir().unwrap();
+        let (status, log) = (folder.path().join("status"), folder.path().join("log"));
+        let script = format!("exec 2>{}; {script}", log.display());
+        let command = with_status_file(&status, vec!["/bin/sh".into(), "-c".into(), script]);
+        HostRunner.run(Invocation::new(&command[0]).args(&command[1..])).await.unwrap();
+        assert!(status.exists());
+        failure("QEMU", &status, &log)
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_program_is_reported() {
+        assert_eq!(end_of("echo fine >&2").await, None);
+        assert_eq!(end_of("exit 3").await.unwrap(), "QEMU failed with status 3");
+        assert!(end_of("kill -9 $$").await.unwrap().starts_with("QEMU was killed (signal 9)"));
+        assert!(end_of("kill -6 $$").await.unwrap().starts_with("QEMU was killed by signal 6"));
+        assert_eq!(
+            end_of("echo no disk >&2; exit 1").await.unwrap(),
+            "QEMU failed with status 1. Its last output: no disk"
+        );
+        let nowhere = Path::new("/nonexistent");
+        assert_eq!(failure("QEMU", nowhere, nowhere), None);
+    }
+
+    #[test]
+    fn only_the_end_of_a_long_log_is_shown() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(log.path(), "x\n".repeat(20)).unwrap();
+        assert_eq!(log_tail(log.path()).lines().count(), LOG_LINES);
+    }
+}

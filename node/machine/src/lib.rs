@@ -1,0 +1,36 @@
+//! What both engines of virtual machines have, and the choice between them.
+//!
+//! ```text
+//!   node agent --> Engines --+--> qemu  --.     the agent in the guest, and the share that it starts from     agent, share
+//!                            '--> micro --+-->  the engine's process and its serial port           launch, process, console
+//!                                               taps, and names of disks                                      tap, disk
+//! ```
+
+pub mod agent;
+pub mod console;
+pub mod disk;
+mod engines;
+pub mod launch;
+pub mod process;
+pub mod share;
+pub mod tap;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basalt_runtime::{CommandRunner, Supervisor};
+
+pub use engines::{Engines, MachineEngine};
+
+/// Settings of an engine on its node.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Parent of the engine's folder, which holds the runtime folders.
+    pub state_dir: PathBuf,
+    /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
+    pub cgroup_prefix: String,
+    /// Runs the engine and the host's programs.
+    pub runner: Arc<dyn CommandRunner>,
+    /// Owns the tasks that wait for guests to end.
+    pub supervisor: Supervisor,
+}

@@ -1,0 +1,80 @@
+//! The process of a machine's engine: its user, how it is found again, and how it is ended.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use basalt_driver::Error;
+use basalt_driver::host::process::Process;
+use basalt_driver::host::record::{Folder, Started};
+use basalt_driver::host::step;
+use basalt_model::{InstanceId, Timestamp};
+
+/// How long a killed process may take to end.
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The user that runs the guest's engine: an id of its own, from a range that nothing else uses.
+pub fn user(id: InstanceId) -> u32 {
+    // Ids begin with the time, so bytes from there would be alike for neighbours.
+    let [.., a, b, c, d] = id.0.into_bytes();
+    0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
+}
+
+/// The process that wrote its pid into the folder, if it is still the same one.
+pub fn process_of(folder: &Folder) -> Option<Process> {
+    let path = folder.file("pid");
+    let process = Process::find(std::fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
+    names(process, &path).then_some(process)
+}
+
+/// Whether `path` is one of the process's arguments, as it is for the engine and the shell above it.
+fn names(process: Process, path: &Path) -> bool {
+    let line = std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let path = path.to_string_lossy();
+    line.split(|byte| *byte == 0).any(|word| word == path.as_bytes())
+}
+
+/// The record of a start in this `boot` of the host, which has just succeeded.
+pub fn started(folder: &Folder, (start, boot): (u64, &str), process: Process) -> Started {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
+    let monitor = process.parent().filter(|parent| names(*parent, &folder.file("pid")));
+    Started { start, boot: boot.to_owned(), monitor, init: Some(process), at }
+}
+
+/// Kills the engine of a guest, and waits for its end.
+pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
+    process.kill().map_err(step(id, "kill"))?;
+    if process.ended_within(KILL_TIMEOUT).await.map_err(step(id, "kill"))? {
+        return Ok(());
+    }
+    let detail = format!("process {} did not die: it is stuck in the kernel", process.pid);
+    Err(Error::Step { id, doing: "kill", detail, source: None })
+}
+
+/// Time for which the CPUs of a machine have waited for one of the host, from the folder of its engine's threads.
+pub fn steal(threads: &Path) -> u64 {
+    let waited = |thread: std::fs::DirEntry| {
+        let read = |name| std::fs::read_to_string(thread.path().join(name)).ok();
+        // As in `CPU 0/KVM`.
+        read("comm").filter(|name| name.starts_with("CPU "))?;
+        read("schedstat")?.split_whitespace().nth(1)?.parse::<u64>().ok()
+    };
+    std::fs::read_dir(threads).into_iter().flatten().flatten().filter_map(waited).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_threads_of_processors_count_as_waiting() {
+        let folder = tempfile::tempdir().unwrap();
+        for (thread, name, waited) in [("1", "qemu-system-x86", 5), ("2", "CPU 0/KVM", 30), ("3", "CPU 1/KVM", 12)] {
+            let thread = folder.path().join(thread);
+            std::fs::create_dir(&thread).unwrap();
+            std::fs::write(thread.join("comm"), format!("{name}\n")).unwrap();
+            std::fs::write(thread.join("schedstat"), format!("900 {waited} 7\n")).unwrap();
+        }
+        assert_eq!(steal(folder.path()), 42);
+    }
+}

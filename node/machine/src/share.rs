@@ -1,0 +1,70 @@
+//! Prepares the share for a guest's agent, before each start.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use basalt_driver::{Error, GuestSpec, Nic};
+use basalt_model::InstanceId;
+use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
+
+use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, program};
+use crate::process::user;
+
+/// Fills the folder that the guest mounts. Its agent then `mounts` folders of the host.
+/// Without an agent on the host it stays empty, and `probe` reports that.
+pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<Mount>) -> Result<(), Error> {
+    let copy = guest.clone();
+    let written = spawn_blocking("write the share", move || write(&copy, &mounts)).await;
+    written.unwrap_or_else(|panicked| Err(panicked.into())).map_err(|error| failed(guest.id, error))?;
+    write_cd(runner, guest).await
+}
+
+/// Copies the folder to the CD with the agent, if the guest has one.
+pub async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
+    let machine = guest.machine()?;
+    match machine.agent_cd {
+        Some(_) => cd::write(runner, &machine.state).await.map_err(|error| failed(guest.id, error)),
+        None => Ok(()),
+    }
+}
+
+fn failed(id: InstanceId, error: BoxError) -> Error {
+    Error::Step { id, doing: "prepare the share for the agent", detail: chain(&*error), source: Some(error) }
+}
+
+fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
+    let (machine, user) = (guest.machine()?, user(guest.id));
+    let folder = machine.state.join("config");
+    let Ok(program) = program() else {
+        std::fs::create_dir_all(folder)?;
+        return Ok(());
+    };
+    let keys = Keys::load_or_make(&machine.state)?;
+    let mut rendered = rendered(&machine.files)?;
+    let metadata = rendered.remove(METADATA);
+    let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
+    let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| machine.names_interfaces).map(named).collect();
+    let (interfaces, has_api) = (&interfaces, guest.has_api);
+    let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
+    Ok(share.write(&folder)?)
+}
+
+fn named(nic: &Nic) -> NamedInterface {
+    let (device_name, nic_name) = (nic.device.clone(), nic.name.clone());
+    NamedInterface { device_name, nic_name, mac_address: nic.mac.to_string(), mtu: nic.mtu.unwrap_or(0) }
+}
+
+/// Rendered templates by name.
+fn rendered(folder: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let entries = match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+        other => other?,
+    };
+    let mut files = BTreeMap::new();
+    for entry in entries {
+        let entry = entry?;
+        files.insert(entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path())?);
+    }
+    Ok(files)
+}

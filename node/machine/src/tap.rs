@@ -1,0 +1,164 @@
+//! Host ends of the network interfaces of machines, which are taps.
+
+use std::path::Path;
+
+use basalt_driver::host::interface_exists;
+use basalt_driver::{Attachment, Error, Link, Nic, SwitchPort, Traffic};
+use basalt_model::Mac;
+use basalt_runtime::{CommandRunner, ExecError, Invocation};
+use serde::{Deserialize, Serialize};
+
+/// A tap, and the network that it belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tap {
+    pub host_name: String,
+    pub mtu: Option<u32>,
+    /// `None` on a logical network.
+    pub bridge: Option<String>,
+    /// Commands that connect it to a userspace switch: program and arguments of each.
+    pub registration: Vec<Vec<String>>,
+}
+
+impl Tap {
+    /// # Errors
+    /// Only containers can have such an interface.
+    pub fn of(nic: &Nic) -> Result<Self, Error> {
+        let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
+        let host_name = nic.host_name.clone();
+        if host_name.is_empty() || host_name.len() > 15 || !host_name.bytes().all(plain) {
+            return Err(Error::Unsupported(format!("device {}: interface name {host_name:?}", nic.device)));
+        }
+        let (bridge, registration) = match &nic.attachment {
+            Attachment::Bridge(bridge) => (Some(bridge.clone()), Vec::new()),
+            Attachment::Kernel | Attachment::Loose => (None, Vec::new()),
+            Attachment::Vlans(..)
+            | Attachment::Ipvlan(..)
+            | Attachment::Macvlan(_)
+            | Attachment::Physical(_)
+            | Attachment::Routed(_) => {
+                let why = "only containers can have such an interface; use a plain port of a bridge";
+                return Err(Error::Unsupported(format!("device {}: {why}", nic.device)));
+            }
+            Attachment::Userspace(port) => (None, registration(&host_name, port)),
+        };
+        Ok(Tap { host_name, mtu: nic.mtu, bridge, registration })
+    }
+
+    /// Makes the tap for an engine that runs as `user`. It stays until [`Self::remove`].
+    pub async fn create(&self, runner: &dyn CommandRunner, user: u32) -> Result<(), ExecError> {
+        // Who may use a tap is decided by its owner, so udev opens the device to all users. A host without udev may not.
+        if let Err(error) = runner.run(Invocation::new("chmod").args(["a+rw", "/dev/net/tun"])).await {
+            tracing::debug!(%error, "cannot open the device of taps to all users");
+        }
+        let user = user.to_string();
+        let add = ["tuntap", "add", "dev", &self.host_name, "mode", "tap", "user", &user];
+        runner.run(Invocation::new("ip").args(add)).await.map(drop)
+    }
+
+    /// Removes the tap if it still exists.
+    pub async fn remove(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
+        let name = self.host_name.as_str();
+        if !interface_exists(name) {
+            return Ok(());
+        }
+        match runner.run(Invocation::new("ip").args(["link", "delete", "dev", name])).await {
+            Err(_) if !interface_exists(name) => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
+    /// Attaches the tap, which exists and is down, to its network.
+    pub async fn attach(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
+        self.register(runner).await;
+        // Last: a switch that took the interface may have brought it down.
+        self.bring_up(runner).await
+    }
+
+    /// Registers the tap with its userspace switch, if it has one.
+    pub async fn register(&self, runner: &dyn CommandRunner) {
+        for command in &self.registration {
+            let Some((program, arguments)) = command.split_first() else { continue };
+            if let Err(error) = runner.run(Invocation::new(program).args(arguments)).await {
+                // The guest must start even while the switch is down: the switch takes the interface once it is back.
+                tracing::warn!(interface = self.host_name, %error, "cannot register the interface with its switch");
+            }
+        }
+    }
+
+    /// Makes the tap a port of its bridge, if it has one, and brings it up.
+    pub async fn bring_up(&self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
+        let mut set = vec!["link", "set", "dev", &self.host_name];
+        let mtu = self.mtu.map(|mtu| mtu.to_string());
+        if let Some(mtu) = &mtu {
+            set.extend(["mtu", mtu]);
+        }
+        if let Some(bridge) = &self.bridge {
+            set.extend(["master", bridge]);
+        }
+        set.push("up");
+        runner.run(Invocation::new("ip").args(set)).await.map(drop)
+    }
+
+    /// The guest's interface of this name, as the host sees it: without addresses.
+    pub fn link(&self, name: &str, mac: Mac) -> Link {
+        let folder = Path::new("/sys/class/net").join(&self.host_name);
+        let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+        let number = |name: String| read(&name).trim().parse().unwrap_or(0);
+        let traffic = |direction: &str| {
+            let count = |what: &str| number(format!("statistics/{direction}_{what}"));
+            Traffic {
+                bytes: count("bytes"),
+                packets: count("packets"),
+                errors: count("errors"),
+                dropped: count("dropped"),
+            }
+        };
+        Link {
+            name: name.to_owned(),
+            mac: Some(mac),
+            mtu: u32::try_from(number("mtu".to_owned())).unwrap_or(0),
+            // That of a tap may be `unknown`.
+            up: matches!(read("operstate").trim(), "up" | "unknown"),
+            addresses: Vec::new(),
+            // The guest receives what the host sends.
+            received: traffic("tx"),
+            sent: traffic("rx"),
+        }
+    }
+}
+
+/// Registers a new interface with a userspace switch, in two transactions: within one, the switch would see no change.
+fn registration(interface: &str, to: &SwitchPort) -> Vec<Vec<String>> {
+    let switch = || {
+        Invocation::new("ovs-vsctl").args(["--timeout=10".to_owned(), format!("--db=unix:{}", to.database.display())])
+    };
+    let ids = to.keys.iter().map(|key| format!("external_ids:{key}=\"{}\"", to.port));
+    let add = ["--may-exist", "add-port", &to.bridge, interface, "--", "set", "interface", interface];
+    let commands = [switch().args(["--if-exists", "del-port", interface]), switch().args(add).args(ids)];
+    commands.iter().map(Invocation::argv).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interface_is_registered_again() {
+        let port = SwitchPort {
+            database: "/run/db.sock".into(),
+            bridge: "br-int".into(),
+            port: "p1".into(),
+            keys: vec!["iface-id", "own"],
+        };
+        let lines: Vec<String> = registration("t1", &port).iter().map(|command| command.join(" ")).collect();
+        let switch = "ovs-vsctl --timeout=10 --db=unix:/run/db.sock";
+        let ids = r#"external_ids:iface-id="p1" external_ids:own="p1""#;
+        assert_eq!(
+            lines,
+            [
+                format!("{switch} --if-exists del-port t1"),
+                format!("{switch} --may-exist add-port br-int t1 -- set interface t1 {ids}"),
+            ]
+        );
+    }
+}

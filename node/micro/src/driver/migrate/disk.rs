@@ -1,0 +1,173 @@
+//! What changes on a disk while its machine is moved.
+//!
+//! ```text
+//!   offset (8 bytes) | length (4) | 0 | bytes     big-endian
+//!   offset           | length     | 1             zeros
+//!   0                | 0          | 0             ends a round  <-- one byte, once all is on the disk there
+//! ```
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_driver::ByteStream;
+use basalt_runtime::{Task, spawn};
+use basalt_vmm::protocol::Request;
+use rustix::fs::{FallocateFlags, fallocate};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::DiskLine;
+use crate::driver::host::blocking;
+use crate::monitor::Monitor;
+
+/// The most bytes in a frame.
+const FRAME: usize = 1 << 20;
+
+/// Sends the changes of one disk. That is a task of its own: the monitor tells each change once, so a round must not end with
+/// a caller that no longer waits for it.
+#[derive(Debug)]
+pub(super) struct Sender {
+    rounds: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
+    /// Bytes per second, as the latest caller wants them.
+    rate: watch::Sender<Option<u64>>,
+    _task: Task<()>,
+}
+
+impl Sender {
+    pub(super) fn new(monitor: Monitor, (name, file, mut line): DiskLine) -> Self {
+        let (rounds, mut asked) = mpsc::channel::<oneshot::Sender<_>>(1);
+        let (rate, mut rates) = watch::channel(None);
+        let send = async move {
+            let (file, mut outcome) = (Arc::new(file), Ok(()));
+            while let Some(caller) = asked.recv().await {
+                // After a failure, changes are missing for good.
+                if outcome.is_ok() {
+                    outcome = round((&monitor, &name), &file, &mut *line, &mut rates)
+                        .await
+                        .map_err(|error| error.to_string());
+                }
+                let _ = caller.send(outcome.clone());
+            }
+        };
+        Sender { rounds, rate, _task: spawn("disk of a microVM", send) }
+    }
+
+    /// Copies what has changed until now.
+    pub(super) async fn copy(&self, rate: Option<u64>) -> io::Result<()> {
+        self.rate.send_replace(rate);
+        let (caller, outcome) = oneshot::channel();
+        self.rounds.send(caller).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        outcome.await.map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+}
+
+async fn round(
+    (monitor, name): (&Monitor, &str),
+    file: &Arc<File>,
+    line: &mut dyn ByteStream,
+    rate: &mut watch::Receiver<Option<u64>>,
+) -> io::Result<()> {
+    let mut from = 0;
+    loop {
+        let asked = monitor.ask("ask what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
+        let ranges: Vec<(u64, u64)> = asked.map_err(|error| io::Error::other(error.user_message()))?;
+        if ranges.is_empty() {
+            return if from == 0 { Ok(()) } else { end_round(line).await };
+        }
+        for (start, length) in ranges {
+            let end = start.checked_add(length).filter(|end| start >= from && *end > start);
+            from = end.ok_or_else(|| io::Error::other("its monitor names an invalid range"))?;
+            for offset in (start..from).step_by(FRAME) {
+                let sent = send_frame(file, (offset, FRAME.min((from - offset) as usize)), line).await?;
+                let limit = *rate.borrow_and_update();
+                if let Some(limit) = limit {
+                    // A caller that is in a hurry ends the wait.
+                    let hurried = async { drop(rate.wait_for(Option::is_none).await) };
+                    let _ = tokio::time::timeout(Duration::from_secs_f64(sent as f64 / limit as f64), hurried).await;
+                }
+            }
+        }
+    }
+}
+
+fn header(offset: u64, length: usize, is_zero: bool) -> Vec<u8> {
+    [&offset.to_be_bytes()[..], &(length as u32).to_be_bytes(), &[is_zero.into()]].concat()
+}
+
+/// Returns how many bytes it has sent.
+async fn send_frame(file: &Arc<File>, (offset, length): (u64, usize), line: &mut dyn ByteStream) -> io::Result<usize> {
+    let file = Arc::clone(file);
+    let read = move || {
+        let mut bytes = vec![0; length];
+        file.read_exact_at(&mut bytes, offset)?;
+        let is_zero = bytes == vec![0; length];
+        Ok([header(offset, length, is_zero), if is_zero { Vec::new() } else { bytes }].concat())
+    };
+    let frame = blocking(read).await?;
+    line.write_all(&frame).await.map(|()| frame.len())
+}
+
+async fn end_round(line: &mut dyn ByteStream) -> io::Result<()> {
+    line.write_all(&header(0, 0, false)).await?;
+    line.flush().await?;
+    line.read_u8().await.map(drop)
+}
+
+/// Writes changes to a disk until the line ends.
+pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io::Result<()> {
+    let size = file.seek(SeekFrom::End(0))?;
+    let file = Arc::new(file);
+    // If it ends too soon, so does that for the memory.
+    while let Ok(offset) = line.read_u64().await {
+        let (length, is_zero, file) = (line.read_u32().await?, line.read_u8().await? != 0, Arc::clone(&file));
+        if length == 0 {
+            blocking(move || file.sync_data()).await?;
+            line.write_u8(1).await?;
+            line.flush().await?;
+            continue;
+        }
+        if length as usize > FRAME || offset.saturating_add(length.into()) > size {
+            return Err(io::Error::other("a change lies outside of the disk, which may have grown meanwhile"));
+        }
+        let mut bytes = vec![0; length as usize];
+        if !is_zero {
+            line.read_exact(&mut bytes).await?;
+        }
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let write = move || match is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
+            true => Ok(()),
+            false => file.write_all_at(&bytes, offset),
+        };
+        blocking(write).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn changes_arrive_and_stay_within_the_disk() {
+        let [source, target] = [b"new.\0\0\0\0new.beyond", &b"old.old.old."[..]].map(|content| {
+            let file = tempfile::tempfile().unwrap();
+            file.write_all_at(content, 0).unwrap();
+            file
+        });
+        let (source, (mut line, theirs)) = (Arc::new(source), tokio::io::duplex(64));
+        let sent = async {
+            assert_eq!(send_frame(&source, (0, 4), &mut line).await.unwrap(), 13 + 4);
+            assert_eq!(send_frame(&source, (4, 4), &mut line).await.unwrap(), 13, "zeros are not sent");
+            end_round(&mut line).await.unwrap();
+            send_frame(&source, (8, 10), &mut line).await.unwrap();
+        };
+        let (received, ()) = tokio::join!(receive(target.try_clone().unwrap(), Box::new(theirs)), sent);
+        assert!(received.unwrap_err().to_string().contains("outside of the disk"));
+        let mut content = [0; 16];
+        let count = target.read_at(&mut content, 0).unwrap();
+        assert_eq!(&content[..count], b"new.\0\0\0\0old.");
+    }
+}

@@ -1,0 +1,103 @@
+//! Memory of machines on their volumes: see [`basalt_driver::Stateful`], and [`crate::saved`] for the files.
+//!
+//! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next one resumes it, and the
+//! file never counts. A machine that cannot use its file has not run, and keeps it.
+
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_driver::host::step;
+use basalt_driver::{Error, GuestSpec, State, Stateful};
+use basalt_model::InstanceId;
+use basalt_model::instance::Engine;
+use basalt_vmm::protocol::Request;
+use uuid::Uuid;
+
+use super::host::blocking;
+use super::start::{Plan, Source};
+use super::{MicroDriver, identity};
+use crate::hardware::Hardware;
+use crate::saved::{self, Description, Head};
+
+const SAVE: &str = "save its memory";
+/// What to do if a machine cannot use its memory.
+pub(super) const REMEDY: &str = "`start --stateless` gives up what it had in memory";
+
+async fn head(folder: &Path) -> std::io::Result<Option<Head>> {
+    let folder = folder.to_owned();
+    blocking(move || saved::head(&folder)).await
+}
+
+impl MicroDriver {
+    /// Describes a machine that runs, or is paused.
+    pub(super) async fn description(&self, id: InstanceId) -> Result<Description, Error> {
+        self.running(id).await?;
+        Ok(Description {
+            engine: Engine::Vmm.as_str().to_owned(),
+            identity: Some(id).filter(|_| !identity::is_pending(&self.host.folder(id))),
+            processor: self.host.monitor(id).ask("describe it", Request::Processor).await?,
+            hardware: self.host.record(id)?.hardware,
+        })
+    }
+
+    /// How a guest begins whose memory was saved, and that would otherwise boot with this hardware. `None` if there is none.
+    pub(super) async fn saved_plan(&self, guest: &GuestSpec, now: &Hardware) -> Result<Option<Plan>, Error> {
+        let folder = guest.machine()?.state.clone();
+        let refuse = |why: String| format!("it cannot go on with its saved memory: {why}. {REMEDY}");
+        let unread = |error: std::io::Error| Error::Unsupported(refuse(error.to_string()));
+        let Some(Head { content, machine, .. }) = head(&folder).await.map_err(unread)? else { return Ok(None) };
+        if let Some(why) = machine.processor.lacking(&self.offer().await?.1.processor) {
+            // Another member may have what this one lacks.
+            return Err(Error::Host(refuse(format!("on this member, {why}"))));
+        }
+        let is_copy = machine.identity != Some(guest.id);
+        let hardware = now.like(&machine.hardware, is_copy).map_err(|why| Error::Unsupported(refuse(why)))?;
+        let shared = Arc::clone(&self.host.shared);
+        let open = move || if is_copy { shared.open(&folder, content) } else { saved::open(&folder).map(Arc::new) };
+        Ok(Some(Plan { hardware, source: Source::File(blocking(open).await.map_err(unread)?), is_copy }))
+    }
+
+    async fn write_memory(&self, id: InstanceId, head: Head, limit: Option<u64>) -> Result<(), Error> {
+        let folder = self.host.record(id)?.state;
+        let place = folder.clone();
+        let file = blocking(move || saved::begin(&place)).await.map_err(step(id, SAVE))?;
+        self.host.monitor(id).ask_with::<()>(SAVE, Request::Save { limit }, Some(file.as_fd())).await?;
+        blocking(move || saved::commit(&folder, &head)).await.map_err(step(id, SAVE))
+    }
+}
+
+#[async_trait]
+impl Stateful for MicroDriver {
+    async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error> {
+        let cannot = |why: String| Err(Error::Unsupported(format!("its memory cannot be saved: {why}")));
+        if self.state(id, self.running(id).await?).await.0 == State::Frozen {
+            return cannot("it is paused: resume it first".into());
+        }
+        let machine = self.description(id).await?;
+        if let Some(disk) = machine.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
+            return cannot(format!("disk {} would not match it any more: make it read-only, or remove it", disk.name));
+        }
+        let saved = self.write_memory(id, Head { name, content: Uuid::new_v4(), machine }, limit).await;
+        if saved.is_err()
+            && let Err(error) = self.resume_guest(id).await
+        {
+            tracing::error!(instance = %id, %error, "cannot resume the machine, whose memory could not be saved");
+        }
+        saved
+    }
+
+    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error> {
+        let found =
+            head(folder).await.map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
+        Ok(found.map(|head| head.name))
+    }
+
+    async fn forget(&self, folder: &Path) -> Result<(), Error> {
+        let folder = folder.to_owned();
+        blocking(move || saved::remove(&folder))
+            .await
+            .map_err(|error| Error::Host(format!("cannot delete its saved memory: {error}")))
+    }
+}

@@ -1,0 +1,160 @@
+//! The files of saved memory, in the folder for a machine's state.
+//!
+//! ```text
+//!   micro.memory   what the monitor has written: sparse, not compressed, as the next one maps it
+//!   micro.json     the Head. Written last and deleted first: without it, there is no saved memory
+//! ```
+//! Neither is ever changed. A guest that goes on with them keeps the deleted file of its memory until it stops.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use basalt_driver::host::record::ignore_missing;
+use basalt_model::InstanceId;
+use basalt_vmm::protocol::Processor;
+use rustix::fs::{MemfdFlags, SealFlags, SeekFrom, fcntl_add_seals, memfd_create, seek};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::hardware::Hardware;
+
+const MEMORY: &str = "micro.memory";
+const HEAD: &str = "micro.json";
+const NEXT_HEAD: &str = "micro.next";
+/// Bytes that are copied at a time.
+const BLOCK: usize = 64 << 10;
+
+/// What another monitor must know of a machine to go on with it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Description {
+    /// Tells it from those of QEMU.
+    pub(crate) engine: String,
+    /// The instance that the guest takes itself for. `None` for a copy that has not learned its own identity yet.
+    pub(crate) identity: Option<InstanceId>,
+    pub(crate) processor: Processor,
+    pub(crate) hardware: Hardware,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// The agent's name for the memory, which it may use again.
+    pub(crate) name: Uuid,
+    /// The same only for copies of one file.
+    pub(crate) content: Uuid,
+    pub(crate) machine: Description,
+}
+
+pub(crate) fn head(folder: &Path) -> io::Result<Option<Head>> {
+    match std::fs::read(folder.join(HEAD)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => Ok(Some(serde_json::from_slice(&read?)?)),
+    }
+}
+
+fn create_new(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Makes the empty file for the memory, in place of any that was saved before.
+pub(crate) fn begin(folder: &Path) -> io::Result<File> {
+    remove(folder)?;
+    create_new(&folder.join(MEMORY))
+}
+
+/// Makes the memory count, which must be on its disk.
+pub(crate) fn commit(folder: &Path, head: &Head) -> io::Result<()> {
+    let mut file = create_new(&folder.join(NEXT_HEAD))?;
+    file.write_all(&serde_json::to_vec(head)?)?;
+    file.sync_all()?;
+    std::fs::rename(folder.join(NEXT_HEAD), folder.join(HEAD))?;
+    File::open(folder)?.sync_all()
+}
+
+/// Deletes saved memory, and parts of it.
+pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+    // After a loss of power it must not be back, as the disk has changed by then.
+    ignore_missing(std::fs::remove_file(folder.join(HEAD)).and_then(|()| File::open(folder)?.sync_all()))?;
+    [NEXT_HEAD, MEMORY].into_iter().try_for_each(|name| ignore_missing(std::fs::remove_file(folder.join(name))))
+}
+
+pub(crate) fn open(folder: &Path) -> io::Result<File> {
+    File::open(folder.join(MEMORY))
+}
+
+/// Memory that copies have in common, by [`Head::content`].
+///
+/// Each copy has a file of its own, and the host caches each file by itself. So all map one sealed file in memory instead. That
+/// of a sibling would keep its volume from being deleted.
+#[derive(Debug, Default)]
+pub(crate) struct Shared(Mutex<BTreeMap<Uuid, Weak<File>>>);
+
+impl Shared {
+    /// Returns the memory that is saved in the folder. Later copies get the same for as long as somebody holds it. Blocks.
+    pub(crate) fn open(&self, folder: &Path, content: Uuid) -> io::Result<Arc<File>> {
+        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        files.retain(|_, file| file.strong_count() > 0);
+        if let Some(file) = files.get(&content).and_then(Weak::upgrade) {
+            return Ok(file);
+        }
+        let file = Arc::new(load(&open(folder)?)?);
+        files.insert(content, Arc::downgrade(&file));
+        Ok(file)
+    }
+}
+
+/// Copies a file into memory, without its zeros.
+fn load(source: &File) -> io::Result<File> {
+    let copy = File::from(memfd_create("saved memory", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
+    copy.set_len(source.metadata()?.len())?;
+    let (mut block, zeros, mut offset) = (vec![0; BLOCK], vec![0; BLOCK], 0);
+    loop {
+        offset = match seek(source, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => break,
+            found => found?,
+        };
+        let count = source.read_at(&mut block, offset)?;
+        if count == 0 {
+            break;
+        }
+        if block[..count] != zeros[..count] {
+            copy.write_all_at(&block[..count], offset)?;
+        }
+        offset += count as u64;
+    }
+    // One guest must not change what the others read.
+    fcntl_add_seals(&copy, SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE)?;
+    Ok(copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn copies_share_one_file_that_none_can_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = begin(folder.path()).unwrap();
+        file.write_all_at(&vec![0; 1 << 20], 0).unwrap();
+        file.write_all_at(b"state", 8 << 20).unwrap();
+        assert!(head(folder.path()).unwrap().is_none(), "it is not complete");
+        let (shared, content) = (Shared::default(), Uuid::new_v4());
+        let first = shared.open(folder.path(), content).unwrap();
+        assert!(Arc::ptr_eq(&first, &shared.open(folder.path(), content).unwrap()));
+        assert!(!Arc::ptr_eq(&first, &shared.open(folder.path(), Uuid::new_v4()).unwrap()));
+        let mut state = [0; 5];
+        first.read_exact_at(&mut state, 8 << 20).unwrap();
+        assert_eq!(&state, b"state");
+        assert!(first.metadata().unwrap().blocks() * 512 <= 2 << 20);
+        assert!(first.write_all_at(b"x", 0).is_err() && first.set_len(0).is_err());
+        remove(folder.path()).unwrap();
+        drop(first);
+        assert!(shared.open(folder.path(), content).is_err(), "nobody holds it any more");
+    }
+}

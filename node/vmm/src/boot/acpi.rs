@@ -1,0 +1,107 @@
+//! The tables that describe the machine, a hardware-reduced platform of ACPI 6.5 (section 4.1).
+
+use acpi_tables::Aml;
+use acpi_tables::aml::{
+    AddressSpace, AddressSpaceCacheable, Arg, Device, EISAName, Equal, IO, If, Interrupt, Method, Name, Notify,
+    Package, Path, ResourceTemplate,
+};
+use acpi_tables::fadt::{FADTBuilder, Flags};
+use acpi_tables::gas::{self, AccessSize, GAS};
+use acpi_tables::madt::{EnabledStatus, IoApic, LocalInterruptController, MADT, ProcessorLocalApic};
+use acpi_tables::rsdp::Rsdp;
+use acpi_tables::sdt::Sdt;
+use acpi_tables::xsdt::XSDT;
+use anyhow::Result;
+use vm_memory::{Bytes, GuestAddress};
+
+use crate::layout::*;
+use crate::memory::Memory;
+
+const OEM: [u8; 6] = *b"BASALT";
+const PRODUCT: [u8; 8] = *b"MICROVM ";
+/// Bits of `IAPC_BOOT_ARCH`. That for a keyboard controller is not set.
+const NO_VGA: u16 = 1 << 2;
+const NO_CMOS_CLOCK: u16 = 1 << 5;
+/// What `Notify` tells a button that was pressed, and a generation ID that has changed.
+const CHANGED: u8 = 0x80;
+
+fn bytes(of: &dyn Aml) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    of.to_aml_bytes(&mut bytes);
+    bytes
+}
+
+pub(super) fn write(memory: &Memory, processors: u8, interfaces: u8) -> Result<()> {
+    // After the pointer to them.
+    let mut next = ACPI_TABLES + 64;
+    let mut place = |table: &dyn Aml| {
+        let (at, bytes) = (next, bytes(table));
+        next = (at + bytes.len() as u64).next_multiple_of(8);
+        memory.write_slice(&bytes, GuestAddress(at)).map(|()| at)
+    };
+    let mut devices = Sdt::new(*b"DSDT", 36, 6, OEM, PRODUCT, 1);
+    devices.append_slice(&board());
+    for bus in std::iter::once(0).chain((0..interfaces).map(|number| FIRST_INTERFACE_BUS + number)) {
+        devices.append_slice(&host_bridge(bus));
+    }
+
+    let port = |port: u16| GAS::new(gas::AddressSpace::SystemIo, 8, 0, AccessSize::ByteAccess, port.into());
+    let flags = [Flags::HwReducedAcpi, Flags::ResetRegSup, Flags::PwrButton, Flags::SlpButton];
+    let mut fixed =
+        flags.into_iter().fold(FADTBuilder::new(OEM, PRODUCT, 1), FADTBuilder::flag).dsdt_64(place(&devices)?);
+    (fixed.sleep_control_reg, fixed.sleep_status_reg) = (port(SLEEP_CONTROL_PORT), port(SLEEP_STATUS_PORT));
+    (fixed.reset_reg, fixed.reset_value) = (port(RESET_PORT), 1);
+    fixed.iapc_boot_arch = (NO_VGA | NO_CMOS_CLOCK).into();
+
+    let mut interrupts = MADT::new(OEM, PRODUCT, 1, LocalInterruptController::Address(LOCAL_APIC));
+    (0..processors).for_each(|id| interrupts.add_structure(ProcessorLocalApic::new(id, id, EnabledStatus::Enabled)));
+    interrupts.add_structure(IoApic::new(0, IO_APIC, 0));
+
+    let mut index = XSDT::new(OEM, PRODUCT, 1);
+    index.add_entry(place(&fixed.finalize())?);
+    index.add_entry(place(&interrupts)?);
+    Ok(memory.write_slice(&bytes(&Rsdp::new(OEM, place(&index)?)), GuestAddress(ACPI_TABLES))?)
+}
+
+fn name(name: &str, value: &dyn Aml) -> Name {
+    Name::new(name.into(), value)
+}
+
+fn device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
+    bytes(&Device::new(Path::new(&format!("\\_SB_.{name}")), parts))
+}
+
+/// The serial port, the power button, the generation ID, and the device that tells of the last two.
+fn board() -> Vec<u8> {
+    let edge = |line| Interrupt::new(true, true, false, false, line);
+    let (ports, line) = (IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8), edge(SERIAL_LINE));
+    let resources = name("_CRS", &ResourceTemplate::new(vec![&ports, &line]));
+    let serial = device("COM1", vec![&name("_HID", &EISAName::new("PNP0501")), &name("_UID", &0u8), &resources]);
+    let button = device("PWRB", vec![&name("_HID", &EISAName::new("PNP0C0C")), &name("_UID", &0u8)]);
+    // As Microsoft's "Virtual Machine Generation ID" has it.
+    let address = name("ADDR", &Package::new(vec![&(GENERATION_ID as u32), &0u32]));
+    let ids = [name("_HID", &"VMGENCTR"), name("_CID", &"VM_Gen_Counter"), name("_DDN", &"VM_Gen_Counter")];
+    let generation = device("VGEN", vec![&ids[0], &ids[1], &ids[2], &address]);
+
+    let (to_button, to_generation) = (Path::new("\\_SB_.PWRB"), Path::new("\\_SB_.VGEN"));
+    let (pressed, renewed) = (Notify::new(&to_button, &CHANGED), Notify::new(&to_generation, &CHANGED));
+    let (is_pressed, is_renewed) = (Equal::new(&Arg(0), &POWER_BUTTON_LINE), Equal::new(&Arg(0), &GENERATION_LINE));
+    let (on_press, on_renewal) = (If::new(&is_pressed, vec![&pressed]), If::new(&is_renewed, vec![&renewed]));
+    let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_renewal]);
+    let lines = name("_CRS", &ResourceTemplate::new(vec![&edge(POWER_BUTTON_LINE), &edge(GENERATION_LINE)]));
+    let events = device("GED_", vec![&name("_HID", &"ACPI0013"), &name("_UID", &0u8), &lines, &handler]);
+    [serial, button, generation, events, bytes(&name("_S5_", &Package::new(vec![&POWER_OFF])))].concat()
+}
+
+fn host_bridge(bus: u8) -> Vec<u8> {
+    let first = Slot { bus, device: 0 }.address();
+    let window =
+        AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first, first + BUS_WINDOW - 1, None);
+    let buses = AddressSpace::new_bus_number(u16::from(bus), u16::from(bus));
+    let resources = name("_CRS", &ResourceTemplate::new(vec![&buses, &window]));
+    let kind = name("_HID", &EISAName::new("PNP0A03"));
+    device(
+        &format!("PC{bus:02X}"),
+        vec![&kind, &name("_UID", &bus), &name("_SEG", &0u8), &name("_BBN", &bus), &resources],
+    )
+}

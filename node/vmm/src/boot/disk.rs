@@ -1,0 +1,180 @@
+//! The file systems of the root disk. The guest writes them, so they are only read in the jail, and never mounted.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ext4_view::{Ext4, Ext4Read};
+
+use super::Content;
+
+const SECTOR: u64 = 512;
+const SUPERBLOCK: u64 = 1024;
+const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
+const MAX_PARTITIONS: usize = 128;
+/// Reads of one disk for one boot, and names in one folder: a damaged file system may lead in circles.
+const MAX_READS: u32 = 4_000_000;
+const MAX_NAMES: usize = 1024;
+
+/// A part of the disk, which cannot be written to.
+#[derive(Clone)]
+struct Partition {
+    disk: Arc<File>,
+    start: u64,
+    length: u64,
+    position: u64,
+    reads_left: Rc<Cell<u32>>,
+}
+
+impl Read for Partition {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = self.reads_left.get().checked_sub(1);
+        self.reads_left.set(left.ok_or_else(|| io::Error::other("the file system is damaged"))?);
+        let wanted = self.length.saturating_sub(self.position).min(buffer.len() as u64) as usize;
+        let count = self.disk.read_at(&mut buffer[..wanted], self.start.saturating_add(self.position))?;
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+impl Seek for Partition {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::End(offset) => self.length.checked_add_signed(offset),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
+    }
+}
+
+impl Write for Partition {
+    fn write(&mut self, _bytes: &[u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Ext4Read for Partition {
+    fn read(&mut self, start: u64, buffer: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        self.position = start;
+        Ok(self.read_exact(buffer)?)
+    }
+}
+
+/// An ext file system that is read as it is, without what its journal still holds. GRUB does the same.
+struct WithoutJournal(Partition);
+
+impl Ext4Read for WithoutJournal {
+    fn read(&mut self, start: u64, buffer: &mut [u8]) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        Ext4Read::read(&mut self.0, start, buffer)?;
+        if (start, buffer.len()) == (SUPERBLOCK, 1024) {
+            // The flag for a recovery, and the checksum.
+            buffer[0x60] &= !4;
+            let checksum = !crc32c::crc32c(&buffer[..0x3fc]);
+            buffer[0x3fc..].copy_from_slice(&checksum.to_le_bytes());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number, the first sector and the length in sectors of each partition, by the GPT or the MBR (UEFI 2.10,
+/// chapter 5). Number 0 is the whole disk.
+fn partitions(disk: &File) -> io::Result<Vec<(usize, u64, u64)>> {
+    let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    let mut found = vec![(0, 0, u64::MAX / SECTOR)];
+    let mut start = [0; 2 * SECTOR as usize];
+    disk.read_at(&mut start, 0)?;
+    let (mbr, gpt) = start.split_at(SECTOR as usize);
+    if gpt.starts_with(b"EFI PART") {
+        let (table, count, size) = (number(&gpt[72..80]), number(&gpt[80..84]), number(&gpt[84..88]));
+        for index in 0..count.min(MAX_PARTITIONS as u64) {
+            let mut entry = [0; 48];
+            let is_read =
+                disk.read_exact_at(&mut entry, table.saturating_mul(SECTOR).saturating_add(index * size)).is_ok();
+            let (first, last) = (number(&entry[32..40]), number(&entry[40..48]));
+            if is_read && entry[..16] != [0; 16] {
+                found.push((index as usize + 1, first, last.saturating_sub(first).saturating_add(1)));
+            }
+        }
+    } else if mbr.ends_with(&[0x55, 0xaa]) {
+        let entries = (1..).zip(mbr[446..510].chunks(16)).filter(|(_, entry)| entry[4] != 0);
+        found.extend(entries.map(|(index, entry)| (index, number(&entry[8..12]), number(&entry[12..16]))));
+    }
+    Ok(found)
+}
+
+enum Kind {
+    Ext(Ext4),
+    Fat(Box<fatfs::FileSystem<Partition>>),
+}
+
+/// A file system that can be read.
+pub(super) struct FileSystem {
+    partition: usize,
+    kind: Kind,
+}
+
+pub(super) fn file_systems(disk: &Arc<File>) -> io::Result<Vec<FileSystem>> {
+    let reads_left = Rc::new(Cell::new(MAX_READS));
+    let open = |(partition, first, sectors): (usize, u64, u64)| {
+        let (start, length) = (first.checked_mul(SECTOR)?, sectors.checked_mul(SECTOR)?);
+        let part = Partition { disk: Arc::clone(disk), start, length, position: 0, reads_left: Rc::clone(&reads_left) };
+        let mut magic = [0; 2];
+        disk.read_exact_at(&mut magic, start.checked_add(SUPERBLOCK + 0x38)?).ok()?;
+        let kind = match magic {
+            // Only the newest kind of journal can be replayed here. With any other, the guest must still boot after a crash.
+            EXT_MAGIC => {
+                let loaded = Ext4::load(Box::new(part.clone())).or_else(|_| Ext4::load(Box::new(WithoutJournal(part))));
+                Kind::Ext(
+                    loaded
+                        .inspect_err(|error| eprintln!("cannot read partition {partition} of the root disk: {error}"))
+                        .ok()?,
+                )
+            }
+            _ => Kind::Fat(Box::new(fatfs::FileSystem::new(part, fatfs::FsOptions::new()).ok()?)),
+        };
+        Some(FileSystem { partition, kind })
+    };
+    Ok(partitions(disk)?.into_iter().filter_map(open).collect())
+}
+
+impl FileSystem {
+    /// What Linux in the guest calls it.
+    pub(super) fn device(&self) -> String {
+        if self.partition == 0 { "/dev/vda".to_owned() } else { format!("/dev/vda{}", self.partition) }
+    }
+
+    pub(super) fn has_init(&self) -> bool {
+        matches!(&self.kind, Kind::Ext(system) if system.symlink_metadata("/sbin/init").is_ok())
+    }
+
+    /// Opens the file at an absolute path.
+    pub(super) fn open(&self, path: &str) -> Option<Box<dyn Content + '_>> {
+        Some(match &self.kind {
+            Kind::Ext(system) => Box::new(system.open(path).ok()?),
+            Kind::Fat(system) => Box::new(system.root_dir().open_file(path).ok()?),
+        })
+    }
+
+    /// The names in a folder; none if it is missing.
+    pub(super) fn list(&self, path: &str) -> Vec<String> {
+        match &self.kind {
+            Kind::Ext(system) => {
+                let entries = system.read_dir(path).into_iter().flatten().map_while(Result::ok).take(MAX_NAMES);
+                entries.map(|entry| entry.file_name().display().to_string()).collect()
+            }
+            Kind::Fat(system) => {
+                let entries = system.root_dir().open_dir(path).into_iter().flat_map(|folder| folder.iter());
+                entries.map_while(Result::ok).take(MAX_NAMES).map(|entry| entry.file_name()).collect()
+            }
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds the kernel that the boot loader of a disk would start: the first entry of GRUB, or the newest one of the Boot Loader
+//! Specification, which systemd-boot and the GRUB of Red Hat follow.
+
+use std::cmp::Reverse;
+use std::io::Read;
+
+use super::disk::FileSystem;
+use super::linux::Linux;
+
+/// As seen from the root file system, and from one that is mounted at `/boot`.
+const GRUB: [&str; 4] = ["/boot/grub/grub.cfg", "/grub/grub.cfg", "/boot/grub2/grub.cfg", "/grub2/grub.cfg"];
+const ENTRIES: [&str; 2] = ["/boot/loader/entries", "/loader/entries"];
+/// Bytes that are read of a configuration.
+const MAX_TEXT: u64 = 1 << 20;
+
+#[derive(Debug, PartialEq, Eq, Default)]
+struct Entry {
+    kernel: String,
+    initrds: Vec<String>,
+    arguments: Vec<String>,
+}
+
+/// Reads the first entry of either format. Words with variables are left out: only GRUB knows their values.
+fn parse(text: &str) -> Option<Entry> {
+    // As in `($root)/vmlinuz`.
+    let path = |word: &str| word.rsplit(')').next().unwrap_or(word).trim_matches(['"', '\'']).to_owned();
+    // The root disk is not on SCSI here.
+    let argument = |word: &str| (!word.contains('$')).then(|| word.replace("root=/dev/sda", "root=/dev/vda"));
+    let mut entry = Entry::default();
+    for line in text.lines() {
+        let mut words = line.split_whitespace();
+        match words.next() {
+            Some("linux" | "linuxefi" | "linux16" | "}") if !entry.kernel.is_empty() => break,
+            Some("linux" | "linuxefi" | "linux16") => {
+                entry.kernel = path(words.next()?);
+                entry.arguments.extend(words.filter_map(argument));
+            }
+            Some("initrd" | "initrdefi" | "initrd16") => {
+                entry.initrds.extend(words.map(path).filter(|it| !it.contains('$')))
+            }
+            Some("options") => entry.arguments.extend(words.filter_map(argument)),
+            _ => {}
+        }
+    }
+    Some(entry).filter(|entry| !entry.kernel.is_empty())
+}
+
+/// Sorts names with versions, the newest first. Those for a rescue come last.
+fn newest_first(mut names: Vec<String>) -> Vec<String> {
+    let numbers =
+        |name: &str| -> Vec<u64> { name.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok()).collect() };
+    names.sort_by_key(|name| (name.contains("rescue") || name.contains("fallback"), Reverse(numbers(name))));
+    names
+}
+
+/// The paths of the configurations that a file system may have, the likeliest first.
+fn configurations(system: &FileSystem) -> Vec<String> {
+    let entries = ENTRIES.into_iter().flat_map(|folder| {
+        let names = newest_first(system.list(folder)).into_iter().filter(|name| name.ends_with(".conf"));
+        names.map(move |name| format!("{folder}/{name}"))
+    });
+    let vendors = system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
+    GRUB.map(str::to_owned).into_iter().chain(entries).chain(vendors).collect()
+}
+
+pub(super) fn find(systems: &[FileSystem]) -> Option<Linux<'_>> {
+    systems.iter().find_map(|system| {
+        configurations(system).iter().find_map(|path| {
+            let mut text = Vec::new();
+            system.open(path)?.take(MAX_TEXT).read_to_end(&mut text).ok()?;
+            let entry = parse(&String::from_utf8_lossy(&text))?;
+            // GRUB may be told to look in another one.
+            std::iter::once(system).chain(systems).find_map(|system| {
+                let initrds = entry.initrds.iter().map(|path| system.open(path)).collect::<Option<_>>()?;
+                Some(Linux { kernel: system.open(&entry.kernel)?, initrds, arguments: entry.arguments.join(" ") })
+            })
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(text: &str) -> String {
+        let entry = parse(text).unwrap();
+        format!("{} | {} | {}", entry.kernel, entry.initrds.join(" "), entry.arguments.join(" "))
+    }
+
+    #[test]
+    fn the_first_entry_counts() {
+        let grub = "function load_video {\n insmod all_video\n}\nmenuentry 'Debian' {\n\tlinux\t/boot/vmlinuz-6.1 \
+                    root=/dev/sda2 ro $vt_handoff\r\n\tinitrd /boot/ucode.img ($root)/boot/initrd.img-6.1\n}\n\
+                    menuentry 'Old' {\n linux /old\n initrd /older\n}";
+        assert_eq!(told(grub), "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro");
+        let fedora = "title Fedora\noptions root=UUID=1 ro\nlinux /vmlinuz\ninitrd /initramfs.img $tuned_initrd\n";
+        assert_eq!(told(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
+        assert_eq!(parse("search.fs_uuid 1 root\nconfigfile $prefix/grub.cfg"), None);
+    }
+
+    #[test]
+    fn versions_are_numbers() {
+        let names = ["a-6.9.1.conf", "a-0-rescue.conf", "a-6.10.0.conf"].map(str::to_owned).to_vec();
+        assert_eq!(newest_first(names), ["a-6.10.0.conf", "a-6.9.1.conf", "a-0-rescue.conf"]);
+    }
+}

@@ -1,0 +1,101 @@
+//! Answers the requests of [`crate::protocol`].
+
+use std::fs::File;
+use std::io::{self, IoSliceMut, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use serde_json::{Value, to_value};
+
+use crate::jail::{self, Role};
+use crate::machine::Machine;
+use crate::memory::file::TooLarge;
+use crate::protocol::{Cause, Failure, MAX_LINE, Request};
+
+/// One may send memory and one may wait for a disk, while the third tells the status.
+const THREADS: usize = 3;
+/// How long a client may take to send its request, and to read the answer.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn spawn_threads(machine: &Arc<Machine>, listener: UnixListener) -> Result<()> {
+    let listener = Arc::new(listener);
+    for _ in 0..THREADS {
+        let (machine, listener) = (Arc::clone(machine), Arc::clone(&listener));
+        // A client that has left needs no answer.
+        let serve = move || listener.incoming().flatten().for_each(|client| drop(serve(&machine, client)));
+        jail::spawn("control".to_owned(), Role::Control, serve)?;
+    }
+    Ok(())
+}
+
+fn serve(machine: &Machine, mut client: UnixStream) -> Result<()> {
+    client.set_read_timeout(Some(TIMEOUT))?;
+    client.set_write_timeout(Some(TIMEOUT))?;
+    let answer = match read(&client) {
+        Ok((Request::Watch, _)) => {
+            machine.watch(client);
+            return Ok(());
+        }
+        Ok((request, file)) => answer(machine, request, file),
+        Err(error) => Err(error),
+    };
+    let line = serde_json::to_string(&answer.map_err(|error| failure(&error)))? + "\n";
+    Ok(client.write_all(line.as_bytes())?)
+}
+
+/// Reads a request, and the descriptor that comes with it.
+fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
+    let (mut line, mut file) = (Vec::new(), None);
+    while !line.ends_with(b"\n") {
+        let (mut bytes, mut space) = ([0; 1024], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
+        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut beside, RecvFlags::CMSG_CLOEXEC)?.bytes;
+        ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a line");
+        line.extend(&bytes[..count]);
+        if let Some(RecvAncillaryMessage::ScmRights(mut files)) = beside.drain().next() {
+            file = files.next();
+        }
+    }
+    let request = serde_json::from_slice(&line);
+    Ok((request.context("the monitor, which may be of an earlier release, does not know the request")?, file))
+}
+
+fn answer(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<Value> {
+    let file = || file.context("the request needs a descriptor");
+    match request {
+        Request::Status => return Ok(to_value(machine.status())?),
+        Request::Processor => return Ok(to_value(machine.processor()?)?),
+        Request::TakeChanges { name, from } => return Ok(to_value(machine.disk(&name)?.take_changes(from)?)?),
+        Request::SendMemory { all } => return Ok(to_value(machine.send_memory(&file()?.into(), all)?)?),
+        Request::Watch => {}
+        Request::Boot => machine.boot()?,
+        Request::Restore => machine.restore(&File::from(file()?))?,
+        Request::Receive => machine.receive(&file()?.into())?,
+        Request::Resume => machine.resume()?,
+        Request::Pause => machine.pause()?,
+        Request::PressPowerButton => machine.press_power_button(),
+        Request::Announce => machine.announce(),
+        Request::Balloon { memory } => machine.set_balloon(memory),
+        Request::UpdateDisk { name, limits } => machine.update_disk(&name, limits)?,
+        Request::Save { limit } => machine.save(&File::from(file()?), limit)?,
+        Request::Track { name } => machine.disk(&name)?.track()?,
+        Request::PauseToSend => machine.pause_to_send()?,
+        Request::SendRest => machine.send_rest(&file()?.into())?,
+        Request::Stay => machine.stay()?,
+    }
+    Ok(Value::Null)
+}
+
+fn failure(error: &anyhow::Error) -> Failure {
+    let cause = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => Cause::Full,
+        _ if error.is::<TooLarge>() => Cause::Limit,
+        _ => Cause::Other,
+    };
+    Failure { why: format!("{error:#}"), cause }
+}

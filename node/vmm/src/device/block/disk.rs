@@ -1,0 +1,231 @@
+//! The host's side of a disk, which its device shares with the threads that take requests.
+
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
+use nix::libc;
+
+use crate::device::queue::{Buffers, Chain};
+use crate::device::virtio::lock;
+use crate::protocol::{self, Counters, Limits};
+
+/// Bytes that count as changed together.
+const GRANULE: u64 = 64 << 10;
+/// The most ranges in one answer.
+const MAX_RANGES: usize = 4096;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    Read,
+    Write,
+}
+
+impl Direction {
+    /// The buffers with the data of a request.
+    pub(super) fn buffers<'c, 'm>(self, chain: &'c Chain<'m>) -> &'c Buffers<'m> {
+        if self == Direction::Read { &chain.writable } else { &chain.readable }
+    }
+}
+
+/// A disk is smaller than its guest was told.
+#[derive(Debug)]
+pub(super) struct Shrunk(String);
+
+impl std::fmt::Display for Shrunk {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Shrunk {}
+
+pub(crate) struct Disk {
+    config: protocol::Disk,
+    file: Arc<File>,
+    /// For writes to a block device. Its page cache would accept them even if the pool below has no room.
+    direct: Option<File>,
+    /// Whether a flush has failed that the guest did not ask for. The host tells of each loss only once.
+    has_lost_writes: AtomicBool,
+    /// What the guest is told, in bytes.
+    size: AtomicU64,
+    limits: Mutex<Limits>,
+    counters: Mutex<Counters>,
+    /// A bit for each granule that has changed, while they are tracked.
+    changes: Mutex<Option<Vec<u64>>>,
+}
+
+impl Disk {
+    pub(crate) fn open(config: &protocol::Disk) -> Result<Self> {
+        let open = || {
+            let mut file = File::options().read(true).write(!config.readonly).open(&config.path)?;
+            // Of the whole file, so that QEMU finds it too, whichever bytes it locks.
+            let all = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+            let is_taken =
+                !config.readonly && !config.shared && fcntl(&file, FcntlArg::F_OFD_SETLK(&all)) == Err(Errno::EAGAIN);
+            ensure!(!is_taken, "another machine uses it");
+            Ok((file.seek(SeekFrom::End(0))?, file))
+        };
+        let (size, file) = open().with_context(|| format!("disk {}", config.name))?;
+        let is_device = file.metadata()?.file_type().is_block_device() && !config.readonly;
+        let direct = is_device.then(|| File::options().write(true).custom_flags(libc::O_DIRECT).open(&config.path));
+        Ok(Disk {
+            direct: direct.and_then(Result::ok),
+            has_lost_writes: false.into(),
+            config: config.clone(),
+            file: Arc::new(file),
+            size: size.into(),
+            limits: config.limits.into(),
+            counters: Mutex::default(),
+            changes: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    pub(crate) fn file(&self) -> Arc<File> {
+        Arc::clone(&self.file)
+    }
+
+    pub(crate) fn counters(&self) -> Counters {
+        *lock(&self.counters)
+    }
+
+    pub(super) fn is_readonly(&self) -> bool {
+        self.config.readonly
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.size.load(SeqCst)
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        *lock(&self.limits)
+    }
+
+    pub(super) fn serial(&self) -> [u8; 20] {
+        std::array::from_fn(|index| self.config.serial.as_bytes().get(index).copied().unwrap_or(0))
+    }
+
+    fn size_on_host(&self) -> io::Result<u64> {
+        (&*self.file).seek(SeekFrom::End(0))
+    }
+
+    /// Sets the limits. Returns whether the disk has grown.
+    pub(crate) fn update(&self, limits: Limits) -> Result<bool> {
+        *lock(&self.limits) = limits;
+        let size = self.size_on_host()?;
+        Ok(self.size.fetch_max(size, SeqCst) < size)
+    }
+
+    /// Checks that the guest may access a range. Returns its offset.
+    pub(super) fn check(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
+        // In this order, as it may grow in between. A write would extend the file, and leave zeros where the guest had data.
+        let (told, found) = (self.size(), self.size_on_host()?);
+        // The image of a CD may be being rewritten.
+        if found < told && !self.is_readonly() {
+            return Err(io::Error::other(Shrunk(format!("{} has shrunk from {told} to {found} bytes", self.name()))));
+        }
+        let is_allowed = offset.saturating_add(length) <= told && (direction == Direction::Read || !self.is_readonly());
+        if is_allowed { Ok(offset) } else { Err(io::ErrorKind::InvalidInput.into()) }
+    }
+
+    pub(super) fn count(&self, direction: Direction, bytes: u64) {
+        let mut counters = lock(&self.counters);
+        counters.bytes[direction as usize] += bytes;
+        counters.requests[direction as usize] += 1;
+    }
+
+    pub(super) fn read(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(into, offset)
+    }
+
+    /// The bytes should begin at a page.
+    pub(super) fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let written = match self.direct.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
+            Some(Ok(())) => Ok(()),
+            Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            // The device may have larger sectors than the guest is told.
+            Some(Err(_)) | None => self.file.write_all_at(bytes, offset),
+        };
+        self.mark(offset, bytes.len() as u64);
+        written
+    }
+
+    pub(super) fn discard(&self, offset: u64, length: u64) -> io::Result<()> {
+        let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        match fallocate(&*self.file, punch, offset.cast_signed(), length.cast_signed()) {
+            // The guest expects nothing of what it has discarded.
+            Err(Errno::EOPNOTSUPP | Errno::EINVAL) => return Ok(()),
+            punched => punched?,
+        }
+        self.mark(offset, length);
+        Ok(())
+    }
+
+    /// Flushes for the guest.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let flushed = self.flush();
+        match self.has_lost_writes.swap(false, SeqCst) {
+            true => Err(io::Error::other("writes were lost")),
+            false => flushed.map_err(io::Error::other),
+        }
+    }
+
+    pub(crate) fn flush(&self) -> Result<()> {
+        let flushed = if self.is_readonly() { Ok(()) } else { self.file.sync_data() };
+        flushed
+            .inspect_err(|_| self.has_lost_writes.store(true, SeqCst))
+            .with_context(|| format!("flush disk {}", self.name()))
+    }
+
+    /// Call this after the change: whoever takes the mark reads the disk after that.
+    fn mark(&self, offset: u64, length: u64) {
+        let Some(words) = &mut *lock(&self.changes) else { return };
+        let end = (offset + length).div_ceil(GRANULE);
+        words.resize(words.len().max(end.div_ceil(64) as usize), 0);
+        (offset / GRANULE..end).for_each(|granule| words[granule as usize / 64] |= 1 << (granule % 64));
+    }
+
+    /// Remembers what changes from now on. A snapshot of the disk then has all earlier changes.
+    pub(crate) fn track(&self) -> Result<()> {
+        *lock(&self.changes) = Some(Vec::new());
+        self.flush()
+    }
+
+    pub(crate) fn forget_changes(&self) {
+        *lock(&self.changes) = None;
+    }
+
+    /// Returns the first of the changed ranges from this byte on, as offsets and lengths, and forgets them.
+    pub(crate) fn take_changes(&self, from: u64) -> Result<Vec<(u64, u64)>> {
+        let mut changes = lock(&self.changes);
+        let words = changes.as_mut().with_context(|| format!("the changes of disk {} are not tracked", self.name()))?;
+        let (first, mut ranges) = (from.div_ceil(GRANULE), Vec::<(u64, u64)>::new());
+        for (index, word) in (0u64..).zip(words).skip((first / 64) as usize).filter(|(_, word)| **word != 0) {
+            for granule in (index * 64).max(first)..(index + 1) * 64 {
+                let (bit, offset) = (1 << (granule % 64), granule * GRANULE);
+                if *word & bit == 0 {
+                    continue;
+                }
+                *word &= !bit;
+                let length = GRANULE.min(self.size() - offset);
+                match ranges.last_mut() {
+                    Some((start, before)) if *start + *before == offset => *before += length,
+                    _ => ranges.push((offset, length)),
+                }
+            }
+            if ranges.len() >= MAX_RANGES {
+                break;
+            }
+        }
+        Ok(ranges)
+    }
+}

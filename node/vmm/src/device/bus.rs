@@ -1,0 +1,152 @@
+//! Passes each access of a processor to its device. Where there is none, reads return ones, and writes are ignored.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::mpsc::Sender;
+
+use anyhow::{Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::pci::{Function, FunctionState};
+use super::serial::{Serial, SerialState};
+use super::virtio::{Event, number};
+use crate::layout::*;
+use crate::sys;
+
+const LAST_SERIAL_PORT: u16 = SERIAL_PORT + 7;
+const LAST_PCI_DATA_PORT: u16 = PCI_DATA_PORT + 3;
+/// What the keyboard controller of a PC is told to reset it.
+const KEYBOARD_RESET: u8 = 0xfe;
+const SLEEP_ENABLE: u8 = 1 << 5;
+/// The start of the configuration space of the host bridge at 00:00.0. Linux uses PCI only if it finds one.
+const HOST_BRIDGE: [u8; 12] = [0x36, 0x1b, 0x08, 0x00, 0, 0, 0, 0, 0, 0, 0, 0x06];
+
+pub(crate) struct Bus {
+    serial: Arc<Serial>,
+    functions: Vec<Arc<Function>>,
+    /// What the guest has last written to [`PCI_ADDRESS_PORT`].
+    selected: AtomicU32,
+}
+
+/// The devices of a paused machine.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BusState {
+    serial: SerialState,
+    functions: Vec<FunctionState>,
+    selected: u32,
+}
+
+impl Bus {
+    pub(crate) fn new(serial: Serial, functions: Vec<Arc<Function>>) -> Self {
+        Bus { serial: Arc::new(serial), functions, selected: AtomicU32::new(0) }
+    }
+
+    pub(crate) fn spawn_threads(&self, events: &Sender<Event>) -> Result<()> {
+        self.serial.spawn_thread()?;
+        self.functions.iter().try_for_each(|function| function.spawn_thread(events))
+    }
+
+    /// The place and the offset in its configuration space that a data port leads to.
+    fn configured(&self, port: u16) -> Option<(Slot, u64)> {
+        let [register, device, bus, flags] = self.selected.load(SeqCst).to_le_bytes();
+        let offset = u64::from(register & 0xfc) + u64::from(port - PCI_DATA_PORT);
+        // Each device has only its first function.
+        (flags == 0x80 && device & 7 == 0).then_some((Slot { bus, device: device >> 3 }, offset))
+    }
+
+    fn in_slot(&self, slot: Slot) -> Option<&Arc<Function>> {
+        self.functions.iter().find(|function| function.slot == slot)
+    }
+
+    pub(crate) fn read_port(&self, port: u16, data: &mut [u8]) {
+        data.fill(0xff);
+        match (port, &mut *data) {
+            (SERIAL_PORT..=LAST_SERIAL_PORT, [byte]) => *byte = self.serial.read((port - SERIAL_PORT) as u8),
+            (SLEEP_STATUS_PORT, [byte]) => *byte = 0,
+            (PCI_ADDRESS_PORT, [_, _, _, _]) => data.copy_from_slice(&self.selected.load(SeqCst).to_le_bytes()),
+            (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => match self.configured(port) {
+                Some((Slot { bus: 0, device: 0 }, offset)) => {
+                    (offset as usize..)
+                        .zip(data)
+                        .for_each(|(at, byte)| *byte = HOST_BRIDGE.get(at).copied().unwrap_or(0));
+                }
+                Some((slot, offset)) => {
+                    self.in_slot(slot).into_iter().for_each(|function| function.read_config(offset, data))
+                }
+                None => {}
+            },
+            _ => {}
+        }
+    }
+
+    pub(crate) fn write_port(&self, port: u16, data: &[u8]) -> Option<Event> {
+        match (port, data) {
+            // A string instruction writes many at once.
+            (SERIAL_PORT..=LAST_SERIAL_PORT, _) => {
+                data.iter().for_each(|byte| self.serial.write((port - SERIAL_PORT) as u8, *byte))
+            }
+            (SLEEP_CONTROL_PORT, [byte]) if *byte == POWER_OFF << 2 | SLEEP_ENABLE => return Some(Event::PowerOff),
+            (RESET_PORT, [1]) | (KEYBOARD_PORT, [KEYBOARD_RESET]) => return Some(Event::Reset),
+            (PCI_ADDRESS_PORT, [_, _, _, _]) => self.selected.store(number(data) as u32, SeqCst),
+            (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => {
+                let (slot, offset) = self.configured(port)?;
+                self.in_slot(slot)?.write_config(offset, data);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// The function that has an address, and the offset there.
+    fn at(&self, address: u64) -> Option<(&Arc<Function>, u64)> {
+        self.functions.iter().find_map(|function| {
+            let offset = address.checked_sub(function.slot.address().into())?;
+            (offset < DEVICE_WINDOW.into()).then_some((function, offset))
+        })
+    }
+
+    pub(crate) fn read(&self, address: u64, data: &mut [u8]) {
+        match self.at(address) {
+            Some((function, offset)) => function.read(offset, data),
+            None => data.fill(0xff),
+        }
+    }
+
+    pub(crate) fn write(&self, address: u64, data: &[u8]) {
+        if let Some(Err(error)) = self.at(address).map(|(function, offset)| function.write(offset, data)) {
+            sys::fail(format_args!("{error:#}"));
+        }
+    }
+
+    pub(crate) fn run(&self) {
+        self.serial.run();
+        self.functions.iter().for_each(|function| function.run());
+    }
+
+    /// Returns once no device writes to the guest's memory, or interrupts it.
+    pub(crate) fn halt(&self) {
+        self.serial.halt();
+        self.functions.iter().for_each(|function| function.halt());
+    }
+
+    pub(crate) fn reset(&self) {
+        self.serial.reset();
+        self.functions.iter().for_each(|function| function.reset());
+    }
+
+    pub(crate) fn tell_of_change(&self) {
+        self.functions.iter().for_each(|function| function.tell_of_change());
+    }
+
+    pub(crate) fn save(&self) -> Result<BusState> {
+        let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
+        Ok(BusState { serial: self.serial.save(), functions, selected: self.selected.load(SeqCst) })
+    }
+
+    pub(crate) fn restore(&self, saved: BusState) -> Result<()> {
+        ensure!(saved.functions.len() == self.functions.len(), "it had another number of devices");
+        self.selected.store(saved.selected, SeqCst);
+        self.serial.restore(saved.serial)?;
+        self.functions.iter().zip(saved.functions).try_for_each(|(function, saved)| function.restore(saved))
+    }
+}

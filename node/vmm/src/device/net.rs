@@ -1,0 +1,159 @@
+//! A network card on a tap (VIRTIO 1.2, section 5.1).
+
+use std::fs::File;
+use std::io::{ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use nix::libc::{POLLIN, TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6};
+
+use super::queue::Queues;
+use super::virtio::{Device, Kind, Wait};
+use crate::jail::Role;
+use crate::protocol::Interface;
+use crate::sys;
+
+const CHECKSUM: u64 = 1 << 0;
+const GUEST_CHECKSUM: u64 = 1 << 1;
+const MTU: u64 = 1 << 3;
+const MAC: u64 = 1 << 5;
+const GUEST_TSO4: u64 = 1 << 7;
+const GUEST_TSO6: u64 = 1 << 8;
+const HOST_TSO: u64 = 1 << 11 | 1 << 12;
+const STATUS: u64 = 1 << 16;
+
+const RECEIVE: usize = 0;
+const TRANSMIT: usize = 1;
+/// In bytes.
+const HEADER: usize = 12;
+/// The largest packet with its header and two VLAN tags.
+const MAX_FRAME: usize = HEADER + 22 + 65_535;
+
+/// The host's side of a card.
+pub(crate) struct Tap {
+    pub(super) file: File,
+    pub(super) config: Interface,
+}
+
+impl Tap {
+    pub(crate) fn open(config: &Interface) -> Result<Self> {
+        let file = sys::open_tap(&config.tap, HEADER as i32).with_context(|| format!("make the tap {}", config.tap))?;
+        Ok(Tap { file, config: config.clone() })
+    }
+
+    /// Broadcasts a request of reverse ARP (RFC 903) from the guest's address, by which switches learn where it is.
+    pub(crate) fn announce(&self) {
+        let (mac, request) = (&self.config.mac[..], [0x80, 0x35, 0, 1, 0x08, 0, 6, 4, 0, 3]);
+        let frame = [&[0; HEADER][..], &[0xff; 6], mac, &request, mac, &[0; 4], mac, &[0; 22]].concat();
+        // It fails while the tap is down.
+        let _ = (&self.file).write(&frame);
+    }
+}
+
+pub(crate) struct Net {
+    tap: Arc<Tap>,
+    buffer: Vec<u8>,
+    /// What the tap was last told (`TUN_F_*`).
+    offloads: u32,
+    /// The address that the driver has read, if that is another than the card has. Such a guest is a copy that still takes itself
+    /// for its source, so its link is down until the driver starts again.
+    former_mac: Option<[u8; 6]>,
+}
+
+impl Net {
+    pub(crate) fn new(tap: Arc<Tap>) -> Self {
+        Net { tap, buffer: vec![0; MAX_FRAME], offloads: 0, former_mac: None }
+    }
+
+    fn follow(&mut self, features: u64) -> Result<()> {
+        let pairs = [(GUEST_CHECKSUM, TUN_F_CSUM), (GUEST_TSO4, TUN_F_TSO4), (GUEST_TSO6, TUN_F_TSO6)];
+        let accepted = pairs.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
+        let offloads = accepted.fold(0, |all, (_, flag)| all | flag);
+        if std::mem::replace(&mut self.offloads, offloads) != offloads {
+            sys::set_offloads(&self.tap.file, offloads).context("set the offloads of its tap")?;
+        }
+        Ok(())
+    }
+
+    fn transmit(&mut self, queues: &mut Queues<'_>) -> Result<()> {
+        while let Some(mut chain) = queues.pop(TRANSMIT)? {
+            let length = chain.readable.len();
+            ensure!(length >= HEADER, "a packet is shorter than its header");
+            if let Some(frame) = self.buffer.get_mut(..length).filter(|_| self.former_mac.is_none()) {
+                chain.readable.read_exact(frame)?;
+                // The host drops what is invalid, and everything while the tap is down.
+                let _ = (&self.tap.file).write(frame);
+            }
+            queues.finish(TRANSMIT, &chain)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the guest has room for more. Otherwise, packets wait in the tap.
+    fn receive(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
+        while self.former_mac.is_none()
+            && let Some(mut chain) = queues.pop(RECEIVE)?
+        {
+            let length = match (&self.tap.file).read(&mut self.buffer) {
+                Ok(length) if length >= HEADER => length,
+                other => {
+                    queues.put_back(RECEIVE);
+                    // A tap that was deleted would never keep its reader waiting.
+                    return Ok(other.is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
+                }
+            };
+            if length > chain.writable.len().min(MAX_FRAME) {
+                // The rest is left for the next call, so that a flood of these cannot keep the machine from halting.
+                queues.put_back(RECEIVE);
+                return Ok(true);
+            }
+            // The packet is in one chain.
+            self.buffer[HEADER - 2..HEADER].copy_from_slice(&1u16.to_le_bytes());
+            chain.writable.write_all(&self.buffer[..length])?;
+            queues.finish(RECEIVE, &chain)?;
+        }
+        Ok(false)
+    }
+}
+
+impl Device for Net {
+    fn kind(&self) -> Kind {
+        // Linux sets 68 KiB aside for each descriptor of the queue on which it receives.
+        Kind { name: "network card", id: 1, class: 0x0200, queues: 2, queue_size: 128, role: Role::Network }
+    }
+
+    fn features(&self) -> u64 {
+        let offloads =
+            if self.tap.config.offloads { CHECKSUM | GUEST_CHECKSUM | GUEST_TSO4 | GUEST_TSO6 | HOST_TSO } else { 0 };
+        MAC | STATUS | offloads | self.tap.config.mtu.map_or(0, |_| MTU)
+    }
+
+    fn config(&self) -> Vec<u8> {
+        let shorts = [self.former_mac.is_none().into(), 1, self.tap.config.mtu.unwrap_or(0)];
+        self.tap.config.mac.into_iter().chain(shorts.into_iter().flat_map(u16::to_le_bytes)).collect()
+    }
+
+    fn reset(&mut self) {
+        self.former_mac = None;
+    }
+
+    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+        self.follow(queues.features.unwrap_or(0))?;
+        self.transmit(queues)?;
+        let files = self.receive(queues)?.then(|| (self.tap.file.as_raw_fd(), POLLIN)).into_iter().collect();
+        Ok(Wait { files, ..Wait::default() })
+    }
+
+    fn save(&self) -> Result<Vec<u8>> {
+        Ok(self.former_mac.unwrap_or(self.tap.config.mac).to_vec())
+    }
+
+    fn restore(&mut self, saved: &[u8]) -> Result<()> {
+        self.former_mac = Some(saved.try_into()?).filter(|known| *known != self.tap.config.mac);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

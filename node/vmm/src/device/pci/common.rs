@@ -1,0 +1,154 @@
+//! The registers that all virtio devices have (VIRTIO 1.2, section 4.1.4.3).
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+use virtio_queue::{Queue, QueueState, QueueT};
+
+use crate::device::virtio::{Kind, number};
+use crate::memory::Memory;
+
+pub(super) const EVENT_INDEX: u64 = 1 << 29;
+const DRIVER_OK: u8 = 4;
+const FEATURES_OK: u8 = 8;
+const NO_VECTOR: u16 = 0xffff;
+/// Offset of the addresses of the selected queue.
+const ADDRESSES: u64 = 0x20;
+
+/// What the guest says of a queue.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Setup {
+    size: u16,
+    vector: u16,
+    is_enabled: bool,
+    /// Of its descriptors, its available ring and its used ring.
+    addresses: [u8; 24],
+}
+
+/// What follows from a write.
+pub(super) enum Change {
+    Reset,
+    Enabled(usize),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Common {
+    /// Which half of the device's features is read, and which of the driver's is written.
+    halves: [u32; 2],
+    features: u64,
+    config_vector: u16,
+    status: u8,
+    generation: u8,
+    selected: u16,
+    queues: Vec<Setup>,
+}
+
+impl Common {
+    pub(super) fn new(kind: Kind) -> Self {
+        let queue = Setup { size: kind.queue_size, vector: NO_VECTOR, ..Setup::default() };
+        Common { config_vector: NO_VECTOR, queues: vec![queue; kind.queues], ..Common::default() }
+    }
+
+    /// The features that the driver uses, once it is ready.
+    pub(super) fn accepted(&self) -> Option<u64> {
+        (self.status & (DRIVER_OK | FEATURES_OK) == DRIVER_OK | FEATURES_OK).then_some(self.features)
+    }
+
+    pub(super) fn queues(&self) -> usize {
+        self.queues.len()
+    }
+
+    pub(super) fn is_enabled(&self, index: usize) -> bool {
+        self.queues[index].is_enabled
+    }
+
+    pub(super) fn vector(&self, index: usize) -> u16 {
+        self.queues[index].vector
+    }
+
+    /// Returns the vector that tells the driver, if there is one.
+    pub(super) fn config_changed(&mut self) -> Option<u16> {
+        self.generation = self.generation.wrapping_add(1);
+        self.accepted().map(|_| self.config_vector)
+    }
+
+    pub(super) fn bytes(&self, offered: u64) -> Vec<u8> {
+        let half = |features: u64, half: u32| if half < 2 { (features >> (32 * half)) as u32 } else { 0 };
+        let [read, written] = self.halves;
+        let words = [read, half(offered, read), written, half(self.features, written)];
+        let queue = self.queues.get(usize::from(self.selected)).cloned().unwrap_or_default();
+        let state = u16::from_le_bytes([self.status, self.generation]);
+        let all = [self.config_vector, self.queues.len() as u16, state, self.selected];
+        let shorts = all.into_iter().chain([queue.size, queue.vector, queue.is_enabled.into(), 0]);
+        words
+            .into_iter()
+            .flat_map(u32::to_le_bytes)
+            .chain(shorts.flat_map(u16::to_le_bytes))
+            .chain(queue.addresses)
+            .collect()
+    }
+
+    pub(super) fn write(&mut self, offset: u64, data: &[u8], offered: u64) -> Option<Change> {
+        let (value, index) = (number(data), usize::from(self.selected));
+        match (offset, self.queues.get_mut(index)) {
+            (0x00, _) => self.halves[0] = value as u32,
+            (0x08, _) => self.halves[1] = value as u32,
+            (0x0c, _) if self.halves[1] < 2 && self.status & FEATURES_OK == 0 => {
+                let shift = 32 * self.halves[1];
+                self.features = self.features & !(0xffff_ffff << shift) | (value & 0xffff_ffff) << shift;
+            }
+            (0x10, _) => self.config_vector = value as u16,
+            (0x14, _) if value as u8 == 0 => return Some(Change::Reset),
+            // The driver reads it again to learn whether its features were accepted.
+            (0x14, _) if self.features & !offered != 0 => self.status = value as u8 & !FEATURES_OK,
+            (0x14, _) => self.status = value as u8,
+            (0x16, _) => self.selected = value as u16,
+            (0x1a, Some(queue)) => queue.vector = value as u16,
+            (_, Some(queue)) if queue.is_enabled => {}
+            (0x18, Some(queue)) => queue.size = value as u16,
+            (0x1c, Some(queue)) if value as u16 == 1 => {
+                queue.is_enabled = true;
+                return Some(Change::Enabled(index));
+            }
+            (ADDRESSES.., Some(queue)) => {
+                queue
+                    .addresses
+                    .iter_mut()
+                    .skip((offset - ADDRESSES) as usize)
+                    .zip(data)
+                    .for_each(|(to, from)| *to = *from);
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Makes a queue as the guest has set it up, at these positions of its available and its used ring.
+    pub(super) fn queue(
+        &self,
+        index: usize,
+        (next_avail, next_used): (u16, u16),
+        kind: Kind,
+        memory: &Memory,
+    ) -> Result<Queue> {
+        let (Setup { size, addresses, .. }, max_size) = (self.queues[index].clone(), kind.queue_size);
+        ensure!(
+            size.is_power_of_two() && size <= max_size,
+            "the size of queue {index} is {size}, not a power of two up to {max_size}"
+        );
+        let [desc_table, avail_ring, used_ring] = [0, 8, 16].map(|at| number(&addresses[at..at + 8]));
+        let event_idx_enabled = self.features & EVENT_INDEX != 0;
+        let state = QueueState {
+            max_size,
+            next_avail,
+            next_used,
+            event_idx_enabled,
+            size,
+            ready: true,
+            desc_table,
+            avail_ring,
+            used_ring,
+        };
+        let queue = Queue::try_from(state).ok().filter(|queue| queue.is_valid(memory));
+        queue.with_context(|| format!("queue {index} is not aligned, or is outside of the memory"))
+    }
+}

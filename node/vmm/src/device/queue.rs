@@ -1,0 +1,190 @@
+//! Requests of the guest, from split virtqueues (VIRTIO 1.2, section 2.7). Devices see only chains that have passed [`check`].
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use anyhow::{Context, Result, ensure};
+use virtio_queue::{DescriptorChain, Queue, QueueOwnedT, QueueT};
+use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend};
+
+use crate::memory::Memory;
+
+/// Chains that a device takes from one queue before it turns to its others, and interrupts the guest.
+const BATCH: usize = 64;
+/// The most buffers in one chain: four times the largest queue, as Linux ignores that limit in indirect tables.
+const MAX_BUFFERS: usize = 1024;
+
+/// Buffers of the guest, which are read or written from the first to the last.
+pub(crate) struct Buffers<'a> {
+    memory: &'a Memory,
+    /// The address and the length of what is left of each.
+    parts: VecDeque<(u64, usize)>,
+    done: usize,
+}
+
+impl<'a> Buffers<'a> {
+    fn new(memory: &'a Memory) -> Self {
+        Buffers { memory, parts: VecDeque::new(), done: 0 }
+    }
+
+    /// How many bytes are left.
+    pub(super) fn len(&self) -> usize {
+        self.parts.iter().map(|(_, length)| length).sum()
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = (u64, usize)> {
+        self.parts.iter().copied()
+    }
+
+    /// Reads a header of this size.
+    pub(super) fn header<const SIZE: usize>(&mut self) -> Result<[u8; SIZE]> {
+        let mut bytes = [0; SIZE];
+        self.read_exact(&mut bytes).ok().context("a request is shorter than its header")?;
+        Ok(bytes)
+    }
+
+    /// Takes the last byte off, and counts it as written. Returns its address.
+    pub(super) fn split_last(&mut self) -> Option<GuestAddress> {
+        let (address, length) = self.parts.pop_back()?;
+        self.parts.extend((length > 1).then_some((address, length - 1)));
+        self.done += 1;
+        Some(GuestAddress(address + length as u64 - 1))
+    }
+
+    /// Takes at most this many bytes off the first buffer.
+    fn advance(&mut self, most: usize) -> Option<(GuestAddress, usize)> {
+        let (address, length) = self.parts.pop_front()?;
+        let count = length.min(most);
+        if count < length {
+            self.parts.push_front((address + count as u64, length - count));
+        }
+        self.done += count;
+        Some((GuestAddress(address), count))
+    }
+}
+
+impl Read for Buffers<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let Some((address, count)) = self.advance(into.len()) else { return Ok(0) };
+        self.memory.read_slice(&mut into[..count], address).map_err(io::Error::other)?;
+        Ok(count)
+    }
+}
+
+impl Write for Buffers<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Some((address, count)) = self.advance(bytes.len()) else { return Ok(0) };
+        self.memory.write_slice(&bytes[..count], address).map_err(io::Error::other)?;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// One request.
+pub(crate) struct Chain<'a> {
+    head: u16,
+    pub(super) readable: Buffers<'a>,
+    pub(super) writable: Buffers<'a>,
+}
+
+/// The addresses of a queue's descriptor table and of its two rings.
+fn structures(queue: &Queue) -> [Range<u64>; 3] {
+    let size = u64::from(queue.size());
+    let range = |start: u64, length| start..start.saturating_add(length);
+    [
+        range(queue.desc_table(), 16 * size),
+        range(queue.avail_ring(), 6 + 2 * size),
+        range(queue.used_ring(), 6 + 8 * size),
+    ]
+}
+
+/// Reads a chain once, so that the guest cannot change it after it was checked.
+///
+/// Its buffers may overlap each other: any program in the guest can ask for that with readv(2).
+fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>) -> Result<Chain<'a>> {
+    let mut checked =
+        Chain { head: chain.head_index(), readable: Buffers::new(memory), writable: Buffers::new(memory) };
+    let (mut has_ended, mut is_writing) = (false, false);
+    for descriptor in chain.take(MAX_BUFFERS) {
+        let (address, length) = (descriptor.addr().0, descriptor.len() as usize);
+        has_ended = !descriptor.has_next();
+        ensure!(descriptor.is_write_only() || !is_writing, "a buffer to read follows one to write");
+        is_writing = descriptor.is_write_only();
+        if length == 0 {
+            continue;
+        }
+        let end = address.checked_add(length as u64).filter(|_| memory.check_range(GuestAddress(address), length));
+        let end =
+            end.with_context(|| format!("a buffer of {length} bytes at {address:#x} is outside of the memory"))?;
+        let overlaps = structures(queue).iter().any(|range| address < range.end && range.start < end);
+        ensure!(!(is_writing && overlaps), "a buffer at {address:#x} overlaps its own queue");
+        let buffers = if is_writing { &mut checked.writable } else { &mut checked.readable };
+        buffers.parts.push_back((address, length));
+    }
+    ensure!(has_ended, "a chain of descriptors loops, leaves its table or is too long");
+    Ok(checked)
+}
+
+/// The queues of a device, for one call of [`Device::work`](super::Device::work).
+pub(crate) struct Queues<'a> {
+    pub(super) memory: &'a Memory,
+    /// Those that its driver has accepted; `None` while it has no driver.
+    pub(super) features: Option<u64>,
+    queues: &'a mut [Option<Queue>],
+    halts: &'a AtomicBool,
+    taken: Vec<usize>,
+    /// Whether each has finished chains.
+    pub(super) used: Vec<bool>,
+}
+
+impl<'a> Queues<'a> {
+    pub(super) fn new(
+        memory: &'a Memory,
+        features: Option<u64>,
+        queues: &'a mut [Option<Queue>],
+        halts: &'a AtomicBool,
+    ) -> Self {
+        let (taken, used) = (vec![0; queues.len()], vec![false; queues.len()]);
+        Queues { memory, features, queues, halts, taken, used }
+    }
+
+    /// Whether a queue may have more chains than it has handed out.
+    pub(super) fn is_cut_short(&self) -> bool {
+        self.taken.contains(&BATCH)
+    }
+
+    /// Takes the next chain. It must be passed to [`Self::finish`], or be [put back](Self::put_back).
+    pub(super) fn pop(&mut self, index: usize) -> Result<Option<Chain<'a>>> {
+        let may = self.features.is_some() && self.taken[index] < BATCH && !self.halts.load(SeqCst);
+        let Some(queue) = self.queues[index].as_mut().filter(|_| may) else { return Ok(None) };
+        let next =
+            |queue: &mut Queue| queue.iter(self.memory).map(|mut chains| chains.next()).context("the queue is invalid");
+        let mut chain = next(queue)?;
+        // The guest may have added one before it saw that it has to say so.
+        if chain.is_none() && queue.enable_notification(self.memory)? {
+            chain = next(queue)?;
+        }
+        self.taken[index] += usize::from(chain.is_some());
+        chain.map(|chain| check(self.memory, queue, chain)).transpose()
+    }
+
+    /// Leaves the last chain for later.
+    pub(super) fn put_back(&mut self, index: usize) {
+        self.queues[index].iter_mut().for_each(QueueOwnedT::go_to_previous_position);
+        self.taken[index] -= 1;
+    }
+
+    pub(super) fn finish(&mut self, index: usize, chain: &Chain<'_>) -> Result<()> {
+        let queue = self.queues[index].as_mut().context("the queue is not set up")?;
+        self.used[index] = true;
+        Ok(queue.add_used(self.memory, chain.head, u32::try_from(chain.writable.done)?)?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,224 @@
+//! The serial port, a 16550A. Its output goes to a log, and to one client at a time.
+//!
+//! The guest never waits for either, and can fill neither the host's memory nor its disk: what does not fit is dropped.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use nix::libc::{EFD_NONBLOCK, POLLIN, POLLOUT};
+use rustix::net::{SocketFlags, accept_with};
+use serde::{Deserialize, Serialize};
+use vm_superio::Trigger;
+use vm_superio::serial::NoEvents;
+use vmm_sys_util::eventfd::EventFd;
+
+use super::virtio::{Interrupts, lock};
+use crate::jail::{self, Role};
+use crate::layout::SERIAL_LINE;
+use crate::sys;
+
+/// Bytes that may wait for the log, and for a client.
+const MAX_WAITING: usize = 256 << 10;
+/// The size in bytes from which the log replaces the old one.
+const MAX_LOG: u64 = 1 << 20;
+/// How long output is collected, and how long input waits while the guest's FIFO is full.
+const PAUSE: Duration = Duration::from_millis(2);
+
+#[derive(Clone)]
+struct Line(Arc<dyn Interrupts>);
+
+impl Trigger for Line {
+    type E = Infallible;
+
+    fn trigger(&self) -> Result<(), Infallible> {
+        self.0.pulse(SERIAL_LINE);
+        Ok(())
+    }
+}
+
+/// What the guest has written, and is not in the log yet.
+struct Output {
+    bytes: Vec<u8>,
+    wake: Arc<EventFd>,
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.bytes.is_empty() {
+            self.wake.write(1)?;
+        }
+        self.bytes.extend(bytes.iter().take(MAX_WAITING.saturating_sub(self.bytes.len())));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Where output goes.
+struct Outlets {
+    log: File,
+    old_log: File,
+    /// With what it has not read yet.
+    client: Option<(UnixStream, VecDeque<u8>)>,
+}
+
+impl Outlets {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some((client, waiting)) = &mut self.client {
+            waiting.extend(bytes.iter().take(MAX_WAITING - waiting.len()));
+            while let Ok(count @ 1..) = client.write(waiting.as_slices().0) {
+                waiting.drain(..count);
+            }
+        }
+        self.log.write_all(bytes)?;
+        if self.log.seek(SeekFrom::End(0))? > MAX_LOG {
+            // In the jail, files cannot be renamed. On a full disk, the log is emptied all the same.
+            let (mut part, mut offset) = (vec![0; 64 << 10], 0);
+            self.old_log.set_len(0)?;
+            while let Ok(count @ 1..) = self.log.read_at(&mut part, offset)
+                && self.old_log.write_all(&part[..count]).is_ok()
+            {
+                offset += count as u64;
+            }
+            self.log.set_len(0)?;
+        }
+        Ok(())
+    }
+}
+
+/// The registers of the port, and the input that the guest has not read.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "vm_superio::SerialState")]
+struct Registers {
+    baud_divisor_low: u8,
+    baud_divisor_high: u8,
+    interrupt_enable: u8,
+    interrupt_identification: u8,
+    line_control: u8,
+    line_status: u8,
+    modem_control: u8,
+    modem_status: u8,
+    scratch: u8,
+    in_buffer: Vec<u8>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct SerialState(#[serde(with = "Registers")] vm_superio::SerialState);
+
+pub(crate) struct Serial {
+    port: Mutex<vm_superio::Serial<Line, NoEvents, Output>>,
+    outlets: Mutex<Outlets>,
+    listener: UnixListener,
+    wake: Arc<EventFd>,
+    halts: AtomicBool,
+}
+
+impl Serial {
+    pub(crate) fn new(folder: &Path, listener: UnixListener, interrupts: Arc<dyn Interrupts>) -> Result<Self> {
+        let open =
+            |name| File::options().read(true).append(true).create(true).open(folder.join(name)).context("open the log");
+        let outlets = Mutex::new(Outlets { log: open("console.log")?, old_log: open("console.old")?, client: None });
+        let wake = Arc::new(EventFd::new(EFD_NONBLOCK)?);
+        let port = vm_superio::Serial::new(Line(interrupts), Output { bytes: Vec::new(), wake: Arc::clone(&wake) });
+        Ok(Serial { port: Mutex::new(port), outlets, listener, wake, halts: true.into() })
+    }
+
+    pub(super) fn read(&self, register: u8) -> u8 {
+        lock(&self.port).read(register)
+    }
+
+    pub(super) fn write(&self, register: u8, value: u8) {
+        let _ = lock(&self.port).write(register, value);
+    }
+
+    pub(super) fn run(&self) {
+        self.halts.store(false, SeqCst);
+        let _ = self.wake.write(1);
+    }
+
+    /// Also completes the log, as the process may be about to end.
+    pub(super) fn halt(&self) {
+        self.halts.store(true, SeqCst);
+        self.pass_output(&mut lock(&self.outlets));
+    }
+
+    pub(super) fn reset(&self) {
+        // Its FIFO is empty, so it fits.
+        let _ = self.restore(SerialState(vm_superio::SerialState::default()));
+    }
+
+    pub(super) fn save(&self) -> SerialState {
+        SerialState(lock(&self.port).state())
+    }
+
+    pub(super) fn restore(&self, saved: SerialState) -> Result<()> {
+        let mut port = lock(&self.port);
+        let output = Output { bytes: Vec::new(), wake: Arc::clone(&self.wake) };
+        let restored = vm_superio::Serial::from_state(&saved.0, port.interrupt_evt().clone(), NoEvents, output);
+        *port = restored.map_err(|_| anyhow!("the state of its serial port is damaged"))?;
+        Ok(())
+    }
+
+    fn pass_output(&self, outlets: &mut Outlets) {
+        let bytes = std::mem::take(&mut lock(&self.port).writer_mut().bytes);
+        // The guest runs on without a log.
+        let _ = outlets.append(&bytes);
+    }
+
+    /// Passes on output and input. Returns what to wait for, and for how long.
+    fn work(&self) -> ((i32, i16), Option<Duration>) {
+        let outlets = &mut *lock(&self.outlets);
+        if outlets.client.is_none() {
+            let accepted = accept_with(&self.listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
+            outlets.client = accepted.ok().map(|client| (client.into(), VecDeque::new()));
+        }
+        self.pass_output(outlets);
+        let Some((client, waiting)) = &mut outlets.client else { return ((self.listener.as_raw_fd(), POLLIN), None) };
+        let events = if waiting.is_empty() { 0 } else { POLLOUT };
+        let mut port = lock(&self.port);
+        let mut input = vec![0; if self.halts.load(SeqCst) { 0 } else { port.fifo_capacity() }];
+        let (wait, has_left) = match input.is_empty() {
+            true => (
+                ((client.as_raw_fd(), events), Some(10 * PAUSE)),
+                sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
+            ),
+            false => {
+                let read = client.read(&mut input);
+                let _ = port.enqueue_raw_bytes(&input[..*read.as_ref().unwrap_or(&0)]);
+                let has_left = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
+                (((client.as_raw_fd(), events | POLLIN), None), has_left)
+            }
+        };
+        if has_left {
+            outlets.client = None;
+            return ((self.listener.as_raw_fd(), POLLIN), None);
+        }
+        wait
+    }
+
+    pub(super) fn spawn_thread(self: &Arc<Self>) -> Result<()> {
+        let serial = Arc::clone(self);
+        let serve = move || loop {
+            let _ = serial.wake.read();
+            let (file, timeout) = serial.work();
+            std::thread::sleep(PAUSE);
+            sys::poll(&[file, (serial.wake.as_raw_fd(), POLLIN)], timeout);
+        };
+        jail::spawn("serial port".to_owned(), Role::Serial, serve).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests;

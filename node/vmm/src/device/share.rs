@@ -1,0 +1,67 @@
+//! The folder `config`, from which the guest starts its agent: the transport of 9P over virtio.
+
+mod server;
+
+use std::io::{Read, Write};
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+
+use super::queue::Queues;
+use super::virtio::{Device, Kind, Wait};
+use crate::jail::Role;
+use server::Server;
+
+const HAS_TAG: u64 = 1;
+const TAG: &str = "config";
+/// Bytes that are read of a request. Only those that write are longer, and they are refused.
+const MAX_REQUEST: usize = 8192;
+
+pub(crate) struct Share(Server);
+
+impl Share {
+    pub(crate) fn new(folder: PathBuf) -> Self {
+        Share(Server::new(folder))
+    }
+}
+
+impl Device for Share {
+    fn kind(&self) -> Kind {
+        Kind { name: "shared folder", id: 9, class: 0x0002, queues: 1, queue_size: 128, role: Role::Share }
+    }
+
+    fn features(&self) -> u64 {
+        HAS_TAG
+    }
+
+    fn config(&self) -> Vec<u8> {
+        [&(TAG.len() as u16).to_le_bytes(), TAG.as_bytes()].concat()
+    }
+
+    fn reset(&mut self) {
+        self.0.fids.clear();
+    }
+
+    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
+        while let Some(mut chain) = queues.pop(0)? {
+            let [_, _, _, _, kind, low, high] = chain.readable.header()?;
+            let mut body = vec![0; chain.readable.len().min(MAX_REQUEST)];
+            chain.readable.read_exact(&mut body)?;
+            let (kind, body) = self.0.answer(kind, &body);
+            let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[kind, low, high]].concat();
+            let written = chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&body));
+            ensure!(written.is_ok(), "a request has no room for its answer");
+            queues.finish(0, &chain)?;
+        }
+        Ok(Wait::default())
+    }
+
+    fn save(&self) -> Result<Vec<u8>> {
+        Ok(rmp_serde::to_vec(&self.0.fids)?)
+    }
+
+    fn restore(&mut self, saved: &[u8]) -> Result<()> {
+        self.0.fids = rmp_serde::from_slice(saved)?;
+        Ok(())
+    }
+}

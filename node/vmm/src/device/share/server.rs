@@ -1,0 +1,235 @@
+//! As much of 9P2000.L as it takes to read a folder. A fid is only a path, so it means the same on another host.
+
+use std::collections::BTreeMap;
+use std::fs::{File, Metadata};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+
+use nix::libc::{EBADF, EINVAL, EIO, EMFILE, ENOENT, ENOTDIR, EOPNOTSUPP, EROFS, O_ACCMODE, O_TRUNC};
+
+use crate::device::virtio::number;
+
+/// The types of requests. That of an answer is one more.
+const ERROR: u8 = 6;
+const STATFS: u8 = 8;
+const OPEN: u8 = 12;
+const READLINK: u8 = 22;
+const GETATTR: u8 = 24;
+const XATTRWALK: u8 = 30;
+const READDIR: u8 = 40;
+const VERSION: u8 = 100;
+const ATTACH: u8 = 104;
+const FLUSH: u8 = 108;
+const WALK: u8 = 110;
+const READ: u8 = 116;
+const CLUNK: u8 = 120;
+
+const DIALECT: &str = "9P2000.L";
+/// The largest message in bytes.
+const MAX_MESSAGE: u64 = 128 << 10;
+const MAX_FIDS: usize = 4096;
+/// The attributes of stat(2).
+const BASIC: u64 = 0x7ff;
+
+fn error(code: i32) -> io::Error {
+    io::Error::from_raw_os_error(code)
+}
+
+/// The rest of a request.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn bytes(&mut self, count: usize) -> io::Result<&'a [u8]> {
+        self.0.split_off(..count).ok_or_else(|| error(EINVAL))
+    }
+
+    fn number(&mut self, size: usize) -> io::Result<u64> {
+        self.bytes(size).map(number)
+    }
+
+    fn text(&mut self) -> io::Result<&'a str> {
+        let length = self.number(2)?;
+        str::from_utf8(self.bytes(length as usize)?).map_err(|_| error(ENOENT))
+    }
+}
+
+/// Numbers with their sizes in bytes.
+fn numbers(fields: &[(u64, usize)]) -> Vec<u8> {
+    fields.iter().flat_map(|(value, size)| value.to_le_bytes().into_iter().take(*size)).collect()
+}
+
+/// Bytes after their length, which takes `size` bytes.
+fn counted(size: usize, bytes: &[u8]) -> Vec<u8> {
+    [&numbers(&[(bytes.len() as u64, size)]), bytes].concat()
+}
+
+/// What identifies a file. Its number is a hash (FNV-1a) of its path.
+fn qid(path: &[String], found: &Metadata) -> Vec<u8> {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let kind = if found.is_dir() { 0x80 } else { u64::from(found.is_symlink()) << 1 };
+    numbers(&[(kind, 1), (0, 4), (path.join("/").bytes().fold(0xcbf2_9ce4_8422_2325, step) >> 1, 8)])
+}
+
+pub(super) struct Server {
+    root: PathBuf,
+    /// The names that lead to each from the root. All but the last are folders, never links.
+    pub(super) fids: BTreeMap<u32, Vec<String>>,
+}
+
+impl Server {
+    pub(super) fn new(root: PathBuf) -> Self {
+        Server { root, fids: BTreeMap::new() }
+    }
+
+    /// Returns the type and the fields of the answer to a request.
+    pub(super) fn answer(&mut self, kind: u8, fields: &[u8]) -> (u8, Vec<u8>) {
+        match self.carry_out(kind, &mut Fields(fields)) {
+            Ok(fields) => (kind + 1, fields),
+            Err(error) => (ERROR + 1, error.raw_os_error().unwrap_or(EIO).to_le_bytes().to_vec()),
+        }
+    }
+
+    fn on_host(&self, path: &[String]) -> PathBuf {
+        path.iter().fold(self.root.clone(), |folder, name| folder.join(name))
+    }
+
+    fn stat(&self, path: &[String]) -> io::Result<Metadata> {
+        self.on_host(path).symlink_metadata()
+    }
+
+    /// Reads a fid. Returns its path, and what is there.
+    fn file(&self, fields: &mut Fields<'_>) -> io::Result<(Vec<String>, Metadata)> {
+        let path = self.fids.get(&(fields.number(4)? as u32)).ok_or_else(|| error(EBADF))?;
+        Ok((path.clone(), self.stat(path)?))
+    }
+
+    fn remember(&mut self, fid: u64, path: Vec<String>) -> io::Result<()> {
+        if self.fids.len() >= MAX_FIDS {
+            return Err(error(EMFILE));
+        }
+        self.fids.insert(fid as u32, path);
+        Ok(())
+    }
+
+    fn carry_out(&mut self, kind: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+        Ok(match kind {
+            // It does not end earlier sessions: each mount begins with it.
+            VERSION => {
+                let size = fields.number(4)?.min(MAX_MESSAGE);
+                let dialect = if fields.text()? == DIALECT { DIALECT } else { "unknown" };
+                [numbers(&[(size, 4)]), counted(2, dialect.as_bytes())].concat()
+            }
+            ATTACH => self.remember(fields.number(4)?, Vec::new()).and_then(|()| Ok(qid(&[], &self.stat(&[])?)))?,
+            WALK => self.walk(fields)?,
+            OPEN => {
+                let (path, found) = self.file(fields)?;
+                if fields.number(4)? as i32 & (O_ACCMODE | O_TRUNC) != 0 {
+                    return Err(error(EROFS));
+                }
+                [qid(&path, &found), vec![0; 4]].concat()
+            }
+            READ => self.read(fields)?,
+            READDIR => self.list(fields)?,
+            READLINK => counted(2, self.on_host(&self.file(fields)?.0).read_link()?.as_os_str().as_bytes()),
+            GETATTR => {
+                let (path, found) = self.file(fields)?;
+                // It belongs to the guest's root.
+                let owner = numbers(&[(found.mode().into(), 4), (0, 4), (0, 4)]);
+                let time = found.mtime().cast_unsigned();
+                let rest = [1, 0, found.len(), 4096, found.blocks(), time, 0, time, 0, time, 0, 0, 0, 0, 0];
+                [numbers(&[(BASIC, 8)]), qid(&path, &found), owner, numbers(&rest.map(|value| (value, 8)))].concat()
+            }
+            STATFS => [numbers(&[(0x0102_1997, 4), (4096, 4)]), vec![0; 48], numbers(&[(255, 4)])].concat(),
+            CLUNK => self.fids.remove(&(fields.number(4)? as u32)).map(|_| Vec::new()).ok_or_else(|| error(EBADF))?,
+            // Each request is answered at once.
+            FLUSH => Vec::new(),
+            XATTRWALK => return Err(error(EOPNOTSUPP)),
+            _ => return Err(error(EROFS)),
+        })
+    }
+
+    fn walk(&mut self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+        let ((mut path, mut found), new, count) = (self.file(fields)?, fields.number(4)?, fields.number(2)?);
+        let mut answer = numbers(&[(count, 2)]);
+        for _ in 0..count {
+            match fields.text()? {
+                _ if !found.is_dir() => return Err(error(ENOTDIR)),
+                "." => {}
+                ".." => drop(path.pop()),
+                name if name.is_empty() || name.contains('/') => return Err(error(ENOENT)),
+                name => path.push(name.to_owned()),
+            }
+            found = self.stat(&path)?;
+            answer.extend(qid(&path, &found));
+        }
+        self.remember(new, path).map(|()| answer)
+    }
+
+    fn read(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+        let ((path, found), offset, most) = (self.file(fields)?, fields.number(8)?, fields.number(4)?);
+        if !found.is_file() {
+            return Err(error(EINVAL));
+        }
+        let mut bytes = vec![0; most.min(MAX_MESSAGE) as usize];
+        let count = File::open(self.on_host(&path))?.read_at(&mut bytes, offset)?;
+        Ok(counted(4, &bytes[..count]))
+    }
+
+    fn list(&self, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+        let ((path, found), skipped, most) = (self.file(fields)?, fields.number(8)?, fields.number(4)?);
+        if !found.is_dir() {
+            return Err(error(ENOTDIR));
+        }
+        let entries = self.on_host(&path).read_dir()?.flatten();
+        let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        names.sort();
+        let mut listed = Vec::new();
+        for (next, name) in (1..).zip(names).skip(skipped as usize) {
+            let below = [&path[..], std::slice::from_ref(&name)].concat();
+            let Ok(found) = self.stat(&below) else { continue };
+            // The type of a directory entry is that of its mode.
+            let place = numbers(&[(next, 8), (u64::from(found.mode()) >> 12, 1)]);
+            let entry = [qid(&below, &found), place, counted(2, name.as_bytes())].concat();
+            if (listed.len() + entry.len()) as u64 > most.min(MAX_MESSAGE) {
+                break;
+            }
+            listed.extend(entry);
+        }
+        Ok(counted(4, &listed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_reads_its_folder_and_nothing_else() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("share");
+        std::fs::create_dir(&root).unwrap();
+        std::fs::write(root.join("agent"), "program").unwrap();
+        std::fs::write(folder.path().join("secret"), "secret").unwrap();
+        std::os::unix::fs::symlink(folder.path(), root.join("out")).unwrap();
+        let mut server = Server::new(root);
+        assert_eq!(server.answer(ATTACH, &[0; 4]).0, ATTACH + 1);
+        let mut read = |names: &[&str]| {
+            let walk = numbers(&[(0, 4), (1, 4), (names.len() as u64, 2)]);
+            let names = names.iter().flat_map(|name| counted(2, name.as_bytes()));
+            let walked = server.answer(WALK, &walk.into_iter().chain(names).collect::<Vec<_>>());
+            let (kind, answer) =
+                if walked.0 == WALK + 1 { server.answer(READ, &numbers(&[(1, 4), (3, 8), (99, 4)])) } else { walked };
+            if kind == READ + 1 { Ok(answer[4..].to_vec()) } else { Err(number(&answer) as i32) }
+        };
+        assert_eq!(read(&["..", "agent"]), Ok(b"gram".to_vec()));
+        assert_eq!(read(&["..", "secret"]), Err(ENOENT));
+        assert_eq!(read(&["../secret"]), Err(ENOENT));
+        assert_eq!(read(&["out", "secret"]), Err(ENOTDIR));
+        assert_eq!(read(&["out"]), Err(EINVAL));
+        assert_eq!(server.answer(OPEN, &numbers(&[(0, 4), (1, 4)])), (ERROR + 1, numbers(&[(EROFS as u64, 4)])));
+        let listed = server.answer(READDIR, &numbers(&[(0, 4), (1, 8), (999, 4)])).1;
+        assert!(listed.ends_with(b"\x03\0out") && listed.len() == 4 + 24 + 3, "{listed:?}");
+    }
+}

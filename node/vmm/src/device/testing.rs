@@ -1,0 +1,271 @@
+//! A guest's driver for tests and for the fuzzer. It sets a device up through its registers, and needs no KVM.
+
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::sync::{Arc, Mutex};
+
+use anyhow::Result;
+use tempfile::TempDir;
+use virtio_queue::desc::split::Descriptor;
+use virtio_queue::mock::{AvailRing, DescriptorTable};
+use vm_memory::{Bytes, GuestAddress};
+
+use super::balloon::Balloon;
+use super::block::{Block, Disk};
+use super::console::Console;
+use super::net::{Net, Tap};
+use super::pci::Function;
+use super::rng::Rng;
+use super::share::Share;
+use super::virtio::{Device, Interrupts, Wait, lock, number};
+use super::vsock::Vsock;
+use crate::layout::Slot;
+use crate::memory::{self, Memory};
+use crate::protocol;
+
+pub(super) const NEXT: u16 = 1;
+pub(super) const WRITE: u16 = 2;
+pub(super) const QUEUE_SIZE: u16 = 16;
+pub(super) const MEMORY: u64 = 2 << 20;
+/// Buffers lie from here on, after the queues.
+pub(super) const BUFFERS: u64 = 0x1_0000;
+/// The size of a disk in bytes.
+pub(super) const DISK: u64 = 1 << 20;
+
+thread_local! {
+    static SHARED: &'static Memory = memory::reserve(MEMORY).expect("it is small");
+}
+
+/// The data of the interrupts that were sent.
+#[derive(Default)]
+pub(super) struct Sent(pub(super) Mutex<Vec<u32>>);
+
+impl Interrupts for Sent {
+    fn pulse(&self, line: u32) {
+        lock(&self.0).push(line);
+    }
+
+    fn message(&self, _address: u64, data: u32) {
+        lock(&self.0).push(data);
+    }
+}
+
+/// The host's ends of all devices.
+pub(super) struct Host {
+    pub(super) folder: TempDir,
+    pub(super) disk: Arc<Disk>,
+    /// The other end of the tap, which keeps packets apart like one.
+    pub(super) network: UnixDatagram,
+    tap: UnixDatagram,
+    vsock: UnixListener,
+}
+
+impl Host {
+    pub(super) fn new() -> Result<Self> {
+        let folder = tempfile::tempdir()?;
+        let path = folder.path().join("disk");
+        File::create(&path)?.set_len(DISK)?;
+        let (name, serial, limits) = ("data".to_owned(), "incus_data".to_owned(), protocol::Limits::default());
+        let disk = Disk::open(&protocol::Disk { name, serial, path, readonly: false, shared: false, limits })?;
+        let ((network, tap), vsock) = (UnixDatagram::pair()?, UnixListener::bind(folder.path().join("guest"))?);
+        network.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
+        Ok(Host { folder, disk: Arc::new(disk), network, tap, vsock })
+    }
+
+    pub(super) fn card(&self, mac: u8) -> Result<Box<dyn Device>> {
+        let config = protocol::Interface { tap: String::new(), mac: [mac; 6], mtu: None, offloads: false };
+        Ok(Box::new(Net::new(Arc::new(Tap { file: OwnedFd::from(self.tap.try_clone()?).into(), config }))))
+    }
+
+    pub(super) fn vsock(&self) -> Result<Box<dyn Device>> {
+        Ok(Box::new(Vsock::new(self.vsock.try_clone()?, self.folder.path().to_owned())))
+    }
+
+    /// A client of the vsock device that has named this port of the guest.
+    pub(super) fn client(&self, port: u32) -> Result<UnixStream> {
+        let mut client = UnixStream::connect(self.folder.path().join("guest"))?;
+        std::io::Write::write_all(&mut client, format!("CONNECT {port}\n").as_bytes())?;
+        client.set_nonblocking(true)?;
+        Ok(client)
+    }
+
+    /// One of each type, in turn.
+    pub(super) fn device(&self, number: u8) -> Result<Box<dyn Device>> {
+        Ok(match number % 7 {
+            0 => Box::new(Block::new(Arc::clone(&self.disk))),
+            1 => self.card(2)?,
+            2 => self.vsock()?,
+            3 => Box::new(Share::new(self.folder.path().to_owned())),
+            4 => Box::new(Console::new(Arc::default())),
+            5 => Box::new(Balloon::new(Arc::default())),
+            _ => Box::new(Rng),
+        })
+    }
+}
+
+pub(super) struct Driver {
+    pub(super) function: Function,
+    pub(super) memory: &'static Memory,
+    pub(super) sent: Arc<Sent>,
+    queues: usize,
+    /// How many descriptors of each queue, and how many buffers, it has used.
+    descriptors: [u16; 6],
+    buffers: u64,
+}
+
+/// The addresses of the descriptors, the available ring and the used ring of a queue.
+pub(super) fn structures(queue: usize) -> [u64; 3] {
+    [0, 0x400, 0x800].map(|offset| 0x1000 * (queue as u64 + 1) + offset)
+}
+
+impl Driver {
+    /// A device that nobody has set up. All of one thread have the same memory.
+    pub(super) fn unready(device: Box<dyn Device>) -> Result<Self> {
+        let (memory, sent, queues) = (SHARED.with(|memory| *memory), Arc::<Sent>::default(), device.kind().queues);
+        let function = Function::new(Slot { bus: 0, device: 1 }, device, memory, sent.clone())?;
+        function.run();
+        Ok(Driver { function, memory, sent, queues, descriptors: [0; 6], buffers: 0 })
+    }
+
+    pub(super) fn new(device: Box<dyn Device>) -> Result<Self> {
+        let mut driver = Driver::unready(device)?;
+        driver.set_up(QUEUE_SIZE, structures)?;
+        Ok(driver)
+    }
+
+    /// Resets the device, and gives it empty queues. Each interrupts with its number.
+    pub(super) fn set_up(&mut self, size: u16, places: impl Fn(usize) -> [u64; 3]) -> Result<()> {
+        self.memory.write_slice(&[0; 0x8000], GuestAddress(0))?;
+        self.descriptors = [0; 6];
+        let write = |offset, value: u64, size: usize| self.function.write(offset, &value.to_le_bytes()[..size]);
+        self.function.write_config(0x92, &[0, 0x80]);
+        // Version 1, and no other feature.
+        write(0x14, 0, 1).and(write(0x08, 1, 4)).and(write(0x0c, 1, 4)).and(write(0x14, 11, 1))?;
+        for queue in 0..self.queues as u64 {
+            write(0x2008 + 16 * queue, queue, 8).and(write(0x16, queue, 2)).and(write(0x1a, queue, 2))?;
+            (0x20..)
+                .step_by(8)
+                .zip(places(queue as usize))
+                .try_for_each(|(offset, address)| write(offset, address, 8))?;
+            write(0x18, size.into(), 2).and(write(0x1c, 1, 2))?;
+        }
+        write(0x14, 15, 1)
+    }
+
+    /// The same driver after its machine was saved, and has gone on with another device.
+    pub(super) fn moved_to(self, device: Box<dyn Device>) -> Result<Self> {
+        let next = Driver::unready(device)?;
+        next.function.restore(rmp_serde::from_slice(&rmp_serde::to_vec_named(&self.function.save()?)?)?)?;
+        Ok(Driver { function: next.function, sent: next.sent, ..self })
+    }
+
+    /// Makes descriptors available as they are: address, length, flags, and the next one, counted from the first.
+    pub(super) fn offer_raw(&mut self, queue: usize, chain: &[(u64, u32, u16, u16)]) -> Result<()> {
+        let [table, ring, _] = structures(queue).map(GuestAddress);
+        let (head, position) = (self.descriptors[queue], self.memory.read_obj::<u16>(GuestAddress(ring.0 + 2))?);
+        let table = DescriptorTable::new(self.memory, table, QUEUE_SIZE);
+        for (index, (address, length, flags, next)) in (head..).zip(chain) {
+            let next = if *next < QUEUE_SIZE { (head + next) % QUEUE_SIZE } else { *next };
+            table.store(index % QUEUE_SIZE, Descriptor::new(*address, *length, *flags, next).into())?;
+        }
+        self.descriptors[queue] = (head + chain.len() as u16) % QUEUE_SIZE;
+        // That sets its position to zero.
+        let ring = AvailRing::new(self.memory, ring, QUEUE_SIZE);
+        ring.ring().ref_at(usize::from(position % QUEUE_SIZE))?.store(head);
+        ring.idx().store(position.wrapping_add(1));
+        Ok(())
+    }
+
+    /// Makes a request available that has these bytes, and this much room for its answer. Returns the address of that.
+    pub(super) fn offer(&mut self, queue: usize, request: &[u8], room: u32) -> Result<u64> {
+        self.buffers += 1;
+        let address = BUFFERS + self.buffers % 12 * 0x2_0000;
+        self.memory.write_slice(request, GuestAddress(address))?;
+        let answer = address + request.len() as u64;
+        self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (answer, room, WRITE, 0)]).map(|()| answer)
+    }
+
+    pub(super) fn work(&self) -> Result<Wait> {
+        self.function.work()
+    }
+}
+
+#[cfg(test)]
+impl Driver {
+    /// How many requests of a queue were finished.
+    pub(super) fn finished(&self, queue: usize) -> u16 {
+        self.memory.read_obj(GuestAddress(structures(queue)[2] + 2)).unwrap()
+    }
+
+    /// Offers a request, and lets the device work. Returns the answer, if there is one yet.
+    pub(super) fn ask(&mut self, queue: usize, request: &[u8], room: u32) -> Result<Option<Vec<u8>>> {
+        let (before, address) = (self.finished(queue), self.offer(queue, request, room)?);
+        self.work()?;
+        if self.finished(queue) == before {
+            return Ok(None);
+        }
+        let entry = structures(queue)[2] + 4 + 8 * u64::from(before % QUEUE_SIZE);
+        let mut answer = vec![0; self.memory.read_obj::<u32>(GuestAddress(entry + 4))? as usize];
+        self.memory.read_slice(&mut answer, GuestAddress(address))?;
+        Ok(Some(answer))
+    }
+}
+
+/// Takes some bytes of the input; zeros after its end.
+fn take(input: &mut &[u8], count: usize) -> Vec<u8> {
+    let mut bytes = input.split_off(..count.min(input.len())).unwrap_or_default().to_vec();
+    bytes.resize(count, 0);
+    bytes
+}
+
+fn take_number(input: &mut &[u8], size: usize) -> u64 {
+    number(&take(input, size))
+}
+
+/// Runs any bytes as a guest and a host that do anything to a device, which the first byte chooses. The device may refuse to go
+/// on, but must neither panic nor hang.
+#[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))]
+pub fn fuzz(input: &[u8]) {
+    let _refused = run(input);
+}
+
+fn run(mut input: &[u8]) -> Result<()> {
+    let input = &mut input;
+    let (host, kind) = (Host::new()?, take(input, 1)[0]);
+    let (mut driver, mut clients) = (Driver::new(host.device(kind)?)?, Vec::new());
+    while !input.is_empty() {
+        let [action, size] = [0; 2].map(|_| usize::from(take(input, 1)[0]));
+        let queue = action / 16 % driver.queues;
+        match action % 16 {
+            0..=5 => drop(driver.offer(queue, &take(input, size), take_number(input, 2) as u32)?),
+            6 | 7 => {
+                let mut descriptor = |_| {
+                    let [address, length, flags, next] =
+                        [size % 8 + 1, size / 8 % 4 + 1, 1, 1].map(|size| take_number(input, size));
+                    (address, length as u32, flags as u16, next as u16)
+                };
+                driver.offer_raw(queue, &(0..=size / 32).map(&mut descriptor).collect::<Vec<_>>())?;
+            }
+            8 => driver.memory.write_slice(&take(input, size), GuestAddress(take_number(input, 2)))?,
+            9 | 10 => driver.function.write(take_number(input, 2) % 0x4000, &take(input, size % 8 + 1))?,
+            11 => {
+                driver.function.read(take_number(input, 2) % 0x4000, &mut take(input, size % 8 + 1));
+                driver.function.write_config(size as u64, &take(input, size % 4 + 1));
+                driver.function.read_config(size as u64, &mut [0; 4]);
+            }
+            12 => driver = driver.moved_to(host.device(kind)?)?,
+            13 => drop(host.network.send(&take(input, size))),
+            // More would wait for the device to accept them.
+            14 if clients.len() < 8 => clients.push(host.client(size as u32)?),
+            _ => match clients.get_mut(size % 8) {
+                Some(client) if size < 128 => drop(std::io::Write::write(client, &take(input, size))),
+                Some(_) | None => drop(clients.pop()),
+            },
+        }
+        driver.work()?;
+        // A guest can cause any number of them.
+        lock(&driver.sent.0).clear();
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! What a device is to the rest of the machine.
+
+use std::os::fd::RawFd;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::queue::Queues;
+use crate::jail::Role;
+
+/// Locks a mutex. None is ever poisoned, as a panic ends the process.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The little-endian number in up to eight bytes.
+pub(super) fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+/// Ways to interrupt the guest.
+pub(crate) trait Interrupts: Send + Sync {
+    /// Raises and lowers a line of the I/O APIC.
+    fn pulse(&self, line: u32);
+    /// Sends a message-signalled interrupt.
+    fn message(&self, address: u64, data: u32);
+}
+
+/// What the guest or a device asks of the machine.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    PowerOff,
+    Reset,
+    /// A disk of the host is full: the guest has to be paused, for this reason.
+    Full(String),
+}
+
+/// What all devices of one type have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Kind {
+    pub(super) name: &'static str,
+    /// Its number in section 5 of the specification.
+    pub(super) id: u16,
+    /// Its class and subclass on PCI.
+    pub(super) class: u16,
+    pub(super) queues: usize,
+    /// The most descriptors in each queue.
+    pub(super) queue_size: u16,
+    pub(super) role: Role,
+}
+
+/// What a device waits for, besides the guest.
+#[derive(Debug, Default)]
+pub(crate) struct Wait {
+    /// Descriptors, with events as for poll(2).
+    pub(super) files: Vec<(RawFd, i16)>,
+    pub(super) timeout: Option<Duration>,
+    /// The guest has to be paused until the host has room again, for this reason.
+    pub(super) full: Option<String>,
+}
+
+/// A virtio device, without its transport.
+pub(crate) trait Device: Send {
+    fn kind(&self) -> Kind;
+
+    /// The features of its type that it offers.
+    fn features(&self) -> u64 {
+        0
+    }
+
+    /// Its configuration, as the guest reads it.
+    fn config(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// The guest writes to its configuration.
+    fn configure(&mut self, _offset: u64, _value: u64) {}
+
+    /// Forgets everything about its driver.
+    fn reset(&mut self) {}
+
+    /// Does all that can be done without waiting for the guest or the host. It is also called without a reason, and while it has
+    /// no driver: all queues are empty then.
+    ///
+    /// # Errors
+    /// The guest has to be stopped.
+    fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
+
+    /// What another monitor needs to go on with it.
+    fn save(&self) -> Result<Vec<u8>> {
+        Ok(Vec::new())
+    }
+
+    fn restore(&mut self, _saved: &[u8]) -> Result<()> {
+        Ok(())
+    }
+}

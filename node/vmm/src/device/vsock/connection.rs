@@ -1,0 +1,152 @@
+//! One stream between the guest and a socket of the host. Neither side is sent more than it has room for.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use nix::libc::{POLLIN, POLLOUT};
+
+use super::packet::{Header, Operation, RECEIVES_NO_MORE, SENDS_NO_MORE, WINDOW};
+use crate::sys;
+
+const BOTH: u32 = RECEIVES_NO_MORE | SENDS_NO_MORE;
+/// The guest is told of its credit once that has grown by this many bytes.
+const CREDIT_STEP: u32 = WINDOW / 8;
+
+/// What the host sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Input {
+    /// The guest has not accepted the connection yet.
+    Asking,
+    Open,
+    Ended,
+    /// The guest knows that it has ended.
+    Told,
+}
+
+/// Its counts of bytes wrap around.
+pub(super) struct Connection {
+    stream: UnixStream,
+    input: Input,
+    /// The size of the guest's buffer, and how many bytes have left that.
+    credit: (u32, u32),
+    sent: u32,
+    /// What the host has not read yet.
+    output: VecDeque<u8>,
+    /// Bytes that it has read, and those of which the guest knows that.
+    forwarded: u32,
+    told: u32,
+    /// The flags of the guest's shutdowns.
+    closed: u32,
+}
+
+impl Connection {
+    pub(super) fn asking(stream: UnixStream) -> Self {
+        let output = VecDeque::new();
+        Connection { stream, input: Input::Asking, credit: (0, 0), sent: 0, output, forwarded: 0, told: 0, closed: 0 }
+    }
+
+    pub(super) fn open(stream: UnixStream, request: &Header) -> Self {
+        Connection { input: Input::Open, credit: request.credit, ..Connection::asking(stream) }
+    }
+
+    /// Takes a packet of the guest. Returns the answer to it.
+    pub(super) fn take(&mut self, header: &Header, payload: &[u8]) -> Option<Operation> {
+        self.credit = header.credit;
+        let has_room = self.output.len() + payload.len() <= WINDOW as usize;
+        match (header.operation?, self.input == Input::Asking) {
+            (Operation::Response, true) => {
+                self.input = Input::Open;
+                // A new socket has room for that.
+                let line = format!("OK {}\n", header.ports.host);
+                return self.stream.write_all(line.as_bytes()).err().map(|_| Operation::Reset);
+            }
+            // The host still gets what came before.
+            (Operation::Reset, _) => self.closed = BOTH,
+            (Operation::Shutdown, false) => self.closed |= header.flags & BOTH,
+            (Operation::Data, false) if has_room => self.output.extend(payload),
+            (Operation::CreditRequest, false) => return Some(Operation::CreditUpdate),
+            (Operation::CreditUpdate, false) => {}
+            _ => return Some(Operation::Reset),
+        }
+        None
+    }
+
+    /// The count of forwarded bytes, for a packet that is sent now.
+    pub(super) fn tell_forwarded(&mut self) -> u32 {
+        self.told = self.forwarded;
+        self.told
+    }
+
+    /// How many bytes the guest takes now.
+    fn room(&self) -> usize {
+        let (size, left) = self.credit;
+        let is_open = self.input == Input::Open && self.closed & RECEIVES_NO_MORE == 0;
+        if is_open { size.saturating_sub(self.sent.wrapping_sub(left)) as usize } else { 0 }
+    }
+
+    /// Reads what is to be sent to the guest now. Returns how many bytes that are.
+    pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
+        let most = into.len().min(self.room());
+        if most == 0 {
+            return 0;
+        }
+        match self.stream.read(&mut into[..most]) {
+            Ok(count @ 1..) => {
+                self.sent = self.sent.wrapping_add(count as u32);
+                return count;
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Ok(0) | Err(_) => self.input = Input::Ended,
+        }
+        0
+    }
+
+    /// Whether the host has closed both directions.
+    fn has_hung_up(&self) -> bool {
+        sys::poll(&[(self.stream.as_raw_fd(), 0)], Some(Duration::ZERO))
+    }
+
+    /// Passes output to the host, and has the guest told what follows from that. Returns whether the connection goes on.
+    pub(super) fn advance(&mut self, mut tell: impl FnMut(Operation, u32)) -> bool {
+        while !self.output.is_empty() {
+            let count = match self.stream.write(self.output.as_slices().0) {
+                Ok(count) => count,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // Nobody reads it, but the guest still gets what the host has sent before it left.
+                Err(_) => self.output.len(),
+            };
+            self.output.drain(..count);
+            self.forwarded = self.forwarded.wrapping_add(count as u32);
+        }
+        if self.output.is_empty() && self.closed == BOTH || self.input == Input::Asking && self.has_hung_up() {
+            tell(Operation::Reset, 0);
+            return false;
+        }
+        if self.output.is_empty() && self.closed & SENDS_NO_MORE != 0 {
+            let _ = self.stream.shutdown(Shutdown::Write);
+        }
+        if matches!(self.input, Input::Ended | Input::Told) && self.has_hung_up() {
+            tell(Operation::Shutdown, BOTH);
+            return false;
+        }
+        if self.input == Input::Ended {
+            self.input = Input::Told;
+            tell(Operation::Shutdown, SENDS_NO_MORE);
+        } else if self.forwarded.wrapping_sub(self.told) >= CREDIT_STEP {
+            self.told = self.forwarded;
+            tell(Operation::CreditUpdate, 0);
+        }
+        true
+    }
+
+    /// The events to wait for. Without any, poll(2) still tells of a hang-up, which only [`Self::advance`] must then act on.
+    pub(super) fn waits_for(&self, guest_has_room: bool) -> Option<(RawFd, i16)> {
+        let input = if guest_has_room && self.room() > 0 { POLLIN } else { 0 };
+        let events = input | if self.output.is_empty() { 0 } else { POLLOUT };
+        (events != 0 || self.input != Input::Open).then_some((self.stream.as_raw_fd(), events))
+    }
+}

@@ -1,0 +1,64 @@
+//! The header of a packet (VIRTIO 1.2, section 5.10.6).
+
+use serde::{Deserialize, Serialize};
+
+use crate::device::virtio::number;
+
+/// In bytes.
+pub(super) const HEADER: usize = 44;
+/// Bytes of each connection that are kept here until the host reads them.
+pub(super) const WINDOW: u32 = 256 << 10;
+/// All guests have the same address, as the host tells them apart by their sockets. So a copy needs no new one.
+pub(super) const GUEST: u64 = 3;
+const HOST: u64 = 2;
+const STREAM: u64 = 1;
+/// Flags of a shutdown.
+pub(super) const RECEIVES_NO_MORE: u32 = 1;
+pub(super) const SENDS_NO_MORE: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Ports {
+    pub(super) host: u32,
+    pub(super) guest: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Operation {
+    Request = 1,
+    Response,
+    Reset,
+    Shutdown,
+    Data,
+    CreditUpdate,
+    CreditRequest,
+}
+
+/// That of a packet from the guest.
+#[derive(Debug)]
+pub(super) struct Header {
+    pub(super) ports: Ports,
+    pub(super) length: u32,
+    /// `None` if it is unknown, or not for a stream to the host.
+    pub(super) operation: Option<Operation>,
+    pub(super) flags: u32,
+    /// The size of the guest's buffer, and how many bytes have left that.
+    pub(super) credit: (u32, u32),
+}
+
+impl Header {
+    pub(super) fn parse(bytes: &[u8; HEADER]) -> Self {
+        use Operation::*;
+        let word = |at: usize| number(&bytes[at..at + 4]) as u32;
+        let is_ours = number(&bytes[8..16]) == HOST && number(&bytes[28..30]) == STREAM;
+        let all = [Request, Response, Reset, Shutdown, Data, CreditUpdate, CreditRequest];
+        let operation = all.into_iter().find(|known| is_ours && *known as u64 == number(&bytes[30..32]));
+        let ports = Ports { guest: word(16), host: word(20) };
+        Header { ports, length: word(24), operation, flags: word(32), credit: (word(36), word(40)) }
+    }
+}
+
+/// The header of a packet for the guest. The host has read `forwarded` bytes of the connection.
+pub(super) fn for_guest(ports: Ports, operation: Operation, (length, flags): (u32, u32), forwarded: u32) -> Vec<u8> {
+    let words = [ports.host, ports.guest, length, STREAM as u32 | (operation as u32) << 16, flags, WINDOW, forwarded];
+    [HOST, GUEST].into_iter().flat_map(u64::to_le_bytes).chain(words.into_iter().flat_map(u32::to_le_bytes)).collect()
+}

@@ -1,0 +1,55 @@
+//! The test runs its own program again, as a filter is for good. The rest of the jail is tested with a real guest.
+
+#![allow(clippy::disallowed_methods)]
+
+use std::process::Command;
+
+use super::*;
+
+/// Names what the program is to try: a role, and something that it must not do.
+const ATTEMPT: &str = "BASALT_VMM_ATTEMPT";
+
+#[test]
+fn a_thread_cannot_leave_its_role() {
+    if let Ok(attempt) = std::env::var(ATTEMPT) {
+        vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused).unwrap();
+        let roles = [
+            Role::Control,
+            Role::Processor,
+            Role::Serial,
+            Role::Disk,
+            Role::Network,
+            Role::Vsock,
+            Role::Share,
+            Role::Plain,
+        ];
+        let role = roles.into_iter().find(|role| attempt.starts_with(&format!("{role:?} "))).unwrap();
+        let (socket, _) = std::os::unix::net::UnixStream::pair().unwrap();
+        restrict(role).unwrap();
+        match attempt.split(' ').nth(1).unwrap() {
+            "open" => drop(std::fs::File::open("/")),
+            "network" => drop(std::net::UdpSocket::bind("127.0.0.1:0")),
+            "ioctl" => drop(socket.set_nonblocking(true)),
+            _ => drop(nix::unistd::execv(c"/bin/true", &[c"true"])),
+        }
+        sys::fail("it was allowed");
+    }
+    let told = |attempt: &str| {
+        let mut again = Command::new(std::env::current_exe().unwrap());
+        let output = again
+            .args(["--exact", "jail::tests::a_thread_cannot_leave_its_role"])
+            .env(ATTEMPT, attempt)
+            .output()
+            .unwrap();
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    for role in ["Control", "Processor", "Serial", "Disk", "Network", "Vsock", "Share", "Plain"] {
+        for (attempt, call) in [("open", 257), ("network", 41), ("ioctl", 16), ("exec", 59)] {
+            let wanted = match (role, attempt) {
+                ("Share", "open") => "it was allowed\n".to_owned(),
+                _ => format!("the monitor made system call {call}, which its thread may not make\n"),
+            };
+            assert_eq!(told(&format!("{role} {attempt}")), wanted, "{role} {attempt}");
+        }
+    }
+}

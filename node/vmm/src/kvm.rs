@@ -1,0 +1,157 @@
+//! The parts of a machine that KVM provides: processors, interrupt chips and a clock.
+
+pub(crate) mod cpuid;
+mod registers;
+mod vcpu;
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use kvm_bindings::{CpuId, kvm_clock_data, kvm_cpuid_entry2, kvm_irqchip, kvm_msi};
+use kvm_ioctls::{Cap, IoEventAddress, Kvm, NoDatamatch, VcpuFd, VmFd};
+use serde::{Deserialize, Serialize};
+use vm_memory::{GuestMemoryBackend, GuestMemoryRegion};
+use vmm_sys_util::eventfd::EventFd;
+
+use crate::device::Interrupts;
+use crate::layout::TASK_STATE;
+use crate::memory::{Memory, Pages};
+use crate::protocol::Processor;
+use crate::sys;
+use registers::Registers;
+pub(crate) use vcpu::Vcpus;
+
+/// How much two rates of a TSC may differ, in parts per million. NTP in the guest corrects twice as much.
+const TSC_TOLERANCE: u64 = 250;
+
+pub(crate) fn open() -> Result<Kvm> {
+    let kvm = Kvm::new().context("cannot open /dev/kvm")?;
+    for needed in [Cap::Irqchip, Cap::Ioeventfd, Cap::SignalMsi, Cap::ImmediateExit, Cap::Xsave] {
+        ensure!(kvm.check_extension(needed), "the KVM of this kernel lacks {needed:?}");
+    }
+    Ok(kvm)
+}
+
+impl Interrupts for VmFd {
+    fn pulse(&self, line: u32) {
+        let _ = self.set_irq_line(line, true).and_then(|()| self.set_irq_line(line, false));
+    }
+
+    fn message(&self, address: u64, data: u32) {
+        let (address_lo, address_hi) = (address as u32, (address >> 32) as u32);
+        // It fails if the guest has named no processor.
+        let _ = self.signal_msi(kvm_msi { address_lo, address_hi, data, ..kvm_msi::default() });
+    }
+}
+
+/// What KVM keeps of a paused machine.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct State {
+    registers: Vec<Registers>,
+    chips: Vec<kvm_irqchip>,
+    /// Nanoseconds.
+    clock: u64,
+}
+
+/// The kind of processor that a guest has. It stays the same wherever the guest goes on.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Model {
+    cpuid: Vec<kvm_cpuid_entry2>,
+    tsc_khz: u32,
+}
+
+impl Model {
+    pub(crate) fn describe(&self) -> Processor {
+        cpuid::describe(&self.cpuid)
+    }
+}
+
+/// A machine of KVM. Its state may be read and changed only while its processors are halted.
+pub(crate) struct Vm {
+    fd: Arc<VmFd>,
+    memory: &'static Memory,
+    pub(crate) vcpus: Arc<Vcpus>,
+    /// What a guest gets that boots on this host.
+    pub(crate) model: Model,
+    /// The model-specific registers that belong to the state.
+    msrs: Vec<u32>,
+}
+
+impl Vm {
+    pub(crate) fn new(memory: &'static Memory, processors: u32) -> Result<Self> {
+        let kvm = open()?;
+        let fd = kvm.create_vm().context("KVM makes no machine")?;
+        fd.set_tss_address(TASK_STATE)?;
+        sys::set_memory(&fd, memory, false).context("KVM refuses the memory")?;
+        fd.create_irq_chip()?;
+        let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
+        let vcpus = vcpus.context("KVM makes no processor")?;
+        // It is unknown where the TSC of the host is unstable.
+        let model = Model { cpuid: cpuid::of_host(&kvm)?, tsc_khz: vcpus[0].get_tsc_khz().unwrap_or(0) };
+        Ok(Vm { fd: Arc::new(fd), memory, vcpus: Arc::new(Vcpus::new(vcpus)), model, msrs: registers::msrs(&kvm)? })
+    }
+
+    pub(crate) fn interrupts(&self) -> Arc<dyn Interrupts> {
+        self.fd.clone()
+    }
+
+    /// Has writes of the guest to this address signal `event`, without a detour through the thread of its processor.
+    pub(crate) fn forward(&self, address: u64, event: &EventFd) -> Result<()> {
+        Ok(self.fd.register_ioevent(event, &IoEventAddress::Mmio(address), NoDatamatch)?)
+    }
+
+    /// Gives the processors, which have not run yet, their model. Returns their state after a reset.
+    pub(crate) fn set_model(&self, model: &Model) -> Result<State> {
+        if let Some(why) = model.describe().lacking(&self.model.describe()) {
+            anyhow::bail!("this host cannot run the guest: {why}");
+        }
+        let (wanted, here) = (u64::from(model.tsc_khz), u64::from(self.model.tsc_khz));
+        for (id, vcpu) in (0..).zip(self.vcpus.each()) {
+            vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::of_vcpu(&model.cpuid, id))?).context("set CPUID")?;
+            if wanted != 0 && wanted.abs_diff(here) * 1_000_000 > here * TSC_TOLERANCE {
+                let why =
+                    || format!("the guest's TSC has {wanted} kHz, and this host cannot scale its {here} kHz to that");
+                vcpu.set_tsc_khz(model.tsc_khz).with_context(why)?;
+            }
+            registers::set_up(&vcpu)?;
+        }
+        self.save()
+    }
+
+    /// Lets the first processor begin at this address in long mode.
+    pub(crate) fn enter(&self, entry: u64) -> Result<()> {
+        self.vcpus.each().take(1).try_for_each(|vcpu| registers::enter(&vcpu, self.memory, entry))
+    }
+
+    pub(crate) fn save(&self) -> Result<State> {
+        let registers = self.vcpus.each().map(|vcpu| Registers::read(&vcpu, &self.msrs)).collect::<Result<_>>()?;
+        let chip = |chip_id| {
+            let mut chip = kvm_irqchip { chip_id, ..kvm_irqchip::default() };
+            self.fd.get_irqchip(&mut chip).map(|()| chip)
+        };
+        // Two PICs and the I/O APIC.
+        Ok(State { registers, chips: (0..3).map(chip).collect::<Result<_, _>>()?, clock: self.fd.get_clock()?.clock })
+    }
+
+    pub(crate) fn restore(&self, state: &State) -> Result<()> {
+        ensure!(state.registers.len() == self.vcpus.each().count(), "it had another number of processors");
+        self.vcpus.each().zip(&state.registers).try_for_each(|(vcpu, registers)| registers.write(&vcpu))?;
+        state.chips.iter().try_for_each(|chip| self.fd.set_irqchip(chip)).context("set the interrupt chips")?;
+        self.fd.set_clock(&kvm_clock_data { clock: state.clock, ..kvm_clock_data::default() }).context("set the clock")
+    }
+
+    /// Begins or ends to remember the pages that change.
+    pub(crate) fn log_changes(&self, logs: bool) -> Result<()> {
+        sys::set_memory(&self.fd, self.memory, logs).context("set up the dirty log")
+    }
+
+    /// The pages that have changed since the last call.
+    pub(crate) fn take_changes(&self) -> Result<Pages> {
+        let mut pages = Pages::default();
+        for (slot, region) in (0..).zip(self.memory.iter()) {
+            pages.0.extend(self.fd.get_dirty_log(slot, region.len() as usize).context("read the dirty log")?);
+        }
+        pages.add(&Pages::written_by_devices(self.memory));
+        Ok(pages)
+    }
+}

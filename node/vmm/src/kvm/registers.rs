@@ -1,0 +1,145 @@
+//! The registers of one processor: at a reset, at the entry of a kernel, and saved.
+
+use anyhow::{Context, Result, ensure};
+use kvm_bindings::{
+    KVM_MAX_MSR_ENTRIES, Msrs, kvm_debugregs, kvm_lapic_state, kvm_mp_state, kvm_msr_entry, kvm_regs, kvm_segment,
+    kvm_sregs, kvm_vcpu_events, kvm_xcrs, kvm_xsave,
+};
+use kvm_ioctls::{Kvm, VcpuFd};
+use serde::{Deserialize, Serialize};
+use vm_memory::{Bytes, GuestAddress};
+
+use crate::layout::{BOOT_PARAMETERS, GDT, PAGE, PAGE_TABLES, STACK};
+use crate::memory::Memory;
+use crate::sys;
+
+const MISC_ENABLE: u32 = 0x1a0;
+const MTRR_DEFAULT: u32 = 0x2ff;
+const TSC_DEADLINE: u32 = 0x6e0;
+/// The byte of the local APIC whose lowest bit masks the line of the PICs.
+const LINT0_MASK: usize = 0x352;
+
+/// The model-specific registers to save, in the order in which they are restored.
+pub(super) fn msrs(kvm: &Kvm) -> Result<Vec<u32>> {
+    // Those of VMX, Hyper-V, SVM and performance counters belong to features that the guest does not have.
+    let is_used = |index: &u32| !matches!(index, 0x480..=0x491 | 0x4000_0000..=0x4000_01ff | 0xc000_0104 | 0xc001_0117 | 0x345 | 0x38d..=0x390);
+    let mut all: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
+    // KVM has MTRRs, but does not list them.
+    all.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT]));
+    // The deadline counts from the TSC, which has to be set first.
+    all.sort_by_key(|index| *index == TSC_DEADLINE);
+    Ok(all)
+}
+
+fn list(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
+    let entries = values.take(KVM_MAX_MSR_ENTRIES).map(|(index, data)| kvm_msr_entry { index, data, reserved: 0 });
+    Ok(Msrs::from_entries(&entries.collect::<Vec<_>>())?)
+}
+
+/// Reads those of some registers that the processor has. KVM stops at each one that it lacks.
+fn read_msrs(vcpu: &VcpuFd, mut wanted: &[u32]) -> Result<Vec<(u32, u64)>> {
+    let mut values = Vec::new();
+    while !wanted.is_empty() {
+        let mut batch = list(wanted.iter().take(KVM_MAX_MSR_ENTRIES - 1).map(|index| (*index, 0)))?;
+        let count = vcpu.get_msrs(&mut batch)?;
+        values.extend(batch.as_slice()[..count].iter().map(|entry| (entry.index, entry.data)));
+        wanted = &wanted[batch.as_slice().len().min(count + 1)..];
+    }
+    Ok(values)
+}
+
+fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
+    while !values.is_empty() {
+        let batch = &values[..values.len().min(KVM_MAX_MSR_ENTRIES - 1)];
+        let count = vcpu.set_msrs(&list(batch.iter().copied())?)?;
+        if let Some(&(index, value)) = batch.get(count) {
+            // It was never used, or cannot change.
+            let is_harmless = value == 0 || read_msrs(vcpu, &[index])? == [(index, value)];
+            ensure!(is_harmless, "the processor of this host refuses {value:#x} in its register {index:#x}");
+        }
+        values = &values[batch.len().min(count + 1)..];
+    }
+    Ok(())
+}
+
+/// Does what firmware would: turns on caches and fast string instructions, and cuts off the PICs, which ACPI does not list.
+pub(super) fn set_up(vcpu: &VcpuFd) -> Result<()> {
+    let misc = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
+    write_msrs(vcpu, &misc.chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>())?;
+    let mut apic = vcpu.get_lapic()?;
+    apic.regs[LINT0_MASK] |= 1;
+    Ok(vcpu.set_lapic(&apic)?)
+}
+
+/// Sets a processor up as the 64-bit boot protocol of Linux wants it (`Documentation/arch/x86/boot.rst`).
+pub(super) fn enter(vcpu: &VcpuFd, memory: &Memory, entry: u64) -> Result<()> {
+    const WRITABLE: u64 = 0b11;
+    const LARGE: u64 = 1 << 7;
+    let write = |address: u64, entries: &mut dyn Iterator<Item = u64>| {
+        memory.write_slice(&entries.flat_map(u64::to_le_bytes).collect::<Vec<_>>(), GuestAddress(address))
+    };
+    // The first 4 GiB are mapped to themselves, in pages of 2 MiB.
+    let table = |number: u64| PAGE_TABLES + number * PAGE;
+    write(table(0), &mut (0..512).map(|index| if index == 0 { table(1) | WRITABLE } else { 0 }))?;
+    write(table(1), &mut (0..512).map(|index| if index < 4 { table(2 + index) | WRITABLE } else { 0 }))?;
+    write(table(2), &mut (0..2048).map(|index| index << 21 | LARGE | WRITABLE))?;
+    write(GDT, &mut [0, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].into_iter())?;
+
+    let flat = kvm_segment { limit: u32::MAX, present: 1, s: 1, g: 1, ..kvm_segment::default() };
+    let data = kvm_segment { selector: 0x18, type_: 0x3, db: 1, ..flat };
+    let mut special = vcpu.get_sregs()?;
+    special.cs = kvm_segment { selector: 0x10, type_: 0xb, l: 1, ..flat };
+    (special.ds, special.es, special.fs, special.gs, special.ss) = (data, data, data, data, data);
+    (special.gdt.base, special.gdt.limit, special.idt.limit) = (GDT, 31, 0);
+    // Protection and paging; large addresses; long mode.
+    (special.cr0, special.cr3, special.cr4, special.efer) = (0x8000_0011, table(0), 0x20, 0x500);
+    vcpu.set_sregs(&special)?;
+    Ok(vcpu.set_regs(&kvm_regs { rip: entry, rsp: STACK, rsi: BOOT_PARAMETERS, rflags: 2, ..kvm_regs::default() })?)
+}
+
+/// All registers of a halted processor.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Registers {
+    run_state: kvm_mp_state,
+    general: kvm_regs,
+    special: kvm_sregs,
+    extended: Box<kvm_xsave>,
+    extended_control: kvm_xcrs,
+    debug: kvm_debugregs,
+    apic: kvm_lapic_state,
+    msrs: Vec<(u32, u64)>,
+    events: kvm_vcpu_events,
+}
+
+impl Registers {
+    pub(super) fn read(vcpu: &VcpuFd, msrs: &[u32]) -> Result<Self> {
+        Ok(Registers {
+            // First: it delivers signals from other processors, which change the rest.
+            run_state: vcpu.get_mp_state()?,
+            general: vcpu.get_regs()?,
+            special: vcpu.get_sregs()?,
+            extended: Box::new(vcpu.get_xsave()?),
+            extended_control: vcpu.get_xcrs()?,
+            debug: vcpu.get_debug_regs()?,
+            apic: vcpu.get_lapic()?,
+            msrs: read_msrs(vcpu, msrs)?,
+            events: vcpu.get_vcpu_events()?,
+        })
+    }
+
+    pub(super) fn write(&self, vcpu: &VcpuFd) -> Result<()> {
+        vcpu.set_regs(&self.general).context("set the general registers")?;
+        // Before the APIC, whose mode they hold.
+        vcpu.set_sregs(&self.special).context("set the special registers")?;
+        // After those, which can make the first processor runnable.
+        vcpu.set_mp_state(self.run_state).context("set the run state")?;
+        sys::set_xsave(vcpu, &self.extended).context("set the extended registers")?;
+        vcpu.set_xcrs(&self.extended_control).context("set the extended control registers")?;
+        vcpu.set_debug_regs(&self.debug).context("set the debug registers")?;
+        // Before the MSRs: it decides whether there is a deadline.
+        vcpu.set_lapic(&self.apic).context("set the local APIC")?;
+        write_msrs(vcpu, &self.msrs)?;
+        // Last: setting the general registers drops an exception that is pending.
+        vcpu.set_vcpu_events(&self.events).context("set the pending events")
+    }
+}

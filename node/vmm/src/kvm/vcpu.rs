@@ -1,0 +1,132 @@
+//! The threads of the processors, which run and halt together.
+
+use std::ffi::{c_int, c_void};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::Result;
+use kvm_ioctls::{VcpuExit, VcpuFd};
+use nix::libc::{EAGAIN, EINTR, ENOMEM, siginfo_t};
+use vmm_sys_util::signal::{Killable, SIGRTMIN, register_signal_handler};
+
+use crate::device::{Bus, Event, lock};
+use crate::jail::{self, Role};
+use crate::sys;
+
+/// A signal that arrives just before a thread enters the guest is lost, so it is repeated after this time.
+const SIGNAL_AGAIN: Duration = Duration::from_millis(1);
+
+pub(crate) struct Vcpus {
+    /// Each is locked by its thread while that runs the guest.
+    fds: Vec<Mutex<VcpuFd>>,
+    threads: OnceLock<Vec<JoinHandle<()>>>,
+    halts: AtomicBool,
+    /// Whether the guest has asked for a reset or to be turned off, and waits for that.
+    pub(crate) has_asked: AtomicBool,
+    /// How many threads run the guest.
+    running: Mutex<usize>,
+    changed: Condvar,
+}
+
+/// The signal only has to interrupt `KVM_RUN`.
+extern "C" fn ignore(_signal: c_int, _info: *mut siginfo_t, _context: *mut c_void) {}
+
+impl Vcpus {
+    pub(super) fn new(fds: Vec<VcpuFd>) -> Self {
+        let fds = fds.into_iter().map(Mutex::new).collect();
+        Vcpus {
+            fds,
+            threads: OnceLock::new(),
+            halts: true.into(),
+            has_asked: false.into(),
+            running: Mutex::new(0),
+            changed: Condvar::new(),
+        }
+    }
+
+    /// The processors, which must be halted.
+    pub(super) fn each(&self) -> impl Iterator<Item = MutexGuard<'_, VcpuFd>> {
+        self.fds.iter().map(lock)
+    }
+
+    pub(crate) fn spawn_threads(self: &Arc<Self>, bus: &Arc<Bus>, events: &Sender<Event>) -> Result<()> {
+        register_signal_handler(SIGRTMIN(), ignore)?;
+        let spawn = |id| {
+            let (vcpus, bus, events) = (Arc::clone(self), Arc::clone(bus), events.clone());
+            // As QEMU calls them: the agent finds them by that.
+            jail::spawn(format!("CPU {id}/KVM"), Role::Processor, move || vcpus.serve(id, &bus, &events))
+        };
+        let threads = (0..self.fds.len()).map(spawn).collect::<Result<_>>()?;
+        self.threads.get_or_init(|| threads);
+        Ok(())
+    }
+
+    pub(crate) fn run(&self) {
+        let _running = lock(&self.running);
+        self.halts.store(false, SeqCst);
+        self.changed.notify_all();
+    }
+
+    /// Returns once no processor runs.
+    pub(crate) fn halt(&self) {
+        let mut running = lock(&self.running);
+        self.halts.store(true, SeqCst);
+        while *running > 0 {
+            for thread in self.threads.get().into_iter().flatten() {
+                let _ = thread.kill(SIGRTMIN());
+            }
+            running = self.changed.wait_timeout(running, SIGNAL_AGAIN).expect("a panic ends the process").0;
+        }
+    }
+
+    /// Keeps the guest from taking a pause for a lockup.
+    pub(crate) fn tell_of_pause(&self) {
+        // It fails until the guest uses KVM's clock.
+        for vcpu in self.each() {
+            let _ = vcpu.kvmclock_ctrl();
+        }
+    }
+
+    fn serve(&self, id: usize, bus: &Bus, events: &Sender<Event>) {
+        loop {
+            *self
+                .changed
+                .wait_while(lock(&self.running), |_| self.halts.load(SeqCst))
+                .expect("a panic ends the process") += 1;
+            self.run_until_halted(&mut lock(&self.fds[id]), bus, events);
+            *lock(&self.running) -= 1;
+            self.changed.notify_all();
+        }
+    }
+
+    fn run_until_halted(&self, vcpu: &mut VcpuFd, bus: &Bus, events: &Sender<Event>) {
+        loop {
+            // KVM is entered once more in any case: it ends the last access to a device only then.
+            let halts = self.halts.load(SeqCst);
+            vcpu.set_kvm_immediate_exit(halts.into());
+            let mut event = None;
+            match vcpu.run() {
+                Ok(VcpuExit::IoIn(port, data)) => bus.read_port(port, data),
+                Ok(VcpuExit::IoOut(port, data)) => event = bus.write_port(port, data),
+                Ok(VcpuExit::MmioRead(address, data)) => bus.read(address, data),
+                Ok(VcpuExit::MmioWrite(address, data)) => bus.write(address, data),
+                // A triple fault.
+                Ok(VcpuExit::Shutdown) => event = Some(Event::Reset),
+                Ok(exit) => sys::fail(format_args!("the guest did something that KVM cannot run: {exit:?}")),
+                Err(error) if error.errno() == EINTR && halts => return,
+                // Some kernels say that if a signal interrupts the very first run.
+                Err(error) if error.errno() == ENOMEM && self.halts.load(SeqCst) => return,
+                Err(error) if [EINTR, EAGAIN].contains(&error.errno()) => {}
+                Err(error) => sys::fail(format_args!("KVM cannot run the guest: {error}")),
+            }
+            // Only the first processor that asks is heard: the others would reset the machine again.
+            if let Some(event) = event.filter(|_| !self.has_asked.swap(true, SeqCst)) {
+                self.halts.store(true, SeqCst);
+                let _ = events.send(event);
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Where the guest finds things: physical addresses, ports, interrupt lines and places on PCI buses.
+
+pub(crate) const PAGE: u64 = 4096;
+
+pub(crate) const GDT: u64 = 0x500;
+pub(crate) const BOOT_PARAMETERS: u64 = 0x7000;
+pub(crate) const STACK: u64 = 0x8ff0;
+/// Six pages.
+pub(crate) const PAGE_TABLES: u64 = 0x9000;
+pub(crate) const COMMAND_LINE: u64 = 0x2_0000;
+/// From here to [`KERNEL`], memory is not the guest's to use.
+pub(crate) const RESERVED: u64 = 0x9_fc00;
+pub(crate) const GENERATION_ID: u64 = 0xd_f000;
+pub(crate) const ACPI_TABLES: u64 = 0xe_0000;
+pub(crate) const RESET_VECTOR: u64 = 0xf_fff0;
+pub(crate) const KERNEL: u64 = 0x10_0000;
+/// Devices lie from here to [`HIGH_MEMORY`], where the rest of the memory follows.
+pub(crate) const DEVICES: u64 = 0xc000_0000;
+pub(crate) const IO_APIC: u32 = 0xfec0_0000;
+pub(crate) const LOCAL_APIC: u32 = 0xfee0_0000;
+/// Three pages that KVM needs on Intel's processors.
+pub(crate) const TASK_STATE: usize = 0xfffb_d000;
+pub(crate) const HIGH_MEMORY: u64 = 1 << 32;
+
+pub(crate) const KEYBOARD_PORT: u16 = 0x64;
+pub(crate) const SERIAL_PORT: u16 = 0x3f8;
+pub(crate) const SLEEP_CONTROL_PORT: u16 = 0x600;
+pub(crate) const SLEEP_STATUS_PORT: u16 = 0x601;
+pub(crate) const RESET_PORT: u16 = 0x602;
+pub(crate) const PCI_ADDRESS_PORT: u16 = 0xcf8;
+pub(crate) const PCI_DATA_PORT: u16 = 0xcfc;
+/// The sleep type that turns the machine off.
+pub(crate) const POWER_OFF: u8 = 5;
+
+pub(crate) const SERIAL_LINE: u32 = 4;
+pub(crate) const POWER_BUTTON_LINE: u32 = 5;
+pub(crate) const GENERATION_LINE: u32 = 6;
+
+/// Each network card has a bus of its own, from this one on. So Linux calls the first one `enp5s0`, as images expect.
+pub(crate) const FIRST_INTERFACE_BUS: u8 = 5;
+/// Bytes of addresses that each bus has, and each device on it.
+pub(crate) const BUS_WINDOW: u32 = 1 << 20;
+pub(crate) const DEVICE_WINDOW: u32 = 0x4000;
+
+/// A place on a PCI bus.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Slot {
+    pub(crate) bus: u8,
+    pub(crate) device: u8,
+}
+
+impl Slot {
+    /// The first address of its registers, which a guest cannot move.
+    pub(crate) fn address(self) -> u32 {
+        DEVICES as u32 + u32::from(self.bus) * BUS_WINDOW + u32::from(self.device) * DEVICE_WINDOW
+    }
+}

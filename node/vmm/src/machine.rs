@@ -1,0 +1,158 @@
+//! A machine: its memory, processors and devices, put together.
+
+mod life;
+mod transfer;
+
+use std::fs::Permissions;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::boot::Loader;
+use crate::device::balloon::{Balloon, BalloonSize};
+use crate::device::block::{Block, Disk};
+use crate::device::console::{AgentPorts, Console};
+use crate::device::net::{Net, Tap};
+use crate::device::rng::Rng;
+use crate::device::serial::Serial;
+use crate::device::share::Share;
+use crate::device::vsock::Vsock;
+use crate::device::{Bus, Device, Event, Function, lock};
+use crate::jail;
+use crate::kvm::Vm;
+use crate::layout::{FIRST_INTERFACE_BUS, POWER_BUTTON_LINE, Slot};
+use crate::memory::{self, Memory};
+use crate::protocol::{
+    Config, Limits, MAX_DISKS, MAX_INTERFACES, MAX_PROCESSORS, Stage, Status, VSOCK_FOLDER, VSOCK_SOCKET,
+};
+use life::Life;
+
+pub(crate) struct Machine {
+    memory: &'static Memory,
+    vm: Vm,
+    bus: Arc<Bus>,
+    loader: Loader,
+    generation: [u8; 16],
+    disks: Vec<Arc<Disk>>,
+    taps: Vec<Arc<Tap>>,
+    balloon: Arc<BalloonSize>,
+    agent: Arc<AgentPorts>,
+    events: Sender<Event>,
+    /// Held for each change of the stage, however long that takes.
+    life: Mutex<Life>,
+    /// The stage, and why it has paused by itself. Held only to read or write that.
+    stage: Mutex<(Stage, Option<String>)>,
+    watchers: Mutex<Vec<UnixStream>>,
+}
+
+fn listen(path: &Path) -> Result<UnixListener> {
+    let _ = std::fs::remove_file(path);
+    let listener = UnixListener::bind(path).with_context(|| format!("listen at {}", path.display()))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+impl Machine {
+    /// Opens all that the machine needs of the host. Returns what has to be passed to [`Self::supervise`].
+    pub(crate) fn new(config: &Config) -> Result<(Arc<Self>, Receiver<Event>)> {
+        ensure!((1..=MAX_PROCESSORS).contains(&config.processors), "a microVM has 1 to {MAX_PROCESSORS} processors");
+        ensure!(config.disks.len() <= MAX_DISKS, "a microVM has at most {MAX_DISKS} disks");
+        ensure!(config.interfaces.len() <= MAX_INTERFACES, "a microVM has at most {MAX_INTERFACES} interfaces");
+        ensure!(config.user != 0, "the user must not be root");
+        let memory = memory::reserve(config.memory)?;
+        let vm = Vm::new(memory, config.processors)?;
+        let disks: Vec<_> = config.disks.iter().map(|disk| Disk::open(disk).map(Arc::new)).collect::<Result<_>>()?;
+        let taps: Vec<_> = config.interfaces.iter().map(|tap| Tap::open(tap).map(Arc::new)).collect::<Result<_>>()?;
+        let sockets = config.folder.join(VSOCK_FOLDER);
+        std::fs::create_dir_all(&sockets)?;
+        std::fs::set_permissions(&sockets, Permissions::from_mode(0o700))?;
+        chown(&sockets, Some(config.user), Some(config.user))?;
+        let (balloon, agent) = (Arc::<BalloonSize>::default(), Arc::<AgentPorts>::default());
+
+        // Saved machines depend on this order.
+        let mut devices: Vec<Box<dyn Device>> = vec![
+            Box::new(Rng),
+            Box::new(Balloon::new(Arc::clone(&balloon))),
+            Box::new(Vsock::new(listen(&sockets.join(VSOCK_SOCKET))?, jail::SOCKETS.into())),
+            Box::new(Console::new(Arc::clone(&agent))),
+            Box::new(Share::new(jail::SHARE.into())),
+        ];
+        devices.extend(disks.iter().map(|disk| Box::new(Block::new(Arc::clone(disk))) as Box<dyn Device>));
+        let on_first_bus = (1..).map(|device| Slot { bus: 0, device }).zip(devices);
+        let cards = taps.iter().map(|tap| Box::new(Net::new(Arc::clone(tap))) as Box<dyn Device>);
+        let on_own_buses = (FIRST_INTERFACE_BUS..).map(|bus| Slot { bus, device: 0 }).zip(cards);
+        let plug = |(slot, device)| {
+            let function = Function::new(slot, device, memory, vm.interrupts())?;
+            vm.forward(function.notify_address(), function.notified())?;
+            Ok(Arc::new(function))
+        };
+        let functions = on_first_bus.chain(on_own_buses).map(plug).collect::<Result<_>>()?;
+        let serial = Serial::new(&config.folder, listen(&config.folder.join("console.sock"))?, vm.interrupts())?;
+
+        let (events, received) = channel();
+        let machine = Machine {
+            memory,
+            vm,
+            bus: Arc::new(Bus::new(serial, functions)),
+            loader: Loader::new(config, disks.first().map(|disk| disk.file()))?,
+            generation: config.generation,
+            disks,
+            taps,
+            balloon,
+            agent,
+            events,
+            life: Mutex::default(),
+            stage: Mutex::default(),
+            watchers: Mutex::default(),
+        };
+        Ok((Arc::new(machine), received))
+    }
+
+    pub(crate) fn spawn_threads(&self) -> Result<()> {
+        self.bus.spawn_threads(&self.events)?;
+        self.vm.vcpus.spawn_threads(&self.bus, &self.events)
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        let (stage, problem) = lock(&self.stage).clone();
+        let disks = self.disks.iter().map(|disk| (disk.name().to_owned(), disk.counters())).collect();
+        Status { stage, problem, memory: memory::size(self.memory).saturating_sub(self.balloon.actual()), disks }
+    }
+
+    pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {
+        let found = self.disks.iter().find(|disk| disk.name() == name);
+        found.map(|disk| &**disk).with_context(|| format!("the machine has no disk {name}"))
+    }
+
+    pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {
+        if self.disk(name)?.update(limits)? {
+            self.tell_of_change();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_balloon(&self, memory: u64) {
+        if self.balloon.ask_for(memory::size(self.memory).saturating_sub(memory)) {
+            self.tell_of_change();
+        }
+    }
+
+    /// Has the guest's drivers read the configuration of their devices again.
+    fn tell_of_change(&self) {
+        // Not while the state is being saved.
+        let _life = lock(&self.life);
+        self.bus.tell_of_change();
+    }
+
+    pub(crate) fn press_power_button(&self) {
+        self.vm.interrupts().pulse(POWER_BUTTON_LINE);
+    }
+
+    pub(crate) fn announce(&self) {
+        self.taps.iter().for_each(|tap| tap.announce());
+    }
+}

@@ -1,0 +1,89 @@
+//! The memory of the guest. Outside of the guest it is counted in offsets, which leave out the addresses of devices.
+
+pub(crate) mod file;
+pub(crate) mod stream;
+
+use anyhow::{Context, Result, ensure};
+use vm_memory::bitmap::AtomicBitmap;
+use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRegion};
+
+use crate::layout::{DEVICES, HIGH_MEMORY, PAGE};
+
+/// It remembers the pages that devices write to, which KVM does not see.
+pub(crate) type Memory = GuestMemoryMmap<AtomicBitmap>;
+
+/// The pages of one word of a bitmap, in bytes.
+const CHUNK: usize = 64 * PAGE as usize;
+/// The largest saved state of processors and devices, in bytes.
+const MAX_STATE: u64 = 16 << 20;
+
+/// Reserves addresses for the memory, for as long as the process lives. The host provides pages as they are used.
+pub(crate) fn reserve(size: u64) -> Result<&'static Memory> {
+    ensure!(size >= 2 << 20 && size.is_multiple_of(1 << 20), "memory: must be whole MiB, and at least two");
+    let mut ranges = vec![(GuestAddress(0), size.min(DEVICES) as usize)];
+    if size > DEVICES {
+        ranges.push((GuestAddress(HIGH_MEMORY), (size - DEVICES) as usize));
+    }
+    Ok(Box::leak(Box::new(Memory::from_ranges(&ranges).context("reserve the memory")?)))
+}
+
+/// In bytes.
+pub(crate) fn size(memory: &Memory) -> u64 {
+    memory.iter().map(GuestMemoryRegion::len).sum()
+}
+
+fn address(offset: u64) -> GuestAddress {
+    GuestAddress(if offset < DEVICES { offset } else { offset.saturating_add(HIGH_MEMORY - DEVICES) })
+}
+
+/// Some pages, as a bitmap.
+#[derive(Debug, Default)]
+pub(crate) struct Pages(pub(crate) Vec<u64>);
+
+impl Pages {
+    /// Those that devices have written to since the last call.
+    pub(crate) fn written_by_devices(memory: &Memory) -> Self {
+        Pages(memory.iter().flat_map(|region| region.get_mmap().bitmap().get_and_reset()).collect())
+    }
+
+    pub(crate) fn add(&mut self, more: &Pages) {
+        self.0.resize(self.0.len().max(more.0.len()), 0);
+        self.0.iter_mut().zip(&more.0).for_each(|(word, more)| *word |= more);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.iter().map(|word| u64::from(word.count_ones()) * PAGE).sum()
+    }
+}
+
+/// Passes runs of these `pages` to `take`, with their offsets; without any, of all that are not zero. Returns how many bytes that
+/// were.
+fn copy_out(memory: &Memory, pages: Option<&Pages>, mut take: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<u64> {
+    const SIZE: usize = PAGE as usize;
+    let (mut chunk, mut total) = (vec![0; CHUNK], 0);
+    for (index, offset) in (0..size(memory)).step_by(CHUNK).enumerate() {
+        let mut wanted = pages.map_or(u64::MAX, |pages| pages.0.get(index).copied().unwrap_or(0));
+        if wanted == 0 {
+            continue;
+        }
+        for (number, page) in chunk.chunks_mut(SIZE).enumerate() {
+            if wanted & 1 << number != 0 {
+                memory.read_slice(page, address(offset + (number * SIZE) as u64))?;
+                if pages.is_none() && *page == [0; SIZE] {
+                    wanted &= !(1 << number);
+                }
+            }
+        }
+        total += u64::from(wanted.count_ones()) * PAGE;
+        while wanted != 0 {
+            let first = wanted.trailing_zeros() as usize;
+            let end = first + (wanted >> first).trailing_ones() as usize;
+            take(offset + (first * SIZE) as u64, &chunk[first * SIZE..end * SIZE])?;
+            wanted &= u64::MAX.checked_shl(end as u32).unwrap_or(0);
+        }
+    }
+    Ok(total)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,70 @@
+//! A saved machine: a sparse file with its memory, followed by the state of its processors and devices.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
+
+use super::{MAX_STATE, Memory, address, copy_out, size};
+use crate::layout::DEVICES;
+use crate::sys;
+
+/// The most mappings that a file is split into, and the smallest one in bytes.
+const MAPPINGS: u64 = 4096;
+const SMALLEST: u64 = 2 << 20;
+
+/// The memory takes more room than was allowed.
+#[derive(Debug)]
+pub(crate) struct TooLarge(u64);
+
+impl std::fmt::Display for TooLarge {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "it takes more than {} MiB", self.0 >> 20)
+    }
+}
+
+impl std::error::Error for TooLarge {}
+
+/// Writes an empty file, which may take `limit` bytes, and waits until it is on its disk.
+pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u64>) -> Result<()> {
+    let mut taken = state.len() as u64;
+    copy_out(memory, None, |offset, bytes| {
+        taken += bytes.len() as u64;
+        match limit.filter(|limit| taken > *limit) {
+            Some(limit) => Err(TooLarge(limit).into()),
+            None => Ok(file.write_all_at(bytes, offset)?),
+        }
+    })?;
+    file.write_all_at(state, size(memory))?;
+    Ok(file.sync_data()?)
+}
+
+/// Makes a file the content of memory that is still zero. Returns the state.
+pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
+    let size = size(memory);
+    let length = file.seek(SeekFrom::End(0))?.saturating_sub(size);
+    ensure!((1..=MAX_STATE).contains(&length), "the file is not that of a machine with {} MiB", size >> 20);
+    let mut state = vec![0; length as usize];
+    file.read_exact_at(&mut state, size)?;
+    // Holes are left out: the host would keep a page of zeros in its cache for each one that the guest writes to.
+    let (granule, mut from) = ((size / MAPPINGS).next_power_of_two().max(SMALLEST), 0);
+    while from < size {
+        let data = match lseek(file, from.cast_signed(), Whence::SeekData) {
+            Err(Errno::ENXIO) => break,
+            found => found?.cast_unsigned(),
+        };
+        if data >= size {
+            break;
+        }
+        let hole = lseek(file, data.cast_signed(), Whence::SeekHole)?.cast_unsigned();
+        let start = (data / granule * granule).max(from);
+        from = hole.next_multiple_of(granule).min(if start < DEVICES { size.min(DEVICES) } else { size });
+        sys::map_file(memory, (address(start).0, (from - start) as usize), file.as_fd(), start)
+            .context("map the memory")?;
+    }
+    Ok(state)
+}

@@ -1,0 +1,58 @@
+//! A machine on its way to another monitor.
+//!
+//! ```text
+//!   offset (8 bytes) | length (4) | pages      again and again; a page may come more than once
+//!   all ones         | length     | state      ends it. Numbers are little-endian
+//!   <-- one byte                               the other monitor has accepted the state
+//! ```
+
+use std::io::{BufReader, BufWriter, Read, Write};
+
+use anyhow::{Context, Result, ensure};
+use vm_memory::Bytes;
+
+use super::{CHUNK, MAX_STATE, Memory, Pages, address, copy_out};
+
+const STATE: u64 = u64::MAX;
+
+fn frame(to: &mut impl Write, offset: u64, bytes: &[u8]) -> Result<()> {
+    to.write_all(&offset.to_le_bytes())?;
+    to.write_all(&u32::try_from(bytes.len())?.to_le_bytes())?;
+    Ok(to.write_all(bytes)?)
+}
+
+/// Sends these `pages`; without any, all that are not zero. Returns how many bytes that were.
+pub(crate) fn send(memory: &Memory, pages: Option<&Pages>, to: impl Write) -> Result<u64> {
+    let mut to = BufWriter::with_capacity(CHUNK, to);
+    let sent = copy_out(memory, pages, |offset, bytes| frame(&mut to, offset, bytes))?;
+    to.flush()?;
+    Ok(sent)
+}
+
+/// Sends the state, and waits until it was accepted.
+pub(crate) fn finish(state: &[u8], mut to: impl Read + Write) -> Result<()> {
+    frame(&mut to, STATE, state)?;
+    to.read_exact(&mut [0]).context("the other monitor has not accepted the machine")
+}
+
+/// Fills memory that is still zero, and passes the state to `accept`.
+pub(crate) fn receive(
+    memory: &Memory,
+    from: impl Read + Write,
+    accept: impl FnOnce(&[u8]) -> Result<()>,
+) -> Result<()> {
+    let (mut from, mut bytes) = (BufReader::with_capacity(CHUNK, from), Vec::new());
+    loop {
+        let (mut offset, mut length) = ([0; 8], [0; 4]);
+        from.read_exact(&mut offset).and_then(|()| from.read_exact(&mut length)).context("the connection has ended")?;
+        let (offset, length) = (u64::from_le_bytes(offset), u32::from_le_bytes(length));
+        ensure!(u64::from(length) <= MAX_STATE, "a frame of {length} bytes is too long");
+        bytes.resize(length as usize, 0);
+        from.read_exact(&mut bytes).context("the connection has ended")?;
+        if offset == STATE {
+            accept(&bytes)?;
+            return Ok(from.into_inner().write_all(&[1])?);
+        }
+        memory.write_slice(&bytes, address(offset)).context("pages lie outside of the memory")?;
+    }
+}

@@ -1,0 +1,68 @@
+//! The command line.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+
+use crate::machine::Machine;
+use crate::protocol::{Config, Host};
+use crate::{control, jail, kvm, sys};
+
+const USAGE: &str = "\
+Usage: basalt-vmm probe
+  or:  basalt-vmm run CONFIG PID-FILE
+
+Runs one microVM on KVM. basaltd starts it for virtual machines with vm.engine=micro.
+
+Commands:
+  probe      print what this host offers microVMs (JSON), or why it cannot run any
+  run        make the machine that the file CONFIG describes (JSON), and take requests on descriptor 3, a listening Unix socket
+
+Options:
+  --help     print this text
+  --version  print the version";
+
+/// Does what the arguments of the process say.
+pub fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    let printed = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["probe"] => probe(),
+        ["run", config, pid_file] => run(Path::new(config), Path::new(pid_file)).map(|()| String::new()),
+        ["--help" | "-h"] => Ok(format!("{USAGE}\n")),
+        ["--version" | "-V"] => Ok(format!("basalt-vmm {}\n", env!("CARGO_PKG_VERSION"))),
+        _ => {
+            eprintln!("{USAGE}");
+            return ExitCode::from(2);
+        }
+    };
+    match printed {
+        Ok(text) => print!("{text}"),
+        Err(error) => sys::fail(format_args!("{error:#}")),
+    }
+    ExitCode::SUCCESS
+}
+
+fn probe() -> Result<String> {
+    let processor = kvm::cpuid::describe(&kvm::cpuid::of_host(&kvm::open()?)?);
+    Ok(serde_json::to_string(&Host { version: env!("CARGO_PKG_VERSION").to_owned(), processor })? + "\n")
+}
+
+/// Returns when the guest has turned itself off.
+fn run(config: &Path, pid_file: &Path) -> Result<()> {
+    // First: nothing else must get that number.
+    let listener = sys::inherited_listener().context("descriptor 3 must be a listening Unix socket")?;
+    sys::tune_allocator();
+    // Other threads would wait for the one that has gone.
+    std::panic::set_hook(Box::new(|panic| sys::fail(panic)));
+    std::fs::write(pid_file, std::process::id().to_string())
+        .with_context(|| format!("write {}", pid_file.display()))?;
+    let read = std::fs::read(config).map_err(anyhow::Error::from).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    let config: Config = read.with_context(|| format!("read {}", config.display()))?;
+    let (machine, events) = Machine::new(&config)?;
+    jail::enter(&config).context("enter the jail")?;
+    machine.spawn_threads()?;
+    control::spawn_threads(&machine, listener)?;
+    jail::restrict(jail::Role::Control)?;
+    machine.supervise(&events)
+}

@@ -1,0 +1,243 @@
+//! What `basalt-vmm` is told, and what it answers.
+//!
+//! A client connects, sends one [`Request`] as a line of JSON, and reads one line with a `Result<T, Failure>`. A file that goes
+//! with a request is sent with its first byte (`SCM_RIGHTS`, see unix(7)). A monitor outlives upgrades of its client, so requests
+//! and fields are only ever added.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// The most of each that a machine can have.
+pub const MAX_PROCESSORS: u32 = 128;
+pub const MAX_DISKS: usize = 26;
+pub const MAX_INTERFACES: usize = 16;
+/// The longest request or answer in bytes.
+pub const MAX_LINE: usize = 1 << 20;
+/// The folder with the sockets of vsock(7), in [`Config::folder`], and the socket there that leads into the guest. A client sends
+/// `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to `guest_<port>`.
+pub const VSOCK_FOLDER: &str = "vsock";
+pub const VSOCK_SOCKET: &str = "guest";
+
+/// A machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// Gets `console.sock`, `console.log`, `console.old` and the [`VSOCK_FOLDER`].
+    pub folder: PathBuf,
+    /// The user and group that it runs as.
+    pub user: u32,
+    pub processors: u32,
+    /// Bytes, in whole MiB.
+    pub memory: u64,
+    /// The VM generation ID. A guest whose memory was saved with another one is told so.
+    pub generation: [u8; 16],
+    /// `None`: the one that the boot loader on the first disk would start.
+    pub kernel: Option<PathBuf>,
+    pub initrd: Option<PathBuf>,
+    /// More arguments for the kernel.
+    pub arguments: String,
+    pub disks: Vec<Disk>,
+    pub interfaces: Vec<Interface>,
+    /// The folder that the guest can read over 9P as `config`.
+    pub share: PathBuf,
+}
+
+/// A raw file or a block device.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disk {
+    pub name: String,
+    /// At most 20 characters.
+    pub serial: String,
+    pub path: PathBuf,
+    pub readonly: bool,
+    /// Whether other machines may write to it, too.
+    pub shared: bool,
+    pub limits: Limits,
+}
+
+/// What a guest may use of a disk each second: for reading, then for writing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Limits {
+    pub bytes: [Option<u64>; 2],
+    pub requests: [Option<u64>; 2],
+}
+
+/// A network card.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interface {
+    /// Name of the tap, which the monitor makes, and which ends with it.
+    pub tap: String,
+    pub mac: [u8; 6],
+    pub mtu: Option<u16>,
+    /// Whether the guest may leave checksums and the cutting of segments to the host.
+    pub offloads: bool,
+}
+
+/// What a monitor is asked. The answer is `()`, unless said otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Answers a [`Status`], and never waits.
+    Status,
+    /// Answers the [`Processor`] that the guest sees.
+    Processor,
+    /// Has no answer: the connection gets a line for each [`Notice`].
+    Watch,
+    /// Loads the kernel into an empty machine.
+    Boot,
+    /// Gives an empty machine what was saved in the file, which it maps: the file must not change any more.
+    Restore,
+    /// Gives an empty machine what another monitor sends to the socket.
+    Receive,
+    /// Lets the guest run. That ends a move.
+    Resume,
+    /// Pauses the guest, and flushes its disks.
+    Pause,
+    PressPowerButton,
+    /// Tells the switches of its networks where the guest is.
+    Announce,
+    /// Asks the guest to use this many bytes of its memory.
+    Balloon {
+        memory: u64,
+    },
+    /// Gives a disk these limits, and tells the guest if it has grown.
+    UpdateDisk {
+        name: String,
+        limits: Limits,
+    },
+    /// Pauses the guest, and saves it in the empty file, which may take `limit` bytes on its disk.
+    Save {
+        limit: Option<u64>,
+    },
+    /// Remembers from now on what changes on a disk.
+    Track {
+        name: String,
+    },
+    /// Answers some of the changed ranges of a disk from this byte on, as offsets and lengths, and forgets them.
+    TakeChanges {
+        name: String,
+        from: u64,
+    },
+    /// Sends memory to the socket while the guest runs: `all`, or what has changed. Answers a [`Round`].
+    SendMemory {
+        all: bool,
+    },
+    /// Pauses a guest whose memory is being sent.
+    PauseToSend,
+    /// Sends the rest of that guest to the socket, and waits until it has arrived.
+    SendRest,
+    /// Forgets about changes, and lets the guest run on.
+    Stay,
+}
+
+/// Why a request has failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub why: String,
+    pub cause: Cause,
+}
+
+/// Causes that a client can do something about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// A disk of the host is full.
+    Full,
+    /// The limit of a request is too low.
+    Limit,
+    #[serde(other)]
+    Other,
+}
+
+/// How far a machine is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Stage {
+    /// It has no guest yet.
+    #[default]
+    Empty,
+    /// Its kernel is loaded, and has never run.
+    Loaded,
+    Running,
+    Paused,
+}
+
+/// The state of a machine.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Status {
+    pub stage: Stage,
+    /// Why it has paused by itself.
+    pub problem: Option<String>,
+    /// Bytes of memory that the guest has not given back by its balloon.
+    pub memory: u64,
+    pub disks: BTreeMap<String, Counters>,
+}
+
+/// Traffic of a disk: for reading, then for writing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Counters {
+    pub bytes: [u64; 2],
+    pub requests: [u64; 2],
+}
+
+/// What has happened without a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Notice {
+    Paused,
+    /// `agent_began`: its agent had written to its port before.
+    Rebooted {
+        agent_began: bool,
+    },
+}
+
+/// One pass over the memory of a running guest, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Round {
+    pub sent: u64,
+    /// What has changed meanwhile.
+    pub left: u64,
+}
+
+/// What `basalt-vmm probe` prints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    pub version: String,
+    /// What a guest gets that boots there.
+    pub processor: Processor,
+}
+
+/// What a guest has learned of its processor, and relies on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Processor {
+    pub vendor: String,
+    /// Registers of CPUID with a bit for each feature, by names such as `7.0:ebx`.
+    pub features: BTreeMap<String, u32>,
+}
+
+impl Processor {
+    /// Says why a guest with this processor cannot go on where guests get that of the `host`.
+    pub fn lacking(&self, host: &Processor) -> Option<String> {
+        if self.vendor != host.vendor {
+            return Some(format!(
+                "its processor is from {:?}, and that of the guest from {:?}",
+                host.vendor, self.vendor
+            ));
+        }
+        self.features.iter().find_map(|(name, bits)| {
+            let missing = bits & !host.features.get(name).copied().unwrap_or(0);
+            (missing != 0)
+                .then(|| format!("its processor lacks features that the guest has (CPUID {name}, {missing:#x})"))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_goes_on_where_it_loses_no_feature() {
+        let of = |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("7.0:ebx".into(), bits)].into() };
+        assert_eq!(of("a", 0b01).lacking(&of("a", 0b11)), None);
+        assert!(of("a", 0b11).lacking(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
+        assert!(of("a", 0).lacking(&of("b", 0)).unwrap().contains("is from \"b\""));
+    }
+}

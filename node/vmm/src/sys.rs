@@ -1,0 +1,160 @@
+//! Calls into the kernel and the C library that have no safe wrapper.
+
+use std::ffi::{c_int, c_void};
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixListener;
+use std::time::Duration;
+
+use kvm_bindings::{KVM_MEM_LOG_DIRTY_PAGES, kvm_userspace_memory_region, kvm_xsave};
+use kvm_ioctls::{VcpuFd, VmFd};
+use nix::libc;
+use vm_memory::bitmap::AtomicBitmap;
+use vm_memory::{GuestAddress, GuestMemoryBackend, GuestMemoryMmap, GuestMemoryRegion};
+
+type Memory = GuestMemoryMmap<AtomicBitmap>;
+
+fn checked(result: c_int) -> io::Result<c_int> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+/// Ends the process, and with it the guest.
+pub(crate) fn fail(why: impl Display) -> ! {
+    let _ = io::stderr().write_all(format!("{why}\n").as_bytes());
+    // SAFETY: it only ends the process. Handlers of `exit` would run under the seccomp filter of any thread.
+    unsafe { libc::_exit(1) }
+}
+
+/// Takes descriptor 3. Call this once, before anything is opened.
+pub(crate) fn inherited_listener() -> io::Result<UnixListener> {
+    // SAFETY: it only asks whether the descriptor is open.
+    checked(unsafe { libc::fcntl(3, libc::F_GETFD) })?;
+    // SAFETY: it is open, and as nothing was opened yet, it was inherited and has no other owner.
+    let listener = unsafe { UnixListener::from_raw_fd(3) };
+    listener.local_addr().map(|_| listener)
+}
+
+/// Keeps glibc to one heap that gives large blocks back at once. To make more heaps it opens files, which seccomp forbids.
+pub(crate) fn tune_allocator() {
+    #[cfg(target_env = "gnu")]
+    for (setting, value) in [(libc::M_ARENA_MAX, 1), (libc::M_MMAP_THRESHOLD, 128 << 10)] {
+        // SAFETY: both settings take any number.
+        unsafe { libc::mallopt(setting, value) };
+    }
+}
+
+/// Handles `SIGSYS`: names the system call that seccomp has refused, and ends the process.
+pub(crate) extern "C" fn refused(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+    // SAFETY: the kernel passes a whole siginfo_t, in which `si_syscall` follows three ints, padding and a pointer.
+    let number = unsafe { info.cast::<c_int>().add(6).read() };
+    // A handler must not allocate.
+    let mut line = io::Cursor::new([0; 80]);
+    let _ = writeln!(line, "the monitor made system call {number}, which its thread may not make");
+    // SAFETY: the cursor has written that many bytes of its array.
+    unsafe { libc::write(2, line.get_ref().as_ptr().cast(), line.position() as usize) };
+    // SAFETY: it only ends the process.
+    unsafe { libc::_exit(1) }
+}
+
+/// Empties the bounding set: no program could give this process a capability again.
+pub(crate) fn drop_bounding_set() -> io::Result<()> {
+    for capability in 0..64 {
+        // SAFETY: this option takes only numbers.
+        match checked(unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability as libc::c_ulong, 0, 0, 0) }) {
+            // That was the last one that this kernel has.
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
+            dropped => dropped?,
+        };
+    }
+    Ok(())
+}
+
+/// Makes a tap whose frames begin with a virtio header of this size. It ends with the file.
+pub(crate) fn open_tap(name: &str, header: c_int) -> io::Result<File> {
+    if name.is_empty() || name.len() >= libc::IFNAMSIZ {
+        return Err(io::Error::other("not the name of an interface"));
+    }
+    let tap = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
+    let mut request = [0u8; size_of::<libc::ifreq>()];
+    request[..name.len()].copy_from_slice(name.as_bytes());
+    let flags = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as u16;
+    request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
+    // SAFETY: the kernel reads and writes an ifreq, which has the size of the array.
+    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) })?;
+    // SAFETY: the kernel reads an int.
+    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const header) })?;
+    Ok(tap)
+}
+
+/// Tells a tap what its reader accepts (`TUN_F_*`).
+pub(crate) fn set_offloads(tap: &File, offloads: u32) -> io::Result<()> {
+    // SAFETY: this request takes a number.
+    checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads)) }).map(drop)
+}
+
+/// Waits for events (`POLL*`) of descriptors, and returns whether there are any. One that was closed counts, too.
+pub(crate) fn poll(wanted: &[(RawFd, i16)], timeout: Option<Duration>) -> bool {
+    let mut all: Vec<libc::pollfd> =
+        wanted.iter().map(|&(fd, events)| libc::pollfd { fd, events, revents: 0 }).collect();
+    let millis = timeout.map_or(-1, |limit| c_int::try_from(limit.as_micros().div_ceil(1000)).unwrap_or(c_int::MAX));
+    // SAFETY: the kernel reads and writes that many entries.
+    unsafe { libc::poll(all.as_mut_ptr(), all.len() as libc::nfds_t, millis) > 0 }
+}
+
+/// Fills the start of a buffer with random bytes. Returns how many.
+pub(crate) fn random(buffer: &mut [u8]) -> usize {
+    // SAFETY: the kernel writes at most that many bytes.
+    usize::try_from(unsafe { libc::getrandom(buffer.as_mut_ptr().cast(), buffer.len(), 0) }).unwrap_or(0)
+}
+
+/// Gives KVM the memory of a guest, one slot for each region, or changes whether it `logs` the pages that are written.
+pub(crate) fn set_memory(vm: &VmFd, memory: &'static Memory, logs: bool) -> io::Result<()> {
+    for (slot, region) in (0..).zip(memory.iter()) {
+        let region = kvm_userspace_memory_region {
+            slot,
+            flags: if logs { KVM_MEM_LOG_DIRTY_PAGES } else { 0 },
+            guest_phys_addr: region.start_addr().0,
+            memory_size: region.len(),
+            userspace_addr: region.as_ptr() as u64,
+        };
+        // SAFETY: the region is mapped for as long as the process lives, and is only ever accessed as volatile memory.
+        unsafe { vm.set_user_memory_region(region) }?;
+    }
+    Ok(())
+}
+
+/// Where this process has a range of the guest's memory, which must lie in one region.
+fn host_address(memory: &Memory, address: u64, length: usize) -> io::Result<*mut c_void> {
+    let slice = memory.get_slice(GuestAddress(address), length).map_err(io::Error::other)?;
+    Ok(slice.ptr_guard_mut().as_ptr().cast())
+}
+
+/// Replaces whole pages of the guest's memory by a private mapping of a file, which is read as they are used.
+pub(crate) fn map_file(
+    memory: &Memory,
+    (address, length): (u64, usize),
+    file: BorrowedFd<'_>,
+    offset: u64,
+) -> io::Result<()> {
+    let at = host_address(memory, address, length)?;
+    let (access, flags) =
+        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE);
+    // SAFETY: the range belongs to the guest, so nothing refers to its content, and it stays readable and writable.
+    let mapped = unsafe { libc::mmap(at, length, access, flags, file.as_raw_fd(), offset.cast_signed()) };
+    if mapped == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Gives whole pages of the guest's memory back to the host. They lose their content.
+pub(crate) fn discard(memory: &Memory, address: u64, length: usize) -> io::Result<()> {
+    let at = host_address(memory, address, length)?;
+    // SAFETY: the range belongs to the guest, so nothing refers to its content. Regions end with whole pages.
+    checked(unsafe { libc::madvise(at, length, libc::MADV_DONTNEED) }).map(drop)
+}
+
+pub(crate) fn set_xsave(vcpu: &VcpuFd, state: &kvm_xsave) -> io::Result<()> {
+    // SAFETY: KVM reads more than this structure only in processes that have asked for larger states with arch_prctl(2).
+    Ok(unsafe { vcpu.set_xsave(state) }?)
+}
