@@ -20,7 +20,7 @@ export HOST_SEED ?= 1
 # Half the usual number of cases. `make random` has all of them.
 export PROPTEST_CASES ?= 128
 
-.PHONY: help demo demo-down deb test check unit suites random deep compat bench sim
+.PHONY: help demo demo-down deb test check unit suites random deep fuzz compat bench sim
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
@@ -36,7 +36,7 @@ endif
 	tests/packages.sh ovn || true
 	tests/packages.sh vm || true
 ifeq ($(INSTALLED),)
-	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-image --bin demo
+	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-vmm --bin basalt-image --bin demo
 else
 	$(CARGO) build --release -p basalt-tests --no-default-features --bin demo
 endif
@@ -47,7 +47,7 @@ demo-down: ## takes the demo away, with every trace
 
 deb: ## the Debian packages basalt and basaltd, in target/deb, which apt can use as a repository
 	tests/packages.sh build deb
-	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-image
+	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-vmm --bin basalt-image
 	CARGO=$(CARGO) node/debian/build.sh $(TARGET)/release $(TARGET)/deb
 
 test: check unit suites ## all tests, the cheap ones first
@@ -83,6 +83,10 @@ deep: ## tests that take several hours or need another kernel, in an emulated ma
 	$(CARGO) build --release $(ALL) --bins
 	BASALT_BIN_DIR=$(TARGET)/release $(CARGO) test $(ALL) --no-fail-fast --test deep --test deploy --test travel -- --ignored --nocapture --test-threads=$(or $(JOBS),4)
 
+fuzz: ## any input against the devices of microVMs, for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
+	@# Without a sanitizer, the stable compiler will do.
+	cd node/vmm && $(CARGO) fuzz run --sanitizer none devices -- -max_total_time=$(or $(SECONDS),600) -timeout=10
+
 compat: ## writes the table of clients in api/docs/clients.md by what the suites found
 	@$(CARGO) build -q $(ALL) --bins
 	@$(TARGET)/debug/compat write
@@ -94,5 +98,5 @@ bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs
 	tests/packages.sh run build ovn bench
 	@# Where these cannot be had, virtual machines are skipped.
 	tests/packages.sh vm || true
-	$(CARGO) build --release $(ALL) --bin basaltd --bin basalt --bin bench
+	$(CARGO) build --release $(ALL) --bin basaltd --bin basalt --bin basalt-vmm --bin bench
 	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY)

@@ -16,6 +16,7 @@ pub mod listen;
 pub mod live;
 pub mod machines;
 pub mod members;
+pub mod micro;
 pub mod moves;
 pub mod northbound;
 pub mod ovsdb;

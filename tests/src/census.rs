@@ -43,7 +43,7 @@ pub struct Census {
 /// # Errors
 /// If the node's links cannot be listed.
 pub fn of(node: &Node) -> Result<Census> {
-    let runtimes = ["lxc", "qemu"].iter().flat_map(|engine| ids_in(&node.dir.join(engine))).collect();
+    let runtimes = ["lxc", "qemu", "micro"].iter().flat_map(|engine| ids_in(&node.dir.join(engine))).collect();
     let mut census = Census { runtimes, ..Census::default() };
     for pool in folders(&node.dir.join("storage-pools")) {
         census.volumes.extend(ids_in(&Path::new(&pool).join("instances")));

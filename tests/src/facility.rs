@@ -64,6 +64,11 @@ pub fn moving_machines() -> Missing {
     machines().or_else(|| std::path::Path::new(vsock).exists().then(twice))
 }
 
+/// MicroVMs with guests of a few instructions.
+pub fn microvms() -> Missing {
+    testbed().or_else(|| (!std::path::Path::new("/dev/kvm").exists()).then(|| "there is no /dev/kvm".into()))
+}
+
 /// A machine that is emulated, and the tools that make it.
 pub fn emulation() -> Missing {
     let root = if host::is_root() { None } else { Some("the machine's disk can only be made by root".into()) };

@@ -12,6 +12,7 @@
 //!        |                                                    imageserver, s3 (servers that the nodes ask)
 //!        |                                                    travel (steps of moves and failovers)
 //!        |                                                    machines (what hosts show of virtual machines)
+//!        |                                                    monitor (microVMs without an agent)
 //!        |
 //!        v
 //!    host, wait (programs of the host; conditions with deadlines)        vm (a machine with another kernel)
@@ -40,6 +41,8 @@ pub mod image;
 pub mod imageserver;
 pub mod load;
 pub mod machines;
+#[cfg(feature = "in-process")]
+pub mod monitor;
 pub mod python;
 pub mod release;
 pub mod s3;

@@ -34,6 +34,8 @@ pub enum Kind {
     Zfs,
     /// It has KVM, `/dev/vhost-vsock` and an IOMMU, and runs virtual machines with Debian's own QEMU.
     Hypervisor,
+    /// It has KVM, and is as simple as can be, so that its guests last: one processor, emulated by Debian's own QEMU.
+    Kvm,
 }
 
 /// What a machine does, as root.
@@ -57,9 +59,12 @@ pub struct Job<'a> {
 pub fn run(job: &Job<'_>) -> Result<String> {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let (name, board) = match job.kind {
-        Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -m 3072"),
+        Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -smp 2 -m 3072"),
         // With all that QEMU can emulate (`max`), the guests of the machine hang.
-        Kind::Hypervisor => ("hypervisor", "-machine q35 -cpu EPYC,+svm -m 6144 -device intel-iommu,intremap=on"),
+        Kind::Hypervisor => {
+            ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 2 -m 6144 -device intel-iommu,intremap=on")
+        }
+        Kind::Kvm => ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 1 -m 6144"),
     };
     let folder = host::target()?.join("deep").join(name);
     let made = Command::new(format!("{SCRIPTS}/image.sh")).arg(&folder).arg(name).status().context("start image.sh")?;
@@ -75,12 +80,20 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     let seconds = job.limit.as_secs().to_string();
     let drive = |path: &Path, options: &str| format!("if=virtio,format=raw,file={},{options}", path.display());
     let path = |name: &str| folder.join(name).display().to_string();
-    let line = ["timeout", &seconds, "qemu-system-x86_64", "-accel", "tcg,thread=multi,tb-size=512"];
-    let hardware = ["-smp", "2", "-nodefaults", "-display", "none", "-no-reboot"];
+    let emulator = match job.kind {
+        Kind::Zfs | Kind::Hypervisor => "qemu-system-x86_64".to_owned(),
+        Kind::Kvm => path("emulator/usr/bin/qemu-system-x86_64"),
+    };
+    let line = ["timeout", &seconds, &emulator, "-accel", "tcg,thread=multi,tb-size=512"];
+    let hardware = ["-nodefaults", "-display", "none", "-no-reboot"];
     let rest = [
         ("-kernel", path("kernel")),
         ("-initrd", path("initrd")),
-        ("-append", "console=ttyS0 quiet mitigations=off audit=0 panic=-1 no_timer_check intel_iommu=on".to_owned()),
+        (
+            "-append",
+            "console=ttyS0 quiet mitigations=off audit=0 panic=-1 no_timer_check tsc=reliable intel_iommu=on"
+                .to_owned(),
+        ),
         ("-drive", drive(&folder.join("root.ext4"), "snapshot=on,cache=unsafe")),
         ("-drive", drive(&disk, "readonly=on")),
         ("-device", "virtio-rng-pci".to_owned()),

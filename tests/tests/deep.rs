@@ -1,11 +1,14 @@
 //! Tests for `make deep`: they take long, or need another kernel than that of the host.
 
+#[path = "deep/monitor.rs"]
+mod monitor;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use basalt_tests::testbed::{basalt, basaltd};
+use basalt_tests::testbed::{basalt, basaltd, programs};
 use basalt_tests::vm::{self, Job, Kind};
 use basalt_tests::{facility, host, image, require};
 use serde_json::Value;
@@ -56,6 +59,38 @@ fn machines_run_on_kvm_and_take_hardware() {
     let files = &[script, tiny, basaltd().to_owned(), basalt().to_owned()];
     let command = "bash /job/hardware.sh";
     vm::run(&Job { kind: Kind::Hypervisor, files, command, devices: &devices, limit: LIMIT }).unwrap();
+}
+
+/// The tests of the module `monitor`, also where this host has no KVM.
+#[test]
+#[ignore = "takes minutes: make deep"]
+fn tiny_guests_run_on_kvm() {
+    require!(facility::emulation());
+    let files = &[std::env::current_exe().unwrap(), programs().join("basalt-vmm")];
+    let command =
+        "sh -c 'modprobe kvm_amd npt=0 && BASALT_BIN_DIR=/job exec /job/deep-* --ignored --nocapture monitor::'";
+    let output = vm::run(&Job { kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
+    assert!(output.contains("3 passed") && !output.contains("skipped: "), "{output}");
+}
+
+/// MicroVMs with Linux on two members, with the stock clients: see the script.
+#[test]
+#[ignore = "takes half an hour: make deep"]
+fn microvms_run_fork_and_move() {
+    require!(facility::emulation().or_else(facility::machines));
+    let folder = tempfile::tempdir().unwrap();
+    let (tiny, at) = (folder.path().join("tiny.tar.gz"), folder.path().to_str().unwrap());
+    image::machine(&tiny).unwrap();
+    let kernel =
+        "cd $0; tar -xf tiny.tar.gz; qemu-img convert rootfs.img raw; mcopy -i raw@@1M ::vmlinuz ::initrd.img .
+        start=$(LC_ALL=C grep -abo 7zXZ vmlinuz | head -n 1); tail -c +${start%:*} vmlinuz | xz -d --single-stream >vmlinux";
+    host::run(&["sh", "-ec", kernel, at]).unwrap();
+    let mut files = vec![tiny, Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/micro.sh")];
+    files.extend(["vmlinux", "initrd.img"].map(|name| folder.path().join(name)));
+    files.extend(["basaltd", "basalt", "basalt-vmm"].map(|name| programs().join(name)));
+    files.extend(["incus", "lxc"].map(|name| host::which(name).unwrap()));
+    let command = "bash /job/micro.sh cluster jail memory fork life join move faults";
+    vm::run(&Job { kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).unwrap();
 }
 
 /// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.

@@ -8,14 +8,14 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use super::busy::Watch;
 use super::{
-    Report, backups, cluster, disk, earlier, engine, front, growth, live, machines, members, moves, northbound, number,
-    ovsdb, page, plug, pools, raft, setting, snapshots, soak, streams,
+    Report, backups, cluster, disk, earlier, engine, front, growth, live, machines, members, micro, moves, northbound,
+    number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, streams,
 };
 use crate::testbed;
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 
-const PARTS: [Part; 18] = [
+const PARTS: [Part; 19] = [
     ("raft", raft::measure),
     ("front", front::measure),
     ("engine", engine::measure),
@@ -27,6 +27,7 @@ const PARTS: [Part; 18] = [
     ("plug", plug::measure),
     ("live", live::measure),
     ("machines", machines::measure),
+    ("micro", micro::measure),
     ("streams", streams::measure),
     ("backups", backups::measure),
     ("ovsdb", ovsdb::measure),

@@ -13,7 +13,7 @@ release=$(. /etc/os-release && echo "$VERSION_CODENAME")
 kind=$2
 case $kind in
     zfs) kernel=cloud-amd64 packages=zfsutils-linux,btrfs-progs,xfsprogs,squashfs-tools ;;
-    hypervisor) kernel=amd64 packages=qemu-system-x86,ovmf,lxd-agent,lxc,dnsmasq-base,nftables,netbase,genisoimage ;;
+    hypervisor) kernel=amd64 packages=qemu-system-x86,ovmf,lxd-agent,lxc,dnsmasq-base,nftables,netbase,genisoimage,btrfs-progs,rsync ;;
 esac
 package=$(apt-cache depends "linux-image-$kernel" | sed -n 's/.*Depends: *//p' | sed -n 1p)
 [ -n "$package" ] || { echo "apt knows no kernel: run apt-get update" >&2; exit 1; }
@@ -52,6 +52,13 @@ if [ "$kind" = zfs ] && [ "$(cat modules/version 2>/dev/null)" != "$version" ]; 
     find build/usr/src/zfs-*/module -name '*.ko' -exec cp -t modules {} +
     echo "$version" >modules/version
     rm -rf build
+fi
+
+if [ "$kind" = hypervisor ]; then
+    step "unpacking Debian's own QEMU"
+    rm -rf emulator
+    mkdir emulator
+    (cd emulator && apt-get -q download {qemu-system-{x86,common,data},seabios}"/$release" && for file in *.deb; do dpkg-deb -x "$file" .; done)
 fi
 
 step "installing the machine"

@@ -1,0 +1,240 @@
+#!/bin/bash
+# Runs as root in an emulated machine with KVM: two members in network namespaces, with microVMs. Arguments: the parts to run.
+set -euo pipefail
+export PATH=/job:$PATH TERM=dumb
+QUICK="quiet mitigations=off no_timer_check cryptomgr.notests"
+SMALL="-c limits.memory=192MiB -c migration.stateful=true -c security.agent.metrics=false -d root,size=300MiB"
+
+step() { echo "== $(date +%T) $*"; }
+fail() {
+    echo "failed: $*"
+    tail -n 8 m?.log /var/lib/m?/micro/*/{vmm,console}.log
+    exit 1
+} >&2
+set -E
+trap '[ $BASH_SUBSHELL != 0 ] || fail "line ${BASH_LINENO[0]}, $LINENO: $BASH_COMMAND"' ERR
+# soon COMMAND...: waits until it succeeds.
+soon() {
+    local end=$((SECONDS + 400))
+    until "$@" >last 2>&1; do
+        [ $SECONDS -lt $end ] || fail "$*: $(cat last)"
+        sleep 3
+    done
+}
+# refused TEXT COMMAND...: it has to fail, and to say so.
+refused() {
+    if "${@:2}" >last 2>&1 || ! grep -qF -- "$1" last; then fail "${*:2} does not say '$1': $(cat last)"; fi
+}
+same() { [ "$1" = "$2" ] || fail "'$1' is not '$2'"; }
+# The stock clients, and ours, at the first member.
+incus() { INCUS_SOCKET=/var/lib/m1/unix.socket command incus -q "$@" </dev/null; }
+lxc() { LXD_SOCKET=/var/lib/m1/unix.socket command lxc -q "$@" </dev/null; }
+basalt() { BASALT_SOCKET=/var/lib/${MEMBER:-m1}/unix.socket command basalt -q "$@" </dev/null; }
+# inside INSTANCE SCRIPT
+inside() { incus exec "$1" -- sh -c "$2"; }
+has() { [ "$(incus list "^$1\$" -f csv -c "$2")" = "$3" ]; }
+monitor() { incus query "/1.0/instances/$1/state" | sed -n 's/.*"pid": \([0-9]*\).*/\1/p'; }
+boot_id() { inside "$1" 'cat /proc/sys/kernel/random/boot_id'; }
+is_online() { inside "$1" 'ping -c 1 -W 5 $(ip route | awk "/^default/ { print \$3; exit }")'; }
+start_agent() {
+    printf 'heartbeat_ms = 1000\nelection_min_ms = 20000\nelection_max_ms = 30000\n' >slow.toml
+    nsenter --net="/run/netns/$1" basaltd --config slow.toml --state-dir "/var/lib/$1" --cgroup-prefix "$1" >>"$1.log" 2>&1 &
+    echo $! >"$1.pid"
+    MEMBER=$1 soon basalt query /1.0
+}
+
+cluster() {
+    step "a member with KVM, and room for another one on the same network"
+    # With nested paging, the emulator hangs or crashes within minutes.
+    modprobe kvm_amd npt=0
+    modprobe tun
+    # The members' own test of KVM goes by the clock, which an emulated machine cannot keep up with.
+    mkdir -p /run/basalt
+    echo "{\"boot\": \"$(cat /proc/sys/kernel/random/boot_id)\", \"works\": true, \"at\": 0}" >/run/basalt/kvm.json
+    ip netns add m1
+    ip netns add m2
+    ip link add uplink netns m1 type veth peer name uplink netns m2
+    for n in 1 2; do printf '%s\n' "link set lo up" "addr add 192.0.2.$n/24 dev uplink" "link set uplink up" | ip -n m$n -batch -; done
+    start_agent m1
+    basalt init --auto --name m1 --address 192.0.2.1:8443
+    soon incus profile set default vm.engine=micro
+    # Two agents on one emulated processor miss heartbeats.
+    incus config set cluster.offline_threshold=600
+    basalt image import /job/tiny.tar.gz --alias tiny
+
+    step "launch, exec and file"
+    incus launch tiny v1 --vm $SMALL
+    soon inside v1 true
+    same "$(inside v1 'hostname; ls /sys/class/net' | xargs)" "v1 enp5s0 lo"
+    soon is_online v1
+    head -c 1M /dev/urandom >sent
+    incus file push sent v1/root/data
+    lxc file pull v1/root/data back
+    cmp sent back
+}
+
+jail() {
+    step "the monitor is in its jail"
+    local pid thread space
+    pid=$(monitor v1)
+    for thread in "/proc/$pid/task/"*; do
+        grep -q '^Kthread:.1\|^Name:.kvm-' "$thread/status" && continue
+        same "$(grep -c '^Cap[A-Za-z]*:.0*$\|^Seccomp:.2$\|^NoNewPrivs:.1$' "$thread/status")" 7
+        grep -q '^Uid:.[1-9]' "$thread/status"
+    done
+    for space in mnt net; do [ "$(readlink "/proc/$pid/ns/$space")" != "$(readlink "/proc/$(cat m1.pid)/ns/$space")" ]; done
+    same "$(ls "/proc/$pid/root" | xargs)" "share vsock"
+    grep -q '^0::/m1/' "/proc/$pid/cgroup"
+    same "$(cat /var/lib/m1/micro/*/vmm.log)" ""
+    # As Firecracker counts it: all mappings but the guest's memory.
+    awk '/^Size:/ { size = $2 } /^Rss:/ && size != 192 * 1024 { sum += $2 } END { print "== the monitor takes", sum, "KiB" }' \
+        "/proc/$pid/smaps"
+
+    step "what a microVM lacks is refused"
+    refused "use vm.engine=qemu" incus config device add v1 card pci address=01:00.0
+    refused "use vm.engine=qemu" incus config set v1 image.os=Windows
+    refused "use vm.engine=qemu" incus query '/1.0/instances/v1/console?type=vga'
+    refused "neither a bzImage nor an ELF file" incus launch --empty v2 --vm $SMALL -c vm.kernel=/job/micro.sh
+    incus config unset v2 vm.kernel
+    refused "no Linux kernel was found" incus start v2
+    incus delete v2
+}
+
+life() {
+    step "it runs on without its agent, and follows changes"
+    local boot
+    boot=$(boot_id v1)
+    kill -9 "$(cat m1.pid)"
+    start_agent m1
+    soon incus pause v1
+    has v1 s FROZEN
+    incus start v1
+    same "$(boot_id v1)" "$boot"
+    incus config set v1 limits.memory=176MiB
+    soon inside v1 "awk '/MemTotal/ { exit \$2 > 150 * 1024 }' /proc/meminfo"
+    incus config set v1 limits.memory=192MiB
+    incus config device set v1 root size=600MiB
+    soon inside v1 "grep -qx $((600 * 2048)) /sys/block/vda/size"
+    basalt query /1.0/metrics | grep -q 'disk_written_bytes_total{.*name="v1".*} [1-9]'
+
+    step "a reboot from inside, a clean stop and a start"
+    inside v1 'sync; echo marker >/dev/ttyS0; reboot -f' || true
+    rebooted() { local now; now=$(boot_id v1) && [ "$now" != "$boot" ]; }
+    soon rebooted
+    incus console v1 --show-log | grep -q marker
+    inside v1 'echo kept >/root/note'
+    lxc stop v1 --timeout 300
+    has v1 s STOPPED
+    lxc start v1
+    soon inside v1 'grep -q kept /root/note'
+}
+
+memory() {
+    step "stop and start with memory, and a snapshot with memory"
+    inside v1 'echo warm | tee /run/note >/root/note; echo 0123456789abcdef0123456789abcdef >/etc/machine-id'
+    lxc stop v1 --stateful
+    incus config set v1 vm.engine=qemu
+    refused "its memory was saved with vm.engine=micro" lxc start v1
+    incus config unset v1 vm.engine
+    lxc start v1
+    same "$(inside v1 'cat /run/note')" warm
+    incus snapshot create v1 warm --stateful
+    inside v1 'echo later >/run/note; echo later >/root/note'
+    incus snapshot restore v1 warm --stateful
+    same "$(inside v1 'echo 3 >/proc/sys/vm/drop_caches; cat /run/note /root/note' | xargs)" "warm warm"
+    soon is_online v1
+}
+
+fork() {
+    step "ten copies of the snapshot"
+    local n identity='echo $(cat /run/note) $(hostname) $(cat /etc/machine-id /sys/class/net/enp5s0/address)'
+    identity+=' $(head -c 16 /dev/urandom | md5sum | cut -c -32) $(ip -o -4 addr show enp5s0 | awk "{ print \$4 }")'
+    for n in $(seq 10); do
+        incus copy v1/warm "f$n"
+        incus start "f$n"
+        soon is_online "f$n"
+        inside "f$n" "dmesg | grep -q 'crng reseeded due to virtual machine fork' && $identity" | tee -a identities
+        grep -q "^warm f$n .* $(incus config get "f$n" volatile.eth0.hwaddr) " identities
+        # Here, even an idle guest takes much of the processor.
+        incus pause "f$n"
+    done
+    inside v1 "$identity" >>identities
+    for n in 2 3 4 5 6; do same "$(cut -d ' ' -f $n identities | sort -u | wc -l)" 11; done
+    # They have one file in common, and each has only its own changes.
+    same "$(for n in $(seq 10); do awk '/memfd:saved/ { print $5; exit }' "/proc/$(monitor "f$n")/maps"; done | uniq -c | xargs | cut -d ' ' -f 1)" 10
+    grep '^Rss\|^Private_Dirty' "/proc/$(monitor f10)/smaps_rollup" | xargs
+    incus delete --force f{1..10}
+}
+
+# Only just before the move: it would slow everything else down.
+join() {
+    step "the second member joins"
+    start_agent m2
+    MEMBER=m2 basalt cluster join "$(basalt cluster add m2 | tail -n 1)" --address 192.0.2.2:8443
+    MEMBER=m2 soon basalt storage info default --target m2
+}
+
+move() {
+    step "a move to the other member and back, while it writes to its memory and its disk"
+    local boot before
+    boot=$(boot_id v1)
+    inside v1 'setsid sh -c "n=0; while sleep 0.5; do n=\$((n + 1)); echo \$n >>/run/count; echo \$n >>/root/count; sync; done" \
+        </dev/null >/dev/null 2>&1 & sleep 3'
+    for to in incus:m2 lxc:m1; do
+        "${to%:*}" move v1 --target "${to#*:}"
+        has v1 sL "RUNNING,${to#*:}"
+        same "$(boot_id v1)" "$boot"
+        same "$(pgrep -c -x basalt-vmm)" 1
+        before=$(inside v1 'tail -n 1 /run/count')
+        soon is_online v1
+        soon inside v1 "echo 3 >/proc/sys/vm/drop_caches; awk 'NR != \$1 { exit 1 } END { exit NR <= $before }' /root/count"
+        incus file pull v1/root/data back
+        cmp sent back
+    done
+}
+
+faults() {
+    # It would slow the rest down.
+    [ ! -e m2.pid ] || kill "$(cat m2.pid)"
+
+    step "a disk that shrinks stops the guest, with the reason"
+    truncate -s 8M disk.raw
+    incus stop --force v1
+    incus config unset v1 migration.stateful
+    incus config device add v1 more disk "source=$PWD/disk.raw"
+    truncate -s 8M loop.raw
+    incus config device add v1 device disk "source=$(losetup --find --show loop.raw)"
+    # The same kernel, as an ELF file of the member.
+    incus config set v1 vm.kernel=/job/vmlinux vm.initrd=/job/initrd.img vm.cmdline="$QUICK"
+    incus start v1
+    soon inside v1 "grep -qx 'root=/dev/vda2 rw console=ttyS0 $QUICK' /proc/cmdline"
+    same "$(inside v1 'echo written | tee /dev/vdb >/dev/vdc; sync; cat /sys/block/vdc/serial')" incus_more
+    same "$(head -qc 8 loop.raw disk.raw | xargs)" "written written"
+    truncate -s 4M disk.raw
+    inside v1 'dd if=/dev/vdc of=/dev/null bs=4096 skip=100 count=1 iflag=direct' || true
+    soon has v1 s STOPPED
+    soon sh -c 'grep -q "more has shrunk" /var/lib/m1/micro/*/vmm.log'
+    basalt info v1 | grep -q "more has shrunk"
+
+    step "a full disk of the member pauses it, and no write is lost"
+    mkdir small
+    mount -t tmpfs -o size=1M small small
+    truncate -s 8M small/disk.raw
+    incus config device remove v1 device
+    incus config device set v1 more "source=$PWD/small/disk.raw"
+    incus config set v1 limits.cpu=2
+    incus start v1
+    soon inside v1 '[ $(nproc) = 2 ]'
+    inside v1 'setsid sh -c "sleep 5; dd if=/root/data of=/dev/vdb bs=1M; dd if=/root/data of=/dev/vdb bs=1M seek=1; sync" </dev/null >/dev/null 2>&1 &'
+    soon has v1 s FROZEN
+    basalt info v1 | grep -q "no room for its disk more"
+    mount -o remount,size=8M small
+    incus start v1
+    soon sh -c 'cat sent sent | cmp -n 2M - small/disk.raw'
+
+    step "nothing is left of it"
+    incus delete --force v1
+    same "$(pgrep -c -x basalt-vmm || true) $(ls /var/lib/m?/micro | grep -c -- - || true)" "0 0"
+}
+
+for part in "$@"; do "$part"; done
