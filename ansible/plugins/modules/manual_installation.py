@@ -31,7 +31,7 @@ from ansible.module_utils.basic import AnsibleModule
 
 UNIT = "/etc/systemd/system/basaltd.service"
 # The agent is last: as long as it is there, the host is known to need this.
-PROGRAMS = ["/usr/local/bin/" + name for name in ("basalt", "basalt-image", "basaltd")]
+PROGRAMS = ["/usr/local/bin/" + name for name in ("basalt", "basalt-image", "basalt-vmm", "basaltd")]
 SETTINGS = "/etc/basalt/basaltd.toml"
 KEPT = "/var/backups/basalt-manual"
 OPTIONS = ("backup-keys", "cgroup-prefix", "cluster-listen", "engine", "image-ca-file", "listen", "log", "state-dir")
