@@ -132,4 +132,14 @@ mod tests {
         assert_eq!((found.file_systems[0].path.as_str(), found.file_systems[0].available), ("/", 7));
         assert_eq!(measured(serde_json::from_str(r#"{"disk":null}"#).unwrap()), Measured::default());
     }
+
+    #[test]
+    fn the_agent_of_lxd_tells_the_same_in_maps() {
+        let measured = |told| measured(serde_json::from_str(told).unwrap());
+        let maps = r#"{"cpu_seconds_total":{"cpu1":{"cpu_seconds_user":1.5}},"disk":{"sda":{"disk_read_bytes":1}},
+            "filesystem":{"/dev/sda1":{"mountpoint":"/","filesystem_size_bytes":9}}}"#;
+        let lists = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5}],"disk":[{"device":"sda","disk_read_bytes":1}],
+            "filesystem":[{"device":"/dev/sda1","mountpoint":"/","filesystem_size_bytes":9}]}"#;
+        assert_eq!(measured(maps), measured(lists));
+    }
 }

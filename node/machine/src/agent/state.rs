@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
+use serde_json::Value;
 
 /// Name and versions of an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -106,11 +108,11 @@ pub struct Counters {
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(default)]
 pub struct Metrics {
-    #[serde(rename = "cpu_seconds_total", deserialize_with = "or_empty")]
+    #[serde(rename = "cpu_seconds_total", deserialize_with = "list_or_map")]
     pub cpus: Vec<CpuSeconds>,
-    #[serde(deserialize_with = "or_empty")]
+    #[serde(deserialize_with = "list_or_map")]
     pub disk: Vec<Disk>,
-    #[serde(deserialize_with = "or_empty")]
+    #[serde(deserialize_with = "list_or_map")]
     pub filesystem: Vec<FileSystem>,
     /// Bytes by use, as in `memory_cached_bytes`.
     #[serde(deserialize_with = "or_empty")]
@@ -121,6 +123,7 @@ pub struct Metrics {
 #[serde(default)]
 pub struct CpuSeconds {
     /// As in `cpu0`.
+    #[serde(alias = "device")]
     pub cpu: String,
     /// By what it did, as in `cpu_seconds_user`.
     #[serde(flatten)]
@@ -150,6 +153,21 @@ pub struct FileSystem {
 
 fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+/// `incus-agent` lists CPUs, disks and file systems, each with its name. `lxd-agent` has a map, whose keys are the names.
+fn list_or_map<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
+    let named = |(name, mut item): (String, Value)| {
+        if let Some(fields) = item.as_object_mut() {
+            fields.insert("device".to_owned(), name.into());
+        }
+        item
+    };
+    let list = match Value::deserialize(from)? {
+        Value::Object(map) => map.into_iter().map(named).collect(),
+        other => other,
+    };
+    or_empty(list).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]
