@@ -41,7 +41,8 @@ impl Process {
         let pid = pid.ok_or_else(|| io::Error::other("not a pid"))?;
         let fd = match pidfd_open(pid, PidfdFlags::NONBLOCK) {
             Ok(fd) => fd,
-            Err(rustix::io::Errno::SRCH) => return Ok(None),
+            // Not only ESRCH: Linux says EINVAL while the pid still names a session, a process group or a thread.
+            Err(_) if !self.alive() => return Ok(None),
             Err(error) => return Err(error.into()),
         };
         // The pid may have been reused before the pidfd was opened.
@@ -188,6 +189,11 @@ mod tests {
         assert!(me.alive());
         assert!(!Process { since: me.since + 1, ..me }.alive());
         assert!(me.open().unwrap().is_some());
+        let by_a_thread = || {
+            let own = std::fs::read_link("/proc/thread-self").unwrap();
+            Process { pid: own.file_name().unwrap().to_string_lossy().parse().unwrap(), since: 0 }.open()
+        };
+        assert!(std::thread::spawn(by_a_thread).join().unwrap().unwrap().is_none());
         assert_eq!(me.pid_namespace_depth(), 1.max(me.pid_namespace_depth()));
     }
 }
