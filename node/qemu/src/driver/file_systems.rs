@@ -2,16 +2,19 @@
 //! in its share.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use basalt_driver::error::CHANGE;
 use basalt_driver::{Disk, Error, GuestSpec};
-use basalt_machine::agent::{Mount, write_mounts};
+use basalt_machine::agent::{Mount, run_script, write_mounts};
 use basalt_model::InstanceId;
 
 use super::QemuDriver;
 use super::discover::MachineRecord;
 use crate::hardware::{Device, FileSystem, guest_name};
 
+/// A script that takes longer is killed, and nothing repeats it. On a busy host, loading the guest's driver takes many seconds.
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The arguments are the source, the path and the options.
 const MOUNT: &str =
     r#"grep -qF -- "$1 /" /proc/self/mounts || { mkdir -p "$2" && mount -t virtiofs -o "$3" "$1" "$2"; }"#;
@@ -84,6 +87,7 @@ impl QemuDriver {
 
     /// Runs one of the scripts above in the guest. Returns its exit code, or `None` if no agent answers.
     async fn in_guest(&self, id: InstanceId, script: &str, folder: &FileSystem) -> Option<i32> {
-        self.host.run_in_guest(id, script, &[&folder.tag(), &folder.path, options(folder.readonly)]).await
+        let arguments = [&folder.tag(), &folder.path, options(folder.readonly)];
+        run_script(&self.host.agent(id).ok()?, script, &arguments, TIMEOUT).await
     }
 }
