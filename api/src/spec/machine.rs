@@ -46,8 +46,13 @@ pub(crate) fn check_users(state: &ClusterState, present: &Profile, changed: &Pro
     let mut after = state.clone();
     after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
     machines.into_iter().try_for_each(|user| {
-        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))?;
-        saved_memory::check_user(state, &after, user)
+        let name = |error| match error {
+            Error::Invalid { field, why } => Error::invalid(field, format!("{why} (instance {})", user.name)),
+            other => other,
+        };
+        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
+            .and_then(|()| saved_memory::check_user(state, &after, user))
+            .map_err(name)
     })
 }
 
@@ -204,7 +209,7 @@ mod tests {
         for (key, field) in [("migration.stateful", "devices.d0: "), ("security.csm", "config.security.csm: ")] {
             let changed = Profile { config: map(&[(key, "true")]), ..present.clone() };
             let why = check_users(&state, &present, &changed).unwrap_err().to_string();
-            assert!(why.starts_with(field), "{why}");
+            assert!(why.starts_with(field) && why.ends_with("(instance v1)"), "{why}");
         }
         assert!(check_users(&state, &present, &present).is_ok());
     }

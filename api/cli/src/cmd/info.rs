@@ -104,6 +104,8 @@ fn describe(full: &Full) -> Result<String> {
     line("Description", &instance.description)?;
     line("Status", &instance.status.to_uppercase())?;
     line("Type", &instance.kind)?;
+    let engine = instance.expanded_config.get("vm.engine").filter(|_| instance.kind == "virtual-machine");
+    line("Configured engine", engine.map_or("", String::as_str))?;
     line("Architecture", &instance.architecture)?;
     line("Location", &instance.location)?;
     line("Profiles", &instance.profiles.join(", "))?;
