@@ -47,7 +47,7 @@ pub enum Reason {
     Kvm,
     #[error("has no nested virtualisation (hardware.nested)")]
     NotNested,
-    #[error("cannot run microVMs, which need KVM and the program basalt-vmm: use vm.engine=qemu")]
+    #[error("cannot run microVMs, which need KVM (`basalt-vmm probe` says what it lacks): use vm.engine=qemu")]
     NoMicro,
     #[error("its QEMU {has} lacks the machine type {wants}")]
     MachineType { has: String, wants: String },

@@ -16,6 +16,34 @@ use tokio::net::UnixStream;
 const MAX_LOG: u64 = 1 << 20;
 /// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
 const ROTATE_AT: u64 = 2 * MAX_LOG;
+/// How many lines of the console are told, and how much of each.
+const LINES: usize = 5;
+const LONGEST_LINE: usize = 200;
+
+/// Adds the last lines of the console to a reason.
+pub fn with_last_words(folder: &Folder, why: String) -> String {
+    match last_words(&log(folder).unwrap_or_default()) {
+        words if words.is_empty() => why,
+        words => format!("{why}. Its console ended with: {words}"),
+    }
+}
+
+fn last_words(log: &[u8]) -> String {
+    let log = String::from_utf8_lossy(log);
+    let lines = log.lines().rev().map(str::trim_end).filter(|line| !line.is_empty()).take(LINES).map(escaped);
+    let mut lines: Vec<String> = lines.collect();
+    lines.reverse();
+    lines.join(" | ")
+}
+
+/// A guest can print what changes the terminal of whoever reads it.
+fn escaped(line: &str) -> String {
+    let escape = |letter: char| match letter.is_control() {
+        true => letter.escape_default().to_string(),
+        false => letter.to_string(),
+    };
+    line.chars().take(LONGEST_LINE).map(escape).collect()
+}
 
 /// Recent console output.
 pub fn log(folder: &Folder) -> io::Result<Vec<u8>> {

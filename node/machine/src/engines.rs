@@ -17,7 +17,6 @@ use basalt_driver::{
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
-use basalt_model::micro::REMEDY;
 use basalt_runtime::{Task, spawn};
 use tokio::sync::mpsc;
 
@@ -111,12 +110,7 @@ impl InstanceDriver for Engines {
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
-        self.hand_over(guest).await?.prepare(guest).await?;
-        // It still runs with QEMU. A restart asks this way whether it may stop the machine.
-        if guest.machine()?.micro.is_some() && !self.micro.has(guest.id) && self.micro.probe().await.version.is_none() {
-            return Err(Error::Host(format!("this member cannot run microVMs: {REMEDY}")));
-        }
-        Ok(())
+        self.hand_over(guest).await?.prepare(guest).await
     }
 
     async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use basalt_machine::tap::Tap;
 use basalt_model::Mac;
 use basalt_model::instance::MACHINE_MEMORY;
 use basalt_model::micro::REMEDY;
-use basalt_vmm::protocol::{Config, Disk, Interface, Limits, MAX_DISKS, MAX_INTERFACES, MAX_PROCESSORS};
+use basalt_vmm::protocol::{Config, Disk, Interface, Limits};
 use serde::{Deserialize, Serialize};
 
 /// Name of the root disk.
@@ -80,21 +80,12 @@ impl Hardware {
             let (mtu, offloads) = (tap.mtu.and_then(|mtu| mtu.try_into().ok()), tap.registration.is_empty());
             Ok(Card { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
-        let hardware = Hardware {
+        Ok(Hardware {
             processors: guest.machine()?.processors,
             memory: guest.limits.memory.unwrap_or(MACHINE_MEMORY) >> 20 << 20,
             disks: disks(guest)?,
             cards: guest.nics.iter().map(card).collect::<Result<_, Error>>()?,
-        };
-        let counts = [
-            ("CPUs", hardware.processors as usize, MAX_PROCESSORS as usize),
-            ("disks", hardware.disks.len(), MAX_DISKS),
-            ("interfaces", hardware.cards.len(), MAX_INTERFACES),
-        ];
-        match counts.into_iter().find(|(_, count, most)| count > most) {
-            Some((what, _, most)) => Err(Error::Unsupported(format!("a microVM has at most {most} {what}: {REMEDY}"))),
-            None => Ok(hardware),
-        }
+        })
     }
 
     /// The hardware that a guest had, made from these files and taps of this host. A copy has addresses of its own.
@@ -141,6 +132,13 @@ impl Hardware {
         names
     }
 
+    /// Whether a guest with this hardware has a device that the `wanted` one would leave to others: a disk, or a card.
+    pub(crate) fn would_lose(&self, name: &str, wanted: &Hardware) -> bool {
+        let path = |of: &Hardware| of.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
+        let has_card = |of: &Hardware| of.cards.iter().any(|card| card.name == name);
+        path(self).is_some_and(|own| path(wanted) != Some(own)) || (has_card(self) && !has_card(wanted))
+    }
+
     /// What the monitor is started with. `folder` is the runtime folder.
     pub(crate) fn config(&self, guest: &GuestSpec, folder: &Path) -> Result<Config, Error> {
         let machine = guest.machine()?;
@@ -182,6 +180,16 @@ mod tests {
     }
 
     #[test]
+    fn the_api_knows_the_limits_of_the_monitor() {
+        use basalt_model::micro as api;
+        use basalt_vmm::protocol as monitor;
+        assert_eq!(
+            [api::MAX_PROCESSORS, api::MAX_DISKS, api::MAX_INTERFACES, api::MAX_COMMAND_LINE],
+            [monitor::MAX_PROCESSORS as usize, monitor::MAX_DISKS, monitor::MAX_INTERFACES, monitor::MAX_COMMAND_LINE]
+        );
+    }
+
+    #[test]
     fn a_guest_goes_on_with_what_it_had_and_only_a_copy_gets_another_address() {
         let had = hardware(1, &[(ROOT, "/old"), ("b", "/old/b")], 2);
         let here = hardware(9, &[(ROOT, "/new"), ("a", "/a"), ("b", "/new/b")], 4);
@@ -189,6 +197,9 @@ mod tests {
         assert_eq!([here.like(&had, false), here.like(&had, true)], [wanted(2), wanted(4)]);
         assert_eq!(had.like(&here, false), Err("it had the device a, which was removed or changed".into()));
         assert_eq!(had.changed_devices(&here), ["a", "b", "eth0"]);
+        assert_eq!(["a", "b", "eth0"].map(|name| had.would_lose(name, &here)), [false, true, false]);
+        let bare = Hardware { cards: Vec::new(), ..hardware(1, &[(ROOT, "/old")], 2) };
+        assert!(had.would_lose("b", &bare) && had.would_lose("eth0", &bare));
         assert_eq!(had.changed_devices(&hardware(9, &[(ROOT, "/new"), ("b", "/old/b")], 2)), [""; 0]);
     }
 }

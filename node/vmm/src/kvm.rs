@@ -57,12 +57,14 @@ pub(crate) struct State {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Model {
     cpuid: Vec<kvm_cpuid_entry2>,
+    /// `IA32_ARCH_CAPABILITIES`.
+    capabilities: u64,
     tsc_khz: u32,
 }
 
 impl Model {
     pub(crate) fn describe(&self) -> Processor {
-        cpuid::describe(&self.cpuid)
+        cpuid::describe(&self.cpuid, self.capabilities)
     }
 }
 
@@ -87,7 +89,8 @@ impl Vm {
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
         let vcpus = vcpus.context("KVM makes no processor")?;
         // It is unknown where the TSC of the host is unstable.
-        let model = Model { cpuid: cpuid::of_host(&kvm)?, tsc_khz: vcpus[0].get_tsc_khz().unwrap_or(0) };
+        let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
+        let model = Model { cpuid: cpuid::of_host(&kvm)?, capabilities: cpuid::capabilities(&kvm)?, tsc_khz };
         Ok(Vm { fd: Arc::new(fd), memory, vcpus: Arc::new(Vcpus::new(vcpus)), model, msrs: registers::msrs(&kvm)? })
     }
 

@@ -24,6 +24,7 @@ pub(crate) const HIGH_MEMORY: u64 = 1 << 32;
 
 pub(crate) const KEYBOARD_PORT: u16 = 0x64;
 pub(crate) const SERIAL_PORT: u16 = 0x3f8;
+pub(crate) const PANIC_PORT: u16 = 0x505;
 pub(crate) const SLEEP_CONTROL_PORT: u16 = 0x600;
 pub(crate) const SLEEP_STATUS_PORT: u16 = 0x601;
 pub(crate) const RESET_PORT: u16 = 0x602;

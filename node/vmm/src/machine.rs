@@ -7,6 +7,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 
@@ -120,7 +121,8 @@ impl Machine {
     pub(crate) fn status(&self) -> Status {
         let (stage, problem) = lock(&self.stage).clone();
         let disks = self.disks.iter().map(|disk| (disk.name().to_owned(), disk.counters())).collect();
-        Status { stage, problem, memory: memory::size(self.memory).saturating_sub(self.balloon.actual()), disks }
+        let memory = memory::size(self.memory).saturating_sub(self.balloon.actual());
+        Status { stage, problem, has_panicked: self.bus.has_panicked.load(SeqCst), memory, disks }
     }
 
     pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {

@@ -44,7 +44,8 @@ pub fn main() -> ExitCode {
 }
 
 fn probe() -> Result<String> {
-    let processor = kvm::cpuid::describe(&kvm::cpuid::of_host(&kvm::open()?)?);
+    let kvm = kvm::open()?;
+    let processor = kvm::cpuid::describe(&kvm::cpuid::of_host(&kvm)?, kvm::cpuid::capabilities(&kvm)?);
     Ok(serde_json::to_string(&Host { version: env!("CARGO_PKG_VERSION").to_owned(), processor })? + "\n")
 }
 
@@ -52,6 +53,8 @@ fn probe() -> Result<String> {
 fn run(config: &Path, pid_file: &Path) -> Result<()> {
     // First: nothing else must get that number.
     let listener = sys::inherited_listener().context("descriptor 3 must be a listening Unix socket")?;
+    // Clients read the log as soon as the socket is closed, so a copy stays open until the process has said why it ends.
+    std::mem::forget(listener.try_clone()?);
     sys::tune_allocator();
     // Other threads would wait for the one that has gone.
     std::panic::set_hook(Box::new(|panic| sys::fail(panic)));

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 pub const MAX_PROCESSORS: u32 = 128;
 pub const MAX_DISKS: usize = 26;
 pub const MAX_INTERFACES: usize = 16;
+/// Bytes in the command line of a kernel: all that Linux takes on x86-64.
+pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
 pub const MAX_LINE: usize = 1 << 20;
 /// The folder with the sockets of vsock(7), in [`Config::folder`], and the socket there that leads into the guest. A client sends
@@ -166,6 +168,8 @@ pub struct Status {
     pub stage: Stage,
     /// Why it has paused by itself.
     pub problem: Option<String>,
+    /// Whether its kernel has told of a panic since it booted.
+    pub has_panicked: bool,
     /// Bytes of memory that the guest has not given back by its balloon.
     pub memory: u64,
     pub disks: BTreeMap<String, Counters>,
@@ -182,6 +186,7 @@ pub struct Counters {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     Paused,
+    Panicked,
     /// `agent_began`: its agent had written to its port before.
     Rebooted {
         agent_began: bool,
@@ -208,7 +213,7 @@ pub struct Host {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Processor {
     pub vendor: String,
-    /// Registers of CPUID with a bit for each feature, by names such as `7.0:ebx`.
+    /// Registers with a bit for each feature, by names such as `CPUID 7.0:ebx`.
     pub features: BTreeMap<String, u32>,
 }
 
@@ -223,8 +228,7 @@ impl Processor {
         }
         self.features.iter().find_map(|(name, bits)| {
             let missing = bits & !host.features.get(name).copied().unwrap_or(0);
-            (missing != 0)
-                .then(|| format!("its processor lacks features that the guest has (CPUID {name}, {missing:#x})"))
+            (missing != 0).then(|| format!("its processor lacks features that the guest has ({name}, {missing:#x})"))
         })
     }
 }
@@ -235,7 +239,8 @@ mod tests {
 
     #[test]
     fn a_guest_goes_on_where_it_loses_no_feature() {
-        let of = |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("7.0:ebx".into(), bits)].into() };
+        let of =
+            |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("CPUID 7.0:ebx".into(), bits)].into() };
         assert_eq!(of("a", 0b01).lacking(&of("a", 0b11)), None);
         assert!(of("a", 0b11).lacking(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
         assert!(of("a", 0).lacking(&of("b", 0)).unwrap().contains("is from \"b\""));

@@ -5,12 +5,21 @@ use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
 use crate::instance::{Config, Devices, Engine, Kind, Spec};
 use crate::keys::disk::{IO_BUS, PATH, TYPE};
 use crate::keys::instance::{
-    HARDWARE_NESTED, HARDWARE_WATCHDOG, IMAGE, LIMITS_CPU_NODES, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE,
-    RAW_QEMU, SECURITY_IOMMU, SECURITY_SECUREBOOT, SMBIOS11, VM_CMDLINE, VM_ENGINE, VM_INITRD, VM_KERNEL,
+    HARDWARE_NESTED, HARDWARE_WATCHDOG, IMAGE, LIMITS_CPU, LIMITS_CPU_NODES, LIMITS_MEMORY_HUGEPAGES,
+    LIMITS_MEMORY_MERGE, RAW_QEMU, SECURITY_IOMMU, SECURITY_SECUREBOOT, SMBIOS11, VM_CMDLINE, VM_ENGINE, VM_INITRD,
+    VM_KERNEL,
 };
+use crate::limit::Cpu;
 
 /// What to do about anything that a microVM lacks.
 pub const REMEDY: &str = "use vm.engine=qemu";
+
+/// How many of each a microVM can have.
+pub const MAX_PROCESSORS: usize = 128;
+pub const MAX_DISKS: usize = 26;
+pub const MAX_INTERFACES: usize = 16;
+/// Bytes in the command line of its kernel.
+pub const MAX_COMMAND_LINE: usize = 2047;
 
 /// A field, and what is wrong with it.
 pub type Fault = (String, String);
@@ -39,11 +48,37 @@ pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     }
     let lacks = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
     let keys = lacking_keys(config).into_iter().map(lacks).chain(of_files(config)).map(in_config);
-    let devices = devices.iter().filter_map(|(name, properties)| {
+    let lacking = devices.iter().filter_map(|(name, properties)| {
         let (key, what) = lacking_device(properties, spec.devices.contains_key(name))?;
         Some(lacks((format!("devices.{name}.{key}"), what)))
     });
-    keys.chain(devices).collect()
+    keys.chain(lacking).chain(beyond_limits(config, devices)).collect()
+}
+
+/// Returns a fault for each device that is one too many, so that a machine can lose them one by one.
+fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
+    let at_most = |most, what| format!("a microVM has at most {most} {what}");
+    let mut faults = Vec::new();
+    let processors = match LIMITS_CPU.of(config) {
+        Some(Cpu::Count(count)) => count as usize,
+        Some(Cpu::Set(set)) => set.len(),
+        None => 1,
+    };
+    if processors > MAX_PROCESSORS {
+        faults.push((format!("config.{LIMITS_CPU}"), format!("{}: {REMEDY}", at_most(MAX_PROCESSORS, "CPUs"))));
+    }
+    if VM_CMDLINE.of(config).is_some_and(|text| text.len() > MAX_COMMAND_LINE) {
+        faults.push((format!("config.{VM_CMDLINE}"), at_most(MAX_COMMAND_LINE, "bytes in its command line")));
+    }
+    let parsed: Vec<Device> = devices.values().filter_map(|properties| device::parse(properties).ok()).collect();
+    let disks = parsed.iter().filter(|device| matches!(device, Device::Root(_) | Device::Drive(_) | Device::Volume(_)));
+    let interfaces = parsed.iter().filter_map(Device::nic);
+    for (count, most, what) in [(disks.count(), MAX_DISKS, "disks"), (interfaces.count(), MAX_INTERFACES, "interfaces")]
+    {
+        let why = |number| format!("{}, and this is number {number}: {REMEDY}", at_most(most, what));
+        faults.extend((most + 1..=count).map(|number| ("devices".to_owned(), why(number))));
+    }
+    faults
 }
 
 /// Returns the keys that ask for something that microVMs lack, each with what that is.
@@ -124,6 +159,7 @@ mod tests {
         for (key, device, field) in [
             (("image.os", "Windows Server 2022"), none, "config.image.os"),
             (("security.secureboot", "true"), none, "config.security.secureboot"),
+            (("limits.cpu", "129"), none, "config.limits.cpu"),
             (("smbios11.a", "b"), none, "config.smbios11.a"),
             (MICRO, &[("type", "pci"), ("address", "01:00.0")], "devices.d.type"),
             (MICRO, &[("type", "tpm")], "devices.d.type"),
@@ -136,6 +172,18 @@ mod tests {
         }
         let disk = [("type", "disk"), ("source", "/dev/sdb"), ("limits.max", "10MB")];
         assert_eq!(told(Kind::VirtualMachine, &[MICRO, ("security.secureboot", "false")], &disk), [""; 0]);
+    }
+
+    #[test]
+    fn too_many_devices_and_arguments_are_refused() {
+        let many = |count, device: &[(&str, &str)]| {
+            let devices: Devices = (0..count).map(|number| (format!("d{number}"), map(device))).collect();
+            beyond_limits(&Config::new(), &devices).len()
+        };
+        assert_eq!([16, 17, 18].map(|count| many(count, &[("type", "nic"), ("network", "n")])), [0, 1, 2]);
+        assert_eq!([26, 27].map(|count| many(count, &[("type", "disk"), ("source", "/dev/sdb")])), [0, 1]);
+        let long = |bytes| beyond_limits(&map(&[("vm.cmdline", &"x".repeat(bytes))]), &Devices::new()).len();
+        assert_eq!([2047, 2048].map(long), [0, 1]);
     }
 
     #[test]

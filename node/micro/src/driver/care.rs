@@ -59,7 +59,7 @@ impl Carers {
         all.retain(|_, carer| !carer.care.is_finished());
         let (host, wakeups) = (Arc::clone(&self.host), self.wakeups.clone());
         let care = spawn("care for a microVM", async move {
-            let work = async { tokio::join!(listen(&host, &wakeups, id), catch_up(&host, id)) };
+            let work = async { tokio::join!(listen(&host, &wakeups, id), catch_up(&host, id, process)) };
             // Neither arm loses anything: the guest is gone.
             tokio::select! {
                 _ = process.ended() => {}
@@ -88,8 +88,8 @@ impl Carers {
 }
 
 /// Tells a guest what has changed while its memory was saved.
-async fn catch_up(host: &Host, id: InstanceId) {
-    identity::renew(host, id).await;
+async fn catch_up(host: &Host, id: InstanceId, process: Process) {
+    identity::renew(host, id, process).await;
     let behind = host.folder(id).file(BEHIND);
     if behind.exists() {
         set_clock(id, || host.agent(id).ok()).await;
@@ -108,15 +108,13 @@ async fn listen(host: &Host, wakeups: &mpsc::Sender<Event>, id: InstanceId) {
     loop {
         if let Ok(mut notices) = host.monitor(id).send(&Request::Watch, None).await {
             while let Ok(notice) = notices.notice().await {
-                match notice {
-                    // Without a receiver, no one needs the event.
-                    Notice::Paused => drop(wakeups.send(Event { id }).await),
-                    Notice::Rebooted { agent_began } => {
-                        if let Err(error) = update_share(host, id, agent_began).await {
-                            tracing::warn!(instance = %id, error = chain(&*error), "the guest may write its template files again");
-                        }
-                    }
+                if let Notice::Rebooted { agent_began } = notice
+                    && let Err(error) = update_share(host, id, agent_began).await
+                {
+                    tracing::warn!(instance = %id, error = chain(&*error), "the guest may write its template files again");
                 }
+                // A reboot ends a panic. Without a receiver, no one needs the event.
+                let _ = wakeups.send(Event { id }).await;
             }
         }
         tokio::time::sleep(RETRY).await;

@@ -16,8 +16,9 @@ use super::MicroDriver;
 use super::host::Record;
 use crate::hardware::Hardware;
 
-/// How long a guest may take to give memory back, and how often it is asked.
+/// How long a guest may take to give these bytes back, and how often it is asked.
 const BALLOON_TIMEOUT: Duration = Duration::from_secs(8);
+const PROGRESS: u64 = 8 << 20;
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Limits of the monitor's process, as opposed to those of the machine.
@@ -54,12 +55,16 @@ impl MicroDriver {
     }
 
     async fn change_hardware(&self, id: InstanceId, has: &Hardware, wanted: &Hardware) -> Vec<Error> {
-        let mut later: Vec<String> =
-            has.changed_devices(wanted).into_iter().map(|name| format!("device {name}")).collect();
+        let (lost, changed): (Vec<&str>, _) =
+            has.changed_devices(wanted).into_iter().partition(|name| has.would_lose(name, wanted));
+        let mut later: Vec<String> = changed.into_iter().map(|name| format!("device {name}")).collect();
         later.extend((wanted.processors != has.processors).then(|| LIMITS_CPU.to_string()));
         later.extend((wanted.memory > has.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", has.memory >> 20)));
         let waits = |what| refused(id, format!("{what}: a microVM gets that at its next start"));
         let mut failed: Vec<Error> = later.into_iter().map(waits).collect();
+        // This cannot wait: its volume would count as unused, and could be deleted under the guest.
+        let keeps = |name| refused(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));
+        failed.extend(lost.into_iter().map(keeps));
         for disk in wanted.disks.iter().filter(|disk| has.disks.iter().any(|own| own.name == disk.name)) {
             let update = Request::UpdateDisk { name: disk.name.clone(), limits: disk.limits };
             failed.extend(self.host.monitor(id).tell(CHANGE, update).await.err());
@@ -70,14 +75,17 @@ impl MicroDriver {
 
     /// Asks the guest to use this many bytes, and waits until it does.
     async fn limit_memory(&self, id: InstanceId, memory: u64) -> Result<(), Error> {
-        let (monitor, begun) = (self.host.monitor(id), Instant::now());
+        let (monitor, mut least, mut since) = (self.host.monitor(id), u64::MAX, Instant::now());
         monitor.tell(CHANGE, Request::Balloon { memory }).await?;
         loop {
             let status = monitor.status().await?;
             if status.memory <= memory {
                 return Ok(());
             }
-            if status.stage != Stage::Running || begun.elapsed() > BALLOON_TIMEOUT {
+            if status.memory.saturating_add(PROGRESS) <= least {
+                (least, since) = (status.memory, Instant::now());
+            }
+            if status.stage != Stage::Running || since.elapsed() > BALLOON_TIMEOUT {
                 let why = "it is paused, needs the rest, or has no driver for its balloon";
                 return Err(refused(
                     id,

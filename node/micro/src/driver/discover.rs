@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
+use basalt_driver::guest::CRASHED;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, GuestStatus, State};
+use basalt_machine::console::with_last_words;
 use basalt_machine::launch::failure;
 use basalt_machine::process::{process_of, started};
 use basalt_model::InstanceId;
 use basalt_vmm::protocol::Stage;
 
-use super::{MicroDriver, PROGRAM};
+use super::{MicroDriver, PROGRAM, identity};
 use crate::monitor::{LOG, printable};
 
 /// How long the shell above the monitor may take to write its exit status.
@@ -68,10 +70,13 @@ impl MicroDriver {
         self.look(id).await?.1.ok_or(Error::NotRunning { id })
     }
 
-    /// The state, and the problem if the monitor has paused the guest by itself.
+    /// The state, and the problem if the monitor has paused the guest by itself, or that has crashed.
     pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<String>) {
         match self.host.monitor(id).status().await {
-            Ok(status) if status.stage == Stage::Running => (State::Running, None),
+            Ok(status) if status.stage == Stage::Running => {
+                let crash = || with_last_words(&self.host.folder(id), format!("{CRASHED} (panic)"));
+                (State::Running, status.has_panicked.then(crash))
+            }
             Ok(status) => (State::Frozen, status.problem.as_deref().map(printable)),
             Err(_) if !process.alive() => (State::Stopped, None),
             Err(error) => {
@@ -94,7 +99,8 @@ impl MicroDriver {
                 shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
             }
             let folder = self.host.folder(id);
-            problem = failure(PROGRAM, &folder.file("status"), &folder.file(LOG)).as_deref().map(printable);
+            let of_monitor = || failure(PROGRAM, &folder.file("status"), &folder.file(LOG)).as_deref().map(printable);
+            problem = identity::failure(&folder).or_else(of_monitor);
         }
         Ok(GuestStatus {
             id,

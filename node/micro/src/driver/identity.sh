@@ -3,8 +3,9 @@ name=$1 id=$2 failed=0
 # For kernels before 5.18, which ignore the generation ID.
 echo "$3" >/dev/urandom
 
-for file in /etc/machine-id /var/lib/dbus/machine-id; do
-    [ ! -f $file ] || echo "$id" >$file || failed=1
+# Until systemd can write to /etc, the second is a read-only mount of the first.
+for file in /run/machine-id /etc/machine-id /var/lib/dbus/machine-id; do
+    [ ! -f $file ] || [ "$(cat $file)" = "$id" ] || echo "$id" >$file || failed=1
 done
 read -r old </proc/sys/kernel/hostname
 [ ! -f /etc/hosts ] || sed -i "s/^\(127\.0\.1\.1[[:space:]]*\)$old\$/\1$name/" /etc/hosts

@@ -142,8 +142,10 @@ impl MicroDriver {
         self.write_stamp(Stamp { generation: Generation::default(), ..stamp }).await?;
         self.make(guest, plan, last).await?;
         self.resume_guest(id).await?;
-        identity::wait(&self.host.folder(id)).await;
-        Ok(())
+        match self.discover(id, true).await?.1 {
+            Some(process) => identity::wait(&self.host.folder(id), process).await,
+            None => Err(identity::failure(&self.host.folder(id)).map_or(Error::NotRunning { id }, Error::Host)),
+        }
     }
 
     /// Makes a machine, and lets it run if it boots. `last` is the start before.

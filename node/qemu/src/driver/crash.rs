@@ -1,4 +1,4 @@
-//! What a guest has last printed when its system crashed, or QEMU ended.
+//! Guests whose system has crashed.
 //!
 //! The file `crash` says why the system of a running guest has crashed, until it reboots. Whether it does that by itself is up to
 //! it: QEMU neither pauses nor ends the machine.
@@ -7,12 +7,9 @@ use std::io;
 
 use basalt_driver::guest::CRASHED;
 use basalt_driver::host::record::{Folder, ignore_missing};
-use basalt_machine::console;
+use basalt_machine::console::with_last_words;
 
 const FILE: &str = "crash";
-/// How many lines of the console are told, and how much of each.
-const LINES: usize = 5;
-const LONGEST_LINE: usize = 200;
 
 /// Writes down that the system of a guest has crashed.
 pub(super) fn begin(folder: &Folder) -> io::Result<()> {
@@ -29,31 +26,6 @@ pub(super) fn end(folder: &Folder) -> io::Result<bool> {
     let found = folder.file(FILE).exists();
     ignore_missing(std::fs::remove_file(folder.file(FILE)))?;
     Ok(found)
-}
-
-/// Adds the last lines of the console to a reason.
-pub(super) fn with_last_words(folder: &Folder, why: String) -> String {
-    match last_words(&console::log(folder).unwrap_or_default()) {
-        words if words.is_empty() => why,
-        words => format!("{why}. Its console ended with: {words}"),
-    }
-}
-
-fn last_words(log: &[u8]) -> String {
-    let log = String::from_utf8_lossy(log);
-    let lines = log.lines().rev().map(str::trim_end).filter(|line| !line.is_empty()).take(LINES).map(escaped);
-    let mut lines: Vec<String> = lines.collect();
-    lines.reverse();
-    lines.join(" | ")
-}
-
-/// A guest can print what changes the terminal of whoever reads it.
-fn escaped(line: &str) -> String {
-    let escape = |letter: char| match letter.is_control() {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
-    };
-    line.chars().take(LONGEST_LINE).map(escape).collect()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, FirmwareKind};
 use basalt_machine::agent::cd;
+use basalt_machine::console::with_last_words;
 use basalt_machine::launch::failure;
 use basalt_machine::process::{process_of, started};
 use basalt_model::InstanceId;
@@ -18,7 +19,6 @@ use basalt_runtime::chain;
 use serde::{Deserialize, Serialize};
 
 use super::QemuDriver;
-use super::crash::with_last_words;
 use super::events::EventsSince;
 use super::start::START_TIMEOUT;
 use crate::hardware::{Device, Devices, Plugged};

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use basalt_model::ClusterState;
-use basalt_model::instance::{Config, Instance, Kind};
+use basalt_model::instance::{Config, Engine, Instance, Kind};
 use basalt_model::keys::instance::{
     HARDWARE_NESTED, IMAGE, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_NESTING,
     SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
@@ -23,6 +23,7 @@ const SYSTEMD_GROUPS: &str = "/sys/fs/cgroup/systemd";
 struct Host {
     old_groups: bool,
     offer: Option<Offer>,
+    runs_microvms: bool,
 }
 
 /// Refuses to start an instance that lacks something.
@@ -32,18 +33,24 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     if let Some((field, why)) = micro::faults(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {why}")));
     }
-    let offer = instance.placement.home().and_then(|(home, _)| view.members.get(&home)?.announced.offer);
-    let lack = lack(instance.spec.kind, &config, Host { old_groups: Path::new(SYSTEMD_GROUPS).exists(), offer });
-    lack.map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
+    let announced = instance.placement.home().and_then(|(home, _)| Some(&view.members.get(&home)?.announced));
+    let host = Host {
+        old_groups: Path::new(SYSTEMD_GROUPS).exists(),
+        offer: announced.and_then(|announced| announced.offer),
+        runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
+    };
+    lack(instance.spec.kind, &config, host).map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
 }
 
-fn lack(kind: Kind, config: &Config, Host { old_groups, offer }: Host) -> Option<String> {
+fn lack(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: Host) -> Option<String> {
     let needs = |name: &str, wanted: fn(&str) -> bool| {
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
     match kind {
-        // It has no firmware.
-        Kind::VirtualMachine if micro::is_chosen(config) => None,
+        // It has no firmware, so the rest does not apply.
+        Kind::VirtualMachine if micro::is_chosen(config) => (!runs_microvms).then(|| {
+            format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", micro::REMEDY)
+        }),
         Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not start with secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
@@ -97,6 +104,7 @@ mod tests {
             (machine, ("image.requirements.secureboot", "false"), ("user.x", ""), "set security.secureboot=false"),
             (machine, ("image.requirements.secureboot", "false"), ("security.secureboot", "false"), ""),
             (machine, ("image.requirements.cgroup", "v1"), ("user.x", ""), ""),
+            (machine, ("vm.engine", "micro"), ("user.x", ""), "use vm.engine=qemu"),
             (machine, ("hardware.nested", "true"), ("user.x", ""), "nested=1"),
             (machine, ("security.csm", "true"), ("user.x", ""), "set security.secureboot=false"),
             (machine, ("security.csm", "true"), ("security.secureboot", "false"), ""),
@@ -104,11 +112,13 @@ mod tests {
             (machine, ("limits.memory.merge", "true"), ("user.x", ""), ""),
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
-            let lack = lack(kind, &map(&[needs, given]), Host { old_groups: false, offer: Some(Offer::default()) });
+            let host = Host { old_groups: false, offer: Some(Offer::default()), runs_microvms: false };
+            let lack = lack(kind, &map(&[needs, given]), host);
             assert_eq!(lack.is_none(), told.is_empty(), "{needs:?} {given:?}");
             assert!(lack.unwrap_or_default().contains(told), "{needs:?} {given:?}");
         }
-        let host = Host { old_groups: true, offer: None };
+        let host = Host { old_groups: true, offer: None, runs_microvms: true };
+        assert_eq!(lack(machine, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
         assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
         assert_eq!(lack(machine, &map(&[("hardware.nested", "true")]), host), None);
     }

@@ -71,12 +71,15 @@ fn device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
     bytes(&Device::new(Path::new(&format!("\\_SB_.{name}")), parts))
 }
 
-/// The serial port, the power button, the generation ID, and the device that tells of the last two.
+/// The serial port, the port for panics, the power button, the generation ID, and the device that tells of the last two.
 fn board() -> Vec<u8> {
     let edge = |line| Interrupt::new(true, true, false, false, line);
     let (ports, line) = (IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8), edge(SERIAL_LINE));
     let resources = name("_CRS", &ResourceTemplate::new(vec![&ports, &line]));
     let serial = device("COM1", vec![&name("_HID", &EISAName::new("PNP0501")), &name("_UID", &0u8), &resources]);
+    // Linux knows it by the name that QEMU has given it.
+    let resources = name("_CRS", &ResourceTemplate::new(vec![&IO::new(PANIC_PORT, PANIC_PORT, 1, 1)]));
+    let panics = device("PEVT", vec![&name("_HID", &"QEMU0001"), &resources]);
     let button = device("PWRB", vec![&name("_HID", &EISAName::new("PNP0C0C")), &name("_UID", &0u8)]);
     // As Microsoft's "Virtual Machine Generation ID" has it.
     let address = name("ADDR", &Package::new(vec![&(GENERATION_ID as u32), &0u32]));
@@ -90,13 +93,14 @@ fn board() -> Vec<u8> {
     let handler = Method::new("_EVT".into(), 1, true, vec![&on_press, &on_renewal]);
     let lines = name("_CRS", &ResourceTemplate::new(vec![&edge(POWER_BUTTON_LINE), &edge(GENERATION_LINE)]));
     let events = device("GED_", vec![&name("_HID", &"ACPI0013"), &name("_UID", &0u8), &lines, &handler]);
-    [serial, button, generation, events, bytes(&name("_S5_", &Package::new(vec![&POWER_OFF])))].concat()
+    [serial, panics, button, generation, events, bytes(&name("_S5_", &Package::new(vec![&POWER_OFF])))].concat()
 }
 
 fn host_bridge(bus: u8) -> Vec<u8> {
-    let first = Slot { bus, device: 0 }.address();
-    let window =
-        AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first, first + BUS_WINDOW - 1, None);
+    // It begins at the first device: Linux gives one that it finds again the lowest free address, and none can move.
+    let first = Slot { bus, device: u8::from(bus == 0) }.address();
+    let last = Slot { bus, device: 0 }.address() + BUS_WINDOW - 1;
+    let window = AddressSpace::new_memory(AddressSpaceCacheable::NotCacheable, true, first, last, None);
     let buses = AddressSpace::new_bus_number(u16::from(bus), u16::from(bus));
     let resources = name("_CRS", &ResourceTemplate::new(vec![&buses, &window]));
     let kind = name("_HID", &EISAName::new("PNP0A03"));

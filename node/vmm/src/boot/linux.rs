@@ -11,9 +11,8 @@ use vm_memory::{Bytes, GuestAddress, ReadVolatile, VolatileMemoryError, Volatile
 use super::Content;
 use crate::layout::{ACPI_TABLES, BOOT_PARAMETERS, COMMAND_LINE, DEVICES, HIGH_MEMORY, KERNEL, PAGE, RESERVED};
 use crate::memory::{self, Memory};
+use crate::protocol::MAX_COMMAND_LINE;
 
-/// In bytes.
-const MAX_COMMAND_LINE: usize = 2047;
 const SETUP_MAGIC: u32 = u32::from_le_bytes(*b"HdrS");
 const HAS_64_BIT_ENTRY: u16 = 1;
 const ENTRY_OFFSET: u64 = 0x200;

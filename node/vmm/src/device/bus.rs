@@ -1,7 +1,7 @@
 //! Passes each access of a processor to its device. Where there is none, reads return ones, and writes are ignored.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::mpsc::Sender;
 
 use anyhow::{Result, ensure};
@@ -17,6 +17,8 @@ const LAST_SERIAL_PORT: u16 = SERIAL_PORT + 7;
 const LAST_PCI_DATA_PORT: u16 = PCI_DATA_PORT + 3;
 /// What the keyboard controller of a PC is told to reset it.
 const KEYBOARD_RESET: u8 = 0xfe;
+/// The only event that [`PANIC_PORT`] offers: see `docs/specs/pvpanic.rst` of QEMU.
+const PANICKED: u8 = 1;
 const SLEEP_ENABLE: u8 = 1 << 5;
 /// The start of the configuration space of the host bridge at 00:00.0. Linux uses PCI only if it finds one.
 const HOST_BRIDGE: [u8; 12] = [0x36, 0x1b, 0x08, 0x00, 0, 0, 0, 0, 0, 0, 0, 0x06];
@@ -26,6 +28,8 @@ pub(crate) struct Bus {
     functions: Vec<Arc<Function>>,
     /// What the guest has last written to [`PCI_ADDRESS_PORT`].
     selected: AtomicU32,
+    /// Whether the guest has told of a panic since it booted.
+    pub(crate) has_panicked: AtomicBool,
 }
 
 /// The devices of a paused machine.
@@ -34,11 +38,12 @@ pub(crate) struct BusState {
     serial: SerialState,
     functions: Vec<FunctionState>,
     selected: u32,
+    has_panicked: bool,
 }
 
 impl Bus {
     pub(crate) fn new(serial: Serial, functions: Vec<Arc<Function>>) -> Self {
-        Bus { serial: Arc::new(serial), functions, selected: AtomicU32::new(0) }
+        Bus { serial: Arc::new(serial), functions, selected: AtomicU32::new(0), has_panicked: false.into() }
     }
 
     pub(crate) fn spawn_threads(&self, events: &Sender<Event>) -> Result<()> {
@@ -62,6 +67,7 @@ impl Bus {
         data.fill(0xff);
         match (port, &mut *data) {
             (SERIAL_PORT..=LAST_SERIAL_PORT, [byte]) => *byte = self.serial.read((port - SERIAL_PORT) as u8),
+            (PANIC_PORT, [byte]) => *byte = PANICKED,
             (SLEEP_STATUS_PORT, [byte]) => *byte = 0,
             (PCI_ADDRESS_PORT, [_, _, _, _]) => data.copy_from_slice(&self.selected.load(SeqCst).to_le_bytes()),
             (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => match self.configured(port) {
@@ -87,6 +93,8 @@ impl Bus {
             }
             (SLEEP_CONTROL_PORT, [byte]) if *byte == POWER_OFF << 2 | SLEEP_ENABLE => return Some(Event::PowerOff),
             (RESET_PORT, [1]) | (KEYBOARD_PORT, [KEYBOARD_RESET]) => return Some(Event::Reset),
+            // Only once: a guest must not fill the queue of events.
+            (PANIC_PORT, [PANICKED]) if !self.has_panicked.swap(true, SeqCst) => return Some(Event::Panic),
             (PCI_ADDRESS_PORT, [_, _, _, _]) => self.selected.store(number(data) as u32, SeqCst),
             (PCI_DATA_PORT..=LAST_PCI_DATA_PORT, _) => {
                 let (slot, offset) = self.configured(port)?;
@@ -130,6 +138,7 @@ impl Bus {
     }
 
     pub(crate) fn reset(&self) {
+        self.has_panicked.store(false, SeqCst);
         self.serial.reset();
         self.functions.iter().for_each(|function| function.reset());
     }
@@ -140,12 +149,14 @@ impl Bus {
 
     pub(crate) fn save(&self) -> Result<BusState> {
         let functions = self.functions.iter().map(|function| function.save()).collect::<Result<_>>()?;
-        Ok(BusState { serial: self.serial.save(), functions, selected: self.selected.load(SeqCst) })
+        let (selected, has_panicked) = (self.selected.load(SeqCst), self.has_panicked.load(SeqCst));
+        Ok(BusState { serial: self.serial.save(), functions, selected, has_panicked })
     }
 
     pub(crate) fn restore(&self, saved: BusState) -> Result<()> {
         ensure!(saved.functions.len() == self.functions.len(), "it had another number of devices");
         self.selected.store(saved.selected, SeqCst);
+        self.has_panicked.store(saved.has_panicked, SeqCst);
         self.serial.restore(saved.serial)?;
         self.functions.iter().zip(saved.functions).try_for_each(|(function, saved)| function.restore(saved))
     }

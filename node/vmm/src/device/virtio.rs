@@ -32,6 +32,8 @@ pub(crate) trait Interrupts: Send + Sync {
 pub(crate) enum Event {
     PowerOff,
     Reset,
+    /// The kernel of the guest has crashed. Whether it reboots is up to it.
+    Panic,
     /// A disk of the host is full: the guest has to be paused, for this reason.
     Full(String),
 }

@@ -2,7 +2,7 @@
 //! state is not saved. Each processor is a socket of its own. See Intel's SDM volume 2A and AMD's APM volume 3, appendix E.
 
 use anyhow::Result;
-use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, kvm_cpuid_entry2};
+use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, Msrs, kvm_cpuid_entry2, kvm_msr_entry};
 use kvm_ioctls::{Cap, Kvm};
 
 use crate::protocol::Processor;
@@ -23,6 +23,10 @@ const BRANCH_TRACKING: u32 = 1 << 20;
 const AMX: u32 = 1 << 22 | 1 << 24 | 1 << 25;
 const AMX_FP16: u32 = 1 << 21;
 const AMX_STATE: u32 = 1 << 17 | 1 << 18;
+/// A model-specific register that continues CPUID: it says which defences against speculation a guest can leave out.
+const ARCH_CAPABILITIES: u32 = 0x10a;
+/// Its bits RSBA and RRSBA, which say the opposite: that a defence is needed.
+const WEAKNESSES: u64 = 1 << 2 | 1 << 19;
 
 /// Registers with a bit for each feature: leaf, subleaf, and 0 to 3 for eax to edx.
 const FEATURES: [(u32, u32, usize); 16] = [
@@ -46,8 +50,18 @@ const FEATURES: [(u32, u32, usize); 16] = [
 
 /// What all processors of a guest have that boots on this host.
 pub(crate) fn of_host(kvm: &Kvm) -> Result<Vec<kvm_cpuid_entry2>> {
-    let mut entries = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?.as_slice().to_vec();
-    let timer = if kvm.check_extension(Cap::TscDeadlineTimer) { TSC_DEADLINE } else { 0 };
+    let supported = kvm.get_supported_cpuid(KVM_MAX_CPUID_ENTRIES)?.as_slice().to_vec();
+    Ok(offered(supported, kvm.check_extension(Cap::TscDeadlineTimer)))
+}
+
+/// What guests of this host read in [`ARCH_CAPABILITIES`]; 0 if KVM has no such register.
+pub(crate) fn capabilities(kvm: &Kvm) -> Result<u64> {
+    let mut msrs = Msrs::from_entries(&[kvm_msr_entry { index: ARCH_CAPABILITIES, ..kvm_msr_entry::default() }])?;
+    Ok(if kvm.get_msrs(&mut msrs) == Ok(1) { msrs.as_slice()[0].data } else { 0 })
+}
+
+fn offered(mut entries: Vec<kvm_cpuid_entry2>, has_timer: bool) -> Vec<kvm_cpuid_entry2> {
+    let timer = if has_timer { TSC_DEADLINE } else { 0 };
     for entry in &mut entries {
         match (entry.function, entry.index) {
             (1, _) => {
@@ -68,7 +82,7 @@ pub(crate) fn of_host(kvm: &Kvm) -> Result<Vec<kvm_cpuid_entry2>> {
             _ => {}
         }
     }
-    Ok(entries)
+    entries
 }
 
 /// The same with the number of one processor.
@@ -81,7 +95,7 @@ pub(super) fn of_vcpu(common: &[kvm_cpuid_entry2], id: u32) -> Vec<kvm_cpuid_ent
     common.iter().map(own).collect()
 }
 
-pub(crate) fn describe(entries: &[kvm_cpuid_entry2]) -> Processor {
+pub(crate) fn describe(entries: &[kvm_cpuid_entry2], capabilities: u64) -> Processor {
     let read = |leaf, subleaf| {
         let found = entries.iter().find(|entry| (entry.function, entry.index) == (leaf, subleaf));
         found.map_or([0; 4], |entry| [entry.eax, entry.ebx, entry.ecx, entry.edx])
@@ -89,9 +103,46 @@ pub(crate) fn describe(entries: &[kvm_cpuid_entry2]) -> Processor {
     let [_, first, last, middle] = read(0, 0);
     let vendor = String::from_utf8_lossy([first, middle, last].map(u32::to_le_bytes).as_flattened()).into_owned();
     let named = |(leaf, subleaf, register): (u32, u32, usize)| {
-        (format!("{leaf:x}.{subleaf}:{}", ["eax", "ebx", "ecx", "edx"][register]), read(leaf, subleaf)[register])
+        (format!("CPUID {leaf:x}.{subleaf}:{}", ["eax", "ebx", "ecx", "edx"][register]), read(leaf, subleaf)[register])
     };
     // One bit for each physical address bit beyond 32: the guest may rely on all that it has seen.
     let width = ("address bits".to_owned(), !(u32::MAX << (read(0x8000_0008, 0)[0] & 0xff).saturating_sub(32).min(31)));
-    Processor { vendor, features: FEATURES.map(named).into_iter().chain([width]).collect() }
+    let safe = capabilities ^ WEAKNESSES;
+    let halves = [("eax", safe as u32), ("edx", (safe >> 32) as u32)];
+    let safe = halves.map(|(half, bits)| (format!("IA32_ARCH_CAPABILITIES:{half}"), bits));
+    Processor { vendor, features: FEATURES.map(named).into_iter().chain([width]).chain(safe).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn full(function: u32, index: u32) -> kvm_cpuid_entry2 {
+        kvm_cpuid_entry2 { function, index, eax: !0, ebx: !0, ecx: !0, edx: !0, ..kvm_cpuid_entry2::default() }
+    }
+
+    #[test]
+    fn features_whose_state_is_not_saved_are_not_offered() {
+        let all = [(1, 0), (7, 0), (0xd, 0), (0xd, 18), (0x8000_0001, 0)].map(|(leaf, subleaf)| full(leaf, subleaf));
+        let [basic, more, state, tiles, amd] = offered(all.into(), true).try_into().unwrap();
+        assert_eq!([basic.ecx & VMX, more.edx & AMX, more.ecx & SHADOW_STACK, amd.ecx & SVM], [0; 4]);
+        assert_eq!([state.eax & AMX_STATE, tiles.eax], [0; 2]);
+        assert_eq!(more.ebx, !0, "the rest is");
+    }
+
+    #[test]
+    fn a_guest_does_not_go_where_it_would_need_defences_that_it_has_left_out() {
+        let lacking = |guest, host| describe(&[], guest).lacking(&describe(&[], host));
+        let (no_meltdown, rsba) = (1, 1 << 2);
+        assert_eq!([lacking(0, no_meltdown), lacking(rsba, 0), lacking(rsba, rsba)], [None, None, None]);
+        assert!(lacking(no_meltdown, 0).unwrap().ends_with("(IA32_ARCH_CAPABILITIES:eax, 0x1)"));
+        assert!(lacking(0, rsba).is_some() && lacking(1 << 62, 0).is_some());
+    }
+
+    #[test]
+    fn nor_where_addresses_are_shorter() {
+        let with = |bits| describe(&[kvm_cpuid_entry2 { eax: bits, ..full(0x8000_0008, 0) }], 0);
+        assert_eq!(with(39).lacking(&with(46)), None);
+        assert!(with(46).lacking(&with(39)).unwrap().contains("address bits"));
+    }
 }

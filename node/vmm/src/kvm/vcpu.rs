@@ -122,10 +122,14 @@ impl Vcpus {
                 Err(error) if [EINTR, EAGAIN].contains(&error.errno()) => {}
                 Err(error) => sys::fail(format_args!("KVM cannot run the guest: {error}")),
             }
-            // Only the first processor that asks is heard: the others would reset the machine again.
-            if let Some(event) = event.filter(|_| !self.has_asked.swap(true, SeqCst)) {
-                self.halts.store(true, SeqCst);
-                let _ = events.send(event);
+            match event {
+                Some(Event::Panic) => drop(events.send(Event::Panic)),
+                // Only the first processor that asks is heard: the others would reset the machine again.
+                Some(event) if !self.has_asked.swap(true, SeqCst) => {
+                    self.halts.store(true, SeqCst);
+                    let _ = events.send(event);
+                }
+                Some(_) | None => {}
             }
         }
     }

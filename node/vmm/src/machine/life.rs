@@ -160,6 +160,7 @@ impl Machine {
                     );
                     self.reboot().context("the guest cannot reboot")?;
                 }
+                Event::Panic => self.notify(Notice::Panicked),
                 Event::Full(problem) => {
                     let life = lock(&self.life);
                     self.freeze(&life)?;
