@@ -78,19 +78,34 @@ fn tiny_guests_run_on_kvm() {
 #[ignore = "takes half an hour: make deep"]
 fn microvms_run_fork_and_move() {
     require!(facility::emulation().or_else(facility::machines));
-    let folder = tempfile::tempdir().unwrap();
-    let (tiny, at) = (folder.path().join("tiny.tar.gz"), folder.path().to_str().unwrap());
-    image::machine(&tiny).unwrap();
+    microvms("cluster jail memory fork life join move faults").unwrap();
+}
+
+/// The same with agents that are killed at their work.
+#[test]
+#[ignore = "takes half an hour: make deep"]
+fn microvms_survive_their_agents() {
+    require!(facility::emulation().or_else(facility::machines));
+    microvms("cluster crashes join broken_moves").unwrap();
+}
+
+/// Runs these parts of the script.
+fn microvms(parts: &str) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (tiny, at) = (folder.path().join("tiny.tar.gz"), folder.path().to_str().context("a path is text")?);
+    image::machine(&tiny)?;
     let kernel =
         "cd $0; tar -xf tiny.tar.gz; qemu-img convert rootfs.img raw; mcopy -i raw@@1M ::vmlinuz ::initrd.img .
         start=$(LC_ALL=C grep -abo 7zXZ vmlinuz | head -n 1); tail -c +${start%:*} vmlinuz | xz -d --single-stream >vmlinux";
-    host::run(&["sh", "-ec", kernel, at]).unwrap();
+    host::run(&["sh", "-ec", kernel, at])?;
     let mut files = vec![tiny, Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/micro.sh")];
     files.extend(["vmlinux", "initrd.img"].map(|name| folder.path().join(name)));
     files.extend(["basaltd", "basalt", "basalt-vmm"].map(|name| programs().join(name)));
-    files.extend(["incus", "lxc"].map(|name| host::which(name).unwrap()));
-    let command = "bash /job/micro.sh cluster jail memory fork life join move faults";
-    vm::run(&Job { kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).unwrap();
+    for client in ["incus", "lxc"] {
+        files.push(host::which(client).with_context(|| format!("{client} is not installed"))?);
+    }
+    let command = &format!("bash /job/micro.sh {parts}");
+    vm::run(&Job { kind: Kind::Kvm, files: &files, command, devices: &[], limit: LIMIT }).map(drop)
 }
 
 /// Two NUMA nodes; an NVMe disk in a group of its own; a graphics card with sound; a USB disk.

@@ -36,6 +36,11 @@ pub fn measure(report: &mut Report) -> Result<()> {
         "name": "m", "type": "virtual-machine", "source": { "type": "none" }, "profiles": [], "start": true,
         "config": config, "devices": { "root": root },
     });
+    // A KVM that is itself nested may run guests of a few instructions, but no Linux: members do not use that.
+    if !api.get("/1.0")?["environment"]["driver"].as_str().is_some_and(|engines| engines.contains("micro")) {
+        report.skip("microVMs in a cluster", "the KVM of this host runs no ordinary guests");
+        return Ok(());
+    }
     let mut share = Sample::default();
     for round in 0..ROUNDS {
         if round > 0 {

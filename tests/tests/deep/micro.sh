@@ -42,6 +42,19 @@ start_agent() {
     echo $! >"$1.pid"
     MEMBER=$1 soon basalt query /1.0
 }
+# killed_when MEMBER CONDITION COMMAND...: kills the agent in the middle of the command, and starts another.
+killed_when() {
+    "${@:3}" >interrupted 2>&1 &
+    local client=$!
+    until eval "$2" >/dev/null 2>&1; do
+        kill -0 $client 2>/dev/null || fail "${*:3} has ended before '$2': $(cat interrupted)"
+        sleep 0.1
+    done
+    kill -9 "$(cat "$1.pid")"
+    start_agent "$1"
+    wait $client || true
+}
+monitors() { [ "$(pgrep -c -x basalt-vmm)" = "$1" ]; }
 
 cluster() {
     step "a member with KVM, and room for another one on the same network"
@@ -117,10 +130,19 @@ life() {
     soon inside v1 "grep -qx $((600 * 2048)) /sys/block/vda/size"
     basalt query /1.0/metrics | grep -q 'disk_written_bytes_total{.*name="v1".*} [1-9]'
 
-    step "a reboot from inside, a clean stop and a start"
+    step "a device that is removed is found again"
+    inside v1 'cd /sys/bus/pci && echo 1 >devices/0000:00:01.0/remove && echo 1 >rescan'
+    inside v1 'grep -q "^0x0*c0004000 " /sys/bus/pci/devices/0000:00:01.0/resource'
+
+    step "a panic is reported until a reboot from inside; a clean stop and a start"
+    # As the driver would, which the image lacks.
+    inside v1 '[ -d /sys/bus/platform/devices/QEMU0001:00 ] && printf "\\1" | dd of=/dev/port bs=1 seek=$((0x505))'
+    has_crashed() { basalt info v1 | grep -F '(panic)'; }
+    soon has_crashed
     inside v1 'sync; echo marker >/dev/ttyS0; reboot -f' || true
     rebooted() { local now; now=$(boot_id v1) && [ "$now" != "$boot" ]; }
     soon rebooted
+    soon eval '! has_crashed'
     incus console v1 --show-log | grep -q marker
     inside v1 'echo kept >/root/note'
     lxc stop v1 --timeout 300
@@ -174,22 +196,79 @@ join() {
     MEMBER=m2 soon basalt storage info default --target m2
 }
 
+# Lets v1 count in its memory and on its disk.
+count() {
+    inside v1 'setsid sh -c "n=0; while sleep 2; do n=\$((n + 1)); echo \$n >>/run/count; echo \$n >>/root/count; sync; done" \
+        </dev/null >/dev/null 2>&1 & until [ -s /root/count ]; do sleep 1; done'
+}
+
+# has_lost_nothing BOOT_ID: v1 has run on, and only once.
+has_lost_nothing() {
+    local before
+    soon monitors 1
+    soon is_online v1
+    same "$(boot_id v1)" "$1"
+    before=$(inside v1 'tail -n 1 /run/count')
+    soon inside v1 "echo 3 >/proc/sys/vm/drop_caches; awk 'NR != \$1 { gap = 1 } END { exit gap || NR <= $before }' /root/count"
+    incus file pull v1/root/data back
+    cmp sent back
+}
+
 move() {
     step "a move to the other member and back, while it writes to its memory and its disk"
-    local boot before
+    local boot
     boot=$(boot_id v1)
-    inside v1 'setsid sh -c "n=0; while sleep 0.5; do n=\$((n + 1)); echo \$n >>/run/count; echo \$n >>/root/count; sync; done" \
-        </dev/null >/dev/null 2>&1 & sleep 3'
+    count
     for to in incus:m2 lxc:m1; do
         "${to%:*}" move v1 --target "${to#*:}"
         has v1 sL "RUNNING,${to#*:}"
-        same "$(boot_id v1)" "$boot"
-        same "$(pgrep -c -x basalt-vmm)" 1
-        before=$(inside v1 'tail -n 1 /run/count')
-        soon is_online v1
-        soon inside v1 "echo 3 >/proc/sys/vm/drop_caches; awk 'NR != \$1 { exit 1 } END { exit NR <= $before }' /root/count"
-        incus file pull v1/root/data back
-        cmp sent back
+        has_lost_nothing "$boot"
+    done
+}
+
+crashes() {
+    step "the agent is killed while it saves the memory"
+    local boot pid
+    boot=$(boot_id v1) pid=$(monitor v1)
+    inside v1 'echo 0123456789abcdef0123456789abcdef >/etc/machine-id'
+    killed_when m1 "ls -l /proc/$pid/fd | grep micro.memory" incus stop v1 --stateful
+    soon has v1 s STOPPED
+
+    step "the agent is killed while it starts the machine with that memory"
+    killed_when m1 "monitors 1" incus start v1
+    soon is_online v1
+    same "$(boot_id v1)" "$boot"
+    monitors 1
+
+    step "the agent is killed before a fork has its identity"
+    incus snapshot create v1 plain --stateful
+    incus pause v1
+    incus copy v1/plain f1
+    killed_when m1 'monitors 2 && ! ls /var/lib/m1/micro/*/starting.json && ls /var/lib/m1/micro/*/identity' incus start f1
+    soon is_online f1
+    same "$(boot_id f1) $(inside f1 hostname)" "$boot f1"
+    inside f1 '! grep 0123456789abcdef /etc/machine-id'
+
+    step "a fork that cannot get its identity is stopped, and says so"
+    inside f1 'mount --bind /etc/machine-id /etc/machine-id && mount -o remount,bind,ro /etc/machine-id'
+    incus snapshot create f1 fixed --stateful
+    incus copy f1/fixed f2
+    incus delete --force f1
+    refused "did not get its own identity" incus start f2
+    monitors 1
+    incus delete f2
+    incus start v1
+    incus snapshot delete v1 plain
+}
+
+broken_moves() {
+    local boot member
+    boot=$(boot_id v1)
+    count
+    for member in m2 m1; do
+        step "the agent of $member is killed during a move"
+        killed_when $member "monitors 2" incus move v1 --target "$(has v1 L m1 && echo m2 || echo m1)"
+        has_lost_nothing "$boot"
     done
 }
 
@@ -210,6 +289,11 @@ faults() {
     soon inside v1 "grep -qx 'root=/dev/vda2 rw console=ttyS0 $QUICK' /proc/cmdline"
     same "$(inside v1 'echo written | tee /dev/vdb >/dev/vdc; sync; cat /sys/block/vdc/serial')" incus_more
     same "$(head -qc 8 loop.raw disk.raw | xargs)" "written written"
+    refused "stop it first; the change was not saved" incus config device remove v1 more
+    incus profile create held
+    incus profile device add held more disk "source=$PWD/disk.raw"
+    refused "another machine uses it" incus launch --empty v2 --vm -c limits.memory=64MiB -d root,size=16MiB -p default -p held
+    incus delete v2
     truncate -s 4M disk.raw
     inside v1 'dd if=/dev/vdc of=/dev/null bs=4096 skip=100 count=1 iflag=direct' || true
     soon has v1 s STOPPED
@@ -225,7 +309,7 @@ faults() {
     incus config set v1 limits.cpu=2
     incus start v1
     soon inside v1 '[ $(nproc) = 2 ]'
-    inside v1 'setsid sh -c "sleep 5; dd if=/root/data of=/dev/vdb bs=1M; dd if=/root/data of=/dev/vdb bs=1M seek=1; sync" </dev/null >/dev/null 2>&1 &'
+    inside v1 'cat /root/data /root/data >/dev/vdb; sync' &
     soon has v1 s FROZEN
     basalt info v1 | grep -q "no room for its disk more"
     mount -o remount,size=8M small

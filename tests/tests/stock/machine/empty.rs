@@ -27,11 +27,28 @@ pub(super) fn info(bed: &Bed) {
         let error = bed.refused(line);
         assert!(error.contains("VM agent isn't currently running"), "{error}");
     }
-    assert_eq!(bed.json(&["query", "/1.0"])["environment"]["driver"], "lxc | qemu");
+    let engines = bed.json(&["query", "/1.0"])["environment"]["driver"].clone();
+    assert!(engines == "lxc | qemu" || engines == "lxc | qemu | micro", "{engines}");
     let error = bed.refused(&["config", "device", "set", "v2", "root", "size=32MiB"]);
     assert!(error.contains("it has 64 MiB") && error.contains("not saved"), "{error}");
     assert_eq!(bed.line(&["config", "device", "get", "v2", "root", "size"]), "64MiB");
+    if engines == "lxc | qemu" {
+        no_microvms(bed);
+    }
     bed.run(&["delete", "--force", "v2"]);
+}
+
+/// A member without KVM says so, and does not stop a machine that it could not start again.
+fn no_microvms(bed: &Bed) {
+    let pid = || bed.json(&["query", "/1.0/instances/v2/state"])["pid"].clone();
+    let before = pid();
+    bed.run(&["config", "set", "v2", "vm.engine=micro"]);
+    let create = [bed.create(), "v3", "--empty", "--vm", "-c", "vm.engine=micro"];
+    for line in [&create[..], &["restart", "--force", "v2"]] {
+        let error = bed.refused(line);
+        assert!(error.contains("cannot run microVMs") && error.contains("use vm.engine=qemu"), "{error}");
+    }
+    assert_eq!(pid(), before);
 }
 
 pub(super) fn publish(bed: &Bed) {
