@@ -180,7 +180,7 @@ mod tests {
             let devices: Devices = (0..count).map(|number| (format!("d{number}"), map(device))).collect();
             beyond_limits(&Config::new(), &devices).len()
         };
-        assert_eq!([16, 17, 18].map(|count| many(count, &[("type", "nic"), ("network", "n")])), [0, 1, 2]);
+        assert_eq!([16, 17, 18].map(|count| many(count, &[("type", "nic"), ("network", "br0")])), [0, 1, 2]);
         assert_eq!([26, 27].map(|count| many(count, &[("type", "disk"), ("source", "/dev/sdb")])), [0, 1]);
         let long = |bytes| beyond_limits(&map(&[("vm.cmdline", &"x".repeat(bytes))]), &Devices::new()).len();
         assert_eq!([2047, 2048].map(long), [0, 1]);
