@@ -292,7 +292,7 @@ faults() {
     refused "stop it first; the change was not saved" incus config device remove v1 more
     incus profile create held
     incus profile device add held more disk "source=$PWD/disk.raw"
-    refused "another machine uses it" incus launch --empty v2 --vm -c limits.memory=64MiB -d root,size=16MiB -p default -p held
+    refused "another machine uses it" incus launch --empty v2 --vm -c limits.memory=64MiB -d root,size=16MiB -p default -p held --target m1
     incus delete v2
     truncate -s 4M disk.raw
     inside v1 'dd if=/dev/vdc of=/dev/null bs=4096 skip=100 count=1 iflag=direct' || true
