@@ -4,6 +4,7 @@
 mod clash;
 mod complete;
 mod fixed_address;
+mod held_device;
 pub(super) mod lost_interface;
 pub(super) mod machine;
 mod nat;

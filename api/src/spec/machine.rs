@@ -11,7 +11,7 @@ use basalt_model::volume::Content;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::{Devices, Map};
 
-use super::saved_memory;
+use super::{held_device, saved_memory};
 use crate::error::Error;
 
 /// Checks a machine, except for faults that the `present` one has, too.
@@ -52,6 +52,7 @@ pub(crate) fn check_users(state: &ClusterState, present: &Profile, changed: &Pro
         };
         refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
             .and_then(|()| saved_memory::check_user(state, &after, user))
+            .and_then(|()| held_device::check_user(state, &after, user))
             .map_err(name)
     })
 }

@@ -290,6 +290,7 @@ faults() {
     same "$(inside v1 'echo written | tee /dev/vdb >/dev/vdc; sync; cat /sys/block/vdc/serial')" incus_more
     same "$(head -qc 8 loop.raw disk.raw | xargs)" "written written"
     refused "stop it first; the change was not saved" incus config device remove v1 more
+    refused "cannot lose it while it runs" incus profile device remove default eth0
     incus profile create held
     incus profile device add held more disk "source=$PWD/disk.raw"
     refused "another machine uses it" incus launch --empty v2 --vm -c limits.memory=64MiB -d root,size=16MiB -p default -p held --target m1
