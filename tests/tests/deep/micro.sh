@@ -46,7 +46,9 @@ start_agent() {
 killed_when() {
     "${@:3}" >interrupted 2>&1 &
     local client=$!
+    local end=$((SECONDS + 400))
     until eval "$2" >/dev/null 2>&1; do
+        [ $SECONDS -lt $end ] || fail "${*:3} has not come to '$2'"
         kill -0 $client 2>/dev/null || fail "${*:3} has ended before '$2': $(cat interrupted)"
         sleep 0.1
     done
@@ -199,7 +201,8 @@ join() {
 # Lets v1 count in its memory and on its disk.
 count() {
     inside v1 'setsid sh -c "n=0; while sleep 2; do n=\$((n + 1)); echo \$n >>/run/count; echo \$n >>/root/count; sync; done" \
-        </dev/null >/dev/null 2>&1 & until [ -s /root/count ]; do sleep 1; done'
+        </dev/null >/dev/null 2>&1 &'
+    soon inside v1 '[ -s /root/count ]'
 }
 
 # has_lost_nothing BOOT_ID: v1 has run on, and only once.

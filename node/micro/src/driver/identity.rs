@@ -24,6 +24,8 @@ const FAILURE: &str = "identity.failed";
 const SCRIPT: &str = include_str!("identity.sh");
 /// How long a copy may run without its identity. The script waits for the guest's own programs, and those for leases.
 const TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a start waits for that. It is over only for a copy that was paused meanwhile, as by a full pool.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
 /// Shortest and longest delay between attempts.
 const RETRY: Duration = Duration::from_millis(5);
 const MAX_RETRY: Duration = Duration::from_secs(1);
@@ -85,14 +87,37 @@ async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
     }
 }
 
-/// Waits until a guest that runs knows who it is, or has ended.
-pub(super) async fn wait(folder: &Folder, process: Process) -> Result<(), Error> {
+/// Waits until a guest that runs knows who it is, or has ended. Nothing else can be done with it meanwhile, hence the `limit`.
+pub(super) async fn wait(folder: &Folder, process: Process, limit: Duration) -> Result<(), Error> {
+    let begun = Instant::now();
     while is_pending(folder) {
         if !process.alive() {
             let ended = || "the fork ended before it had its own identity".to_owned();
             return Err(Error::Host(failure(folder).unwrap_or_else(ended)));
         }
+        if begun.elapsed() > limit {
+            let why = "the fork was paused before it had its own identity, and gets that once it runs again";
+            return Err(Error::Host(format!("{why}: see whether its storage pool is full")));
+        }
         tokio::time::sleep(RETRY).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_does_not_wait_for_ever_for_a_fork_that_is_paused() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = Folder::of(root.path(), InstanceId(Uuid::nil()));
+        std::fs::create_dir(folder.path()).unwrap();
+        std::fs::write(folder.file(FILE), "v1").unwrap();
+        let alive = Process::find(std::process::id()).unwrap();
+        let error = wait(&folder, alive, RETRY).await.unwrap_err().user_message();
+        assert!(error.contains("was paused before it had its own identity"), "{error}");
+        note(&folder, None).unwrap();
+        wait(&folder, alive, RETRY).await.unwrap();
+    }
 }

@@ -143,7 +143,7 @@ impl MicroDriver {
         self.make(guest, plan, last).await?;
         self.resume_guest(id).await?;
         match self.discover(id, true).await?.1 {
-            Some(process) => identity::wait(&self.host.folder(id), process).await,
+            Some(process) => identity::wait(&self.host.folder(id), process, identity::START_TIMEOUT).await,
             None => Err(identity::failure(&self.host.folder(id)).map_or(Error::NotRunning { id }, Error::Host)),
         }
     }
