@@ -15,6 +15,9 @@ use serde_json::json;
 use crate::api::Api;
 use crate::wait;
 
+/// Time between the writes of a writer. Without it, a few of them take all cores from the other suites.
+const PAUSE: Duration = Duration::from_millis(100);
+
 /// State of a writer's key.
 #[derive(Debug, Clone, Copy, Default)]
 struct Known {
@@ -67,9 +70,8 @@ impl Load {
                     } else {
                         bad.fetch_add(1, Ordering::Relaxed);
                         at += 1;
-                        // A dead node refuses at once: do not spin on it.
-                        std::thread::sleep(Duration::from_millis(10));
                     }
+                    std::thread::sleep(PAUSE);
                 }
             }));
         }

@@ -51,6 +51,9 @@ pub struct Options {
     pub storage: String,
     /// Run OVN as well: its databases, and a switch on each node.
     pub ovn: bool,
+    /// A quarter of the usual heartbeats, and elections that come later to match. Heartbeats are most of what an idle agent
+    /// does in a debug build, so this is for tests that are not about the loss of a leader.
+    pub slow_raft: bool,
     /// Additional arguments for `basaltd`.
     pub arguments: Vec<String>,
     /// A folder with another version of `basaltd` and `basalt`; `None` for those just built.
@@ -61,7 +64,7 @@ impl Options {
     /// Nodes with the fake driver.
     pub fn fake(nodes: usize) -> Self {
         let (storage, arguments) = ("dir".into(), Vec::new());
-        Self { nodes, fake: true, host_link: false, storage, ovn: false, arguments, programs: None }
+        Self { nodes, fake: true, host_link: false, storage, ovn: false, slow_raft: false, arguments, programs: None }
     }
 
     /// Nodes with real containers.
@@ -69,9 +72,9 @@ impl Options {
         Self { fake: false, ..Self::fake(nodes) }
     }
 
-    /// Nodes with real containers, each a chassis of one OVN.
+    /// Nodes with real containers, each a chassis of one OVN, and with [`Options::slow_raft`].
     pub fn ovn(nodes: usize) -> Self {
-        Self { ovn: true, ..Self::real(nodes) }
+        Self { ovn: true, slow_raft: true, ..Self::real(nodes) }
     }
 }
 
@@ -148,8 +151,9 @@ impl Testbed {
         if let Some(central) = &self.central {
             self.fabric.plug_for_ovn(number)?;
             let switch = Switch::start(self.slot.dir(), &node, self.fabric.tunnel(number), central);
-            node.set_switch(switch.with_context(|| format!("the switch of node {number}"))?)?;
+            node.set_switch(switch.with_context(|| format!("the switch of node {number}"))?);
         }
+        node.configure(options)?;
         self.nodes.push(node);
         Ok(())
     }

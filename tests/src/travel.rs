@@ -14,6 +14,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Firmware, kernel and agent, on an emulated processor.
 pub const BOOT: Duration = Duration::from_secs(180);
 
+/// Options of `launch` for a machine that takes little time. Most of what a move costs is its memory and the questions to its
+/// agent, and half of what a boot costs is UEFI.
+pub const SMALL: [&str; 4] =
+    ["-climits.memory=192MiB", "-csecurity.agent.metrics=false", "-csecurity.csm=true", "-csecurity.secureboot=false"];
+
 /// Three nodes, with the image `busybox`.
 ///
 /// # Errors

@@ -4,6 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+/// Time between two checks, early and late in a wait.
+const SHORT_PAUSE: Duration = Duration::from_millis(50);
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+
 /// Calls `look` until it returns a value, and once more after the deadline. An error of `look` counts as "not yet"; the
 /// last one is part of the final error.
 ///
@@ -25,7 +29,8 @@ pub fn until<T>(what: &str, within: Duration, mut look: impl FnMut() -> Result<O
             bail!("{what}: not within {within:?} ({last})");
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(50));
+        // A check may start a client, and would take a core from what it waits for, such as the boot of an emulated machine.
+        pause = (pause * 2).min((begun.elapsed() / 20).clamp(SHORT_PAUSE, LONG_PAUSE));
     }
 }
 

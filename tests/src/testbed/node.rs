@@ -18,6 +18,9 @@ use super::{Options, Switch, holder, programs};
 use crate::api::Api;
 use crate::{host, wait};
 
+/// See [`Options::slow_raft`].
+const SLOW_RAFT: &str = "heartbeat_ms = 400\nelection_min_ms = 1400\nelection_max_ms = 2000\n";
+
 /// A machine of the testbed.
 #[derive(Debug)]
 pub struct Node {
@@ -59,12 +62,19 @@ impl Node {
         Ok(Self { name, netns, address, dir, cgroup, log, fake, storage, arguments, switch, holder, programs, process })
     }
 
-    /// Adds a switch, and the configuration file that tells the agent about it.
-    pub(super) fn set_switch(&mut self, switch: Switch) -> Result<()> {
-        let file = self.log.with_extension("toml");
-        std::fs::write(&file, switch.config()).with_context(|| format!("write {}", file.display()))?;
-        self.arguments.extend(["--config".into(), file.display().to_string()]);
+    pub(super) fn set_switch(&mut self, switch: Switch) {
         self.switch = Some(switch);
+    }
+
+    /// Writes a configuration file for the agent, if it has a switch or other times than the defaults.
+    pub(super) fn configure(&mut self, options: &Options) -> Result<()> {
+        let mut text = if options.slow_raft { SLOW_RAFT.to_owned() } else { String::new() };
+        text.extend(self.switch.as_ref().map(Switch::config));
+        if !text.is_empty() {
+            let file = self.log.with_extension("toml");
+            std::fs::write(&file, text).with_context(|| format!("write {}", file.display()))?;
+            self.arguments.extend(["--config".into(), file.display().to_string()]);
+        }
         Ok(())
     }
 

@@ -6,13 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use basalt_tests::{facility, host, image, require, wait};
+use basalt_tests::{facility, host, image, require, travel, wait};
 use serde_json::json;
 
 use super::world::{SECOND, TIMEOUT, World};
 
-/// Firmware, kernel and agent, on an emulated processor.
-const BOOT: Duration = Duration::from_secs(180);
 /// The machine's addresses on the networks `inner` and `lan`.
 const INNER: Ipv4Addr = Ipv4Addr::new(10, 200, 1, 50);
 const LAN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
@@ -54,6 +52,8 @@ fn start_machine(world: &World) {
             "eth0": {"type": "nic", "network": "inner", "ipv4.address": INNER.to_string()},
             "eth1": {"type": "nic", "network": "lan"},
         },
+        // It boots sooner, and has less to move.
+        "config": {"limits.memory": "192MiB", "security.csm": "true", "security.secureboot": "false"},
     });
     world.run("POST", &format!("/1.0/instances?target={}", world.first().name), &body);
     world.first().api().act("v1", "start", false).unwrap();
@@ -125,8 +125,7 @@ fn connections_survive_the_move_of_a_machine() {
     lan(&world);
     start_machine(&world);
     world.launch("c3", 3, "inner");
-    let responds = || Ok(world.does("v1", "true"));
-    wait::until_true("the agent of v1 responds", BOOT, responds).unwrap();
+    travel::wait_for_agent(world.first(), "v1").unwrap();
     // Sends everything back.
     world.exec("v1", &format!("nc -ll -p {PORT} -e cat </dev/null >/dev/null 2>&1 &"));
 

@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 use basalt_tests::compat::{Rows, Terminal};
+use flate2::Crc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use sha2::{Digest, Sha256};
 
 use super::Bed;
 
@@ -80,23 +80,27 @@ fn identity(bed: &Bed) {
     assert_eq!(env, "/root root C.UTF-8\n/root");
 }
 
-/// Sends 1 GB through standard input, without holding it in memory, and compares the digest in the guest.
+/// Sends 1 GB through standard input, without holding it in memory, and compares the checksum in the guest.
 fn gigabyte(bed: &Bed) {
     const BLOCK: usize = 1 << 20;
     const BLOCKS: u64 = 1000;
-    let mut child =
-        bed.command(&["exec", "c1", "--", "sha256sum"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = bed
+        .command(&["exec", "c1", "--", "busybox", "crc32"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut input = child.stdin.take().unwrap();
     let writer = std::thread::spawn(move || {
-        let mut digest = Sha256::new();
+        let mut checksum = Crc::new();
         let mut block: Vec<u8> = (0..=255).cycle().take(BLOCK).collect();
         for number in 0..BLOCKS {
-            // With its number, a block that is missing or misplaced changes the digest.
+            // With its number, a block that is missing or misplaced changes the checksum.
             block[..8].copy_from_slice(&number.to_le_bytes());
-            digest.update(&block);
+            checksum.update(&block);
             input.write_all(&block).unwrap();
         }
-        digest.finalize().iter().map(|b| format!("{b:02x}")).collect::<String>()
+        format!("{:08x}", checksum.sum())
     });
     let mut text = String::new();
     child.stdout.take().unwrap().read_to_string(&mut text).unwrap();

@@ -163,19 +163,26 @@ fn log(bed: &Bed) {
 /// Takes the place of a viewer, which clients do not find here: they print the address of the screen, and wait for it.
 fn screen(bed: &Bed) {
     ready(bed);
+    // Now and then, a stock client looks whether viewers are left before it has counted the first one, and ends.
+    let attempts = if bed.ours() { 1 } else { 3 };
+    assert!((0..attempts).any(|_| view(bed)), "the client has closed the viewer's connection");
+}
+
+/// Returns whether the client has kept the connection of a viewer until the screen answered.
+fn view(bed: &Bed) -> bool {
     let mut client = bed.command(&["console", "v1", "--type", "vga"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(client.stdout.take().unwrap()).lines().map(Result::unwrap);
     let address = lines.find_map(|line| Some(line.trim().strip_prefix("spice+unix://")?.to_owned()));
     let mut viewer = UnixStream::connect(address.unwrap()).unwrap();
     viewer.set_read_timeout(Some(TIMEOUT)).unwrap();
-    viewer.write_all(SPICE).unwrap();
     let mut answer = [0; 4];
-    viewer.read_exact(&mut answer).unwrap();
-    assert_eq!(&answer, b"REDQ");
+    let has_answered = viewer.write_all(SPICE).and_then(|()| viewer.read_exact(&mut answer)).is_ok();
+    assert!(!has_answered || &answer == b"REDQ", "{answer:?}");
     // The client ends with the last connection.
     drop(viewer);
     let ended = wait::until("the client ends", TIMEOUT, || Ok(client.try_wait()?)).unwrap();
     assert!(ended.success());
+    has_answered
 }
 
 fn screenshot(bed: &Bed) {

@@ -58,8 +58,8 @@ impl std::ops::Deref for Bed {
     }
 }
 
-fn walk(client: Client) {
-    require!(Cli::missing(client));
+/// Starts the cluster, and lets the client join it.
+fn start(client: Client) -> (Rows, Bed) {
     let bed = Cli::cluster().unwrap();
     let mut rows = Rows::on(client, &bed);
     trust::join(&mut rows, client, &bed);
@@ -73,12 +73,17 @@ fn walk(client: Client) {
         Ok(bed.try_run(&["list", "c1", "--format", "csv", "-c", "4"])?.contains("(eth0)"))
     })
     .unwrap();
+    (rows, bed)
+}
+
+fn walk(client: Client) {
+    require!(Cli::missing(client));
+    let (mut rows, bed) = start(client);
     list::rows(&mut rows, &bed);
     lifecycle::rows(&mut rows, &bed);
     exec::rows(&mut rows, &bed);
     console::rows(&mut rows, &bed);
     file::rows(&mut rows, &bed);
-    machine::rows(&mut rows, &bed);
     config::rows(&mut rows, &bed);
     volume::rows(&mut rows, &bed);
     project::rows(&mut rows, &bed);
@@ -86,6 +91,14 @@ fn walk(client: Client) {
     server::rows(&mut rows, &bed);
     trust::rows(&mut rows, &bed);
     zone::rows(&mut rows, &bed);
+    rows.done();
+}
+
+/// These rows take as long as all others together. As a test of their own, a failure repeats only one half.
+fn walk_machines(client: Client) {
+    require!(Cli::missing(client));
+    let (mut rows, bed) = start(client);
+    machine::rows(&mut rows, &bed);
     rows.done();
 }
 
@@ -102,4 +115,19 @@ fn incus_6() {
 #[test]
 fn basalt() {
     walk(Client::Basalt);
+}
+
+#[test]
+fn machines_with_lxc_of_lxd_5() {
+    walk_machines(Client::Lxc);
+}
+
+#[test]
+fn machines_with_incus_6() {
+    walk_machines(Client::Incus);
+}
+
+#[test]
+fn machines_with_basalt() {
+    walk_machines(Client::Basalt);
 }

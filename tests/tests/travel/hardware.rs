@@ -1,13 +1,11 @@
 //! Virtual machines that keep the hardware of their first start, whatever happens to their members and to their devices.
 
 use std::path::Path;
-use std::time::Duration;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, image, require, wait};
+use basalt_tests::travel::{BOOT, SMALL, launch_machine, wait_for_agent};
+use basalt_tests::{facility, require, wait};
 
-/// Firmware, kernel and agent, on an emulated processor.
-const BOOT: Duration = Duration::from_secs(180);
 /// The machine type as the firmware tells it, and the place of an interface.
 const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
                         address=$(grep -l 00:16:3e:00:00:02 /sys/class/net/*/address) && \
@@ -15,6 +13,7 @@ const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
 
 /// What the system of a machine sees, once it has booted and has the interface.
 fn hardware(node: &Node) -> String {
+    wait_for_agent(node, "v1").unwrap();
     let look = || Ok(node.basalt(&["exec", "v1", "--", "sh", "-c", HARDWARE]).ok());
     wait::until("the machine shows its hardware", BOOT, look).unwrap()
 }
@@ -22,16 +21,11 @@ fn hardware(node: &Node) -> String {
 #[test]
 fn a_machine_keeps_its_hardware() {
     require!(facility::machines());
-    let bed = Testbed::cluster(&Options::real(2)).unwrap();
+    let bed = Testbed::cluster(&Options { slow_raft: true, ..Options::real(2) }).unwrap();
     let [first, second] = &bed.nodes[..] else { panic!("two nodes") };
-    let file = bed.dir().join("tiny.tar.gz");
-    image::machine(&file).unwrap();
-    first.basalt(&["image", "import", file.to_str().unwrap(), "--alias", "tiny"]).unwrap();
     // As if it had first been started with an older QEMU.
-    let old = "raw.qemu=-machine pc-q35-7.1";
-    first.basalt(&["launch", "tiny", "v1", "--vm", "--target", &first.name, "-c", old]).unwrap();
-    wait::until_true("the agent of v1 responds", BOOT, || Ok(first.basalt(&["exec", "v1", "--", "true"]).is_ok()))
-        .unwrap();
+    launch_machine(&bed, "v1", first, &[&SMALL[..], &["-craw.qemu=-machine pc-q35-7.1"]].concat()).unwrap();
+    wait_for_agent(first, "v1").unwrap();
     for number in 1..3 {
         let (name, address) = (format!("more{number}"), format!("hwaddr=00:16:3e:00:00:0{number}"));
         first.basalt(&["config", "device", "add", "v1", &name, "nic", "nictype=p2p", &address]).unwrap();

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::travel::{BOOT, home, launch_machine, relocate, wait_for_agent};
+use basalt_tests::travel::{BOOT, SMALL, home, launch_machine, relocate, wait_for_agent};
 use basalt_tests::{facility, image, require, wait};
 use serde_json::json;
 
@@ -17,10 +17,6 @@ use crate::{carried, kill};
 pub(super) const SAVED: &str = "saved ";
 /// Makes its first argument the counter, and has the guest's init start it.
 const INSTALL: &str = "printf %s \"$0\" > /root/counter; printf %s \"$1\" >> /etc/inittab; sync; kill -HUP 1";
-
-/// Most of what a move costs is its memory and the questions to its agent, and half of what a boot costs is UEFI.
-const SMALL: [&str; 4] =
-    ["-climits.memory=192MiB", "-csecurity.agent.metrics=false", "-csecurity.csm=true", "-csecurity.secureboot=false"];
 
 /// Everything that the counter has written. The guest's agent answers again some time after a move.
 pub(super) fn counted(node: &Node) -> Result<String> {
