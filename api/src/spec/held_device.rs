@@ -52,7 +52,7 @@ mod tests {
 
     const VOLUME: Pairs<'_> = &[("type", "disk"), ("pool", "p"), ("source", "data")];
     const DRIVE: Pairs<'_> = &[("type", "disk"), ("source", "/dev/sdb")];
-    const NIC: Pairs<'_> = &[("type", "nic"), ("network", "n")];
+    const NIC: Pairs<'_> = &[("type", "nic"), ("network", "net")];
 
     /// Why the profile of a machine cannot go from one device to another. Without keys, there is no device.
     fn refusal(engine: &str, intent: Intent, [from, to]: [Pairs<'_>; 2]) -> String {
