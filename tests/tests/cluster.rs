@@ -431,11 +431,10 @@ fn a_full_disk_refuses_writes_and_recovers() {
     node.init().unwrap();
     let filler = node.dir.join("filler");
     fill(&filler);
-    let refused = wait::until("a write is refused", 30 * SECOND, || {
-        let blob = "x".repeat(60_000);
-        Ok(write(&node.api().timeout(10 * SECOND), "blob", &blob).err().map(|e| format!("{e:#}")))
-    })
-    .unwrap();
+    // The log has allocated room ahead of need, but less than the whole disk.
+    let (api, blob) = (node.api().timeout(10 * SECOND), "x".repeat(60_000));
+    let refused = (0..(64 << 20) / blob.len()).find_map(|_| write(&api, "blob", &blob).err());
+    let refused = format!("{:#}", refused.expect("a write is refused"));
     assert!(refused.to_lowercase().contains("space"), "it says why: {refused}");
     std::fs::remove_file(&filler).unwrap();
     if !node.running() {
