@@ -14,8 +14,11 @@ mod description;
 
 use std::sync::Arc;
 
+use axum::extract::Request;
 use axum::handler::Handler;
+use axum::response::Response;
 use axum::routing::{self, MethodRouter};
+use futures_util::future::BoxFuture;
 
 pub(crate) use access::{Access, Feature};
 pub(crate) use consistency::Consistency;
@@ -62,6 +65,26 @@ pub(crate) struct Route {
     pub(crate) description: Description,
 }
 
+/// A handler of any type. Axum generates several kilobytes of code for each type of handler that it is given.
+#[derive(Clone)]
+struct Erased(Arc<dyn Fn(Request, Arc<Api>) -> Responding + Send + Sync>);
+
+type Responding = BoxFuture<'static, Response>;
+
+impl Erased {
+    fn new<H: Handler<T, Arc<Api>>, T: 'static>(handler: H) -> Self {
+        Erased(Arc::new(move |request, api| Box::pin(handler.clone().call(request, api))))
+    }
+}
+
+impl Handler<Erased, Arc<Api>> for Erased {
+    type Future = Responding;
+
+    fn call(self, request: Request, api: Arc<Api>) -> Responding {
+        self.0(request, api)
+    }
+}
+
 macro_rules! verbs {
     ($($name:ident $verb:ident $consistency:expr),* $(,)?) => {
         impl Route {
@@ -73,7 +96,7 @@ macro_rules! verbs {
                 {
                     Route {
                         path: path.to_owned(),
-                        handler: routing::$name(handler),
+                        handler: routing::$name(Erased::new(handler)),
                         rules: Rules {
                             access,
                             consistency: $consistency,

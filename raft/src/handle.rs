@@ -23,6 +23,7 @@ use basalt_model::command::{ClusterCommand, Init};
 use basalt_model::port::Standing;
 use basalt_model::{Applied, Cluster, Command, NodeId, ProposeError, ReadError, StateView, Version};
 use basalt_runtime::{OnExit, Supervisor};
+use futures_util::future::BoxFuture;
 use openraft::impls::BasicNode;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -219,7 +220,13 @@ impl RaftCluster {
         Log::create(&self.options.raft_dir, self.options.segment_bytes)
     }
 
-    async fn start(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
+    /// Boxed, as an `async fn` is compiled in the crate that awaits it, and this one instantiates the consensus engine.
+    #[inline(never)]
+    fn start<'a>(self: &'a Arc<Self>, identity: NodeIdentity) -> BoxFuture<'a, Result<Arc<Core>, Error>> {
+        Box::pin(self.start_core(identity))
+    }
+
+    async fn start_core(self: &Arc<Self>, identity: NodeIdentity) -> Result<Arc<Core>, Error> {
         let core = Core::start(&self.options, identity, &self.published, &self.metrics).await?;
         *self.state() = State::Running(Arc::clone(&core));
         let tasks = &self.supervisor;

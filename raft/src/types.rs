@@ -67,7 +67,7 @@ pub(crate) enum RequestError {
     #[error("a log entry has encoding {0}, which this version does not know: it was written by a newer one")]
     Encoding(u8),
     #[error("a log entry cannot be decoded by this version")]
-    Decode(#[from] rmp_serde::decode::Error),
+    Decode(#[from] basalt_model::codec::DecodeError),
     #[error("a log entry is empty")]
     Empty,
 }
@@ -92,7 +92,7 @@ impl Request {
     pub(crate) fn decode(&self) -> Result<Command, RequestError> {
         match self.0.split_first() {
             None => Err(RequestError::Empty),
-            Some((&ENCODING, rest)) => Ok(rmp_serde::from_slice(rest)?),
+            Some((&ENCODING, rest)) => Ok(Command::decode(rest)?),
             Some((&other, _)) => Err(RequestError::Encoding(other)),
         }
     }

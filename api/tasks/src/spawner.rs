@@ -9,6 +9,7 @@ use std::future::Future;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -27,6 +28,11 @@ impl Spawner {
 
     /// Runs `future` until it completes or shutdown drops it.
     pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, Box::pin(future));
+    }
+
+    /// Not generic, so that its code and that of tokio's task exist once.
+    fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let shutdown = self.shutdown.clone();
         self.tracker.spawn(async move {
             tokio::select! {
@@ -38,6 +44,10 @@ impl Spawner {
 
     /// Runs `future` to completion; it must watch the shutdown itself.
     pub fn spawn_to_end(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed_to_end(name, Box::pin(future));
+    }
+
+    fn spawn_boxed_to_end(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         self.tracker.spawn(async move { report(name, &AssertUnwindSafe(future).catch_unwind().await) });
     }
 

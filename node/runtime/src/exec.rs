@@ -268,7 +268,7 @@ impl Attached {
     }
 }
 
-async fn ended<T>(task: Task<Result<T, ExecError>>) -> Result<T, ExecError> {
+async fn ended<T: 'static>(task: Task<Result<T, ExecError>>) -> Result<T, ExecError> {
     task.join().await.unwrap_or_else(|panicked| {
         Err(ExecError::Io { program: panicked.name.to_owned(), source: io::Error::other(panicked) })
     })

@@ -12,6 +12,7 @@
 
 use std::{future::Future, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
@@ -22,6 +23,9 @@ use crate::{
 
 const RESTART_MIN: Duration = Duration::from_millis(100);
 const RESTART_MAX: Duration = Duration::from_secs(30);
+
+/// One run of a task that is restarted.
+type Attempt = BoxFuture<'static, Result<(), BoxError>>;
 
 /// Reaction to a task's panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,11 @@ impl Supervisor {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_boxed(name, on_exit, Box::pin(fut));
+    }
+
+    /// Not generic, so that its code and that of tokio's task exist once.
+    fn spawn_boxed(&self, name: &'static str, on_exit: OnExit, fut: BoxFuture<'static, ()>) {
         let guard = self.shutdown.guard(name);
         let shutdown = self.shutdown.clone();
         tokio::spawn(async move {
@@ -82,6 +91,10 @@ impl Supervisor {
         M: FnMut() -> F + Send + 'static,
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
+        self.spawn_restarting_boxed(name, Box::new(move || Box::pin(make())));
+    }
+
+    fn spawn_restarting_boxed(&self, name: &'static str, mut make: Box<dyn FnMut() -> Attempt + Send>) {
         let guard = self.shutdown.guard(name);
         let token = self.shutdown.token();
         tokio::spawn(async move {

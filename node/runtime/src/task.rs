@@ -1,8 +1,8 @@
 //! Building blocks below the supervisor: run a future, catch its panic, own its handle.
 
-use std::{any::Any, future::Future, panic::AssertUnwindSafe};
+use std::{any::Any, future::Future, marker::PhantomData, panic::AssertUnwindSafe};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use tokio::task::JoinHandle;
 
 /// A task that panicked.
@@ -32,11 +32,23 @@ pub(crate) async fn catch_panic<T>(name: &'static str, fut: impl Future<Output =
     AssertUnwindSafe(fut).catch_unwind().await.map_err(|payload| Panicked::new(name, &*payload))
 }
 
+/// The result of a task. Tokio generates several kilobytes of code for each type of task, so all have the same type.
+type Erased = Box<dyn Any + Send>;
+
+fn erase<T: Send + 'static>(value: T) -> Erased {
+    Box::new(value)
+}
+
+fn restore<T: 'static>(value: Erased) -> T {
+    *value.downcast().expect("a task returns the type that it was started with")
+}
+
 /// A task owned by its handle: dropping the handle aborts it.
 #[derive(Debug)]
 pub struct Task<T> {
     name: &'static str,
-    handle: JoinHandle<Result<T, Panicked>>,
+    handle: JoinHandle<Result<Erased, Panicked>>,
+    output: PhantomData<fn() -> T>,
 }
 
 /// Starts a task that lives as long as the returned handle. For tasks that belong to the program rather than to one
@@ -46,20 +58,25 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    Task { name, handle: tokio::spawn(catch_panic(name, fut)) }
+    Task { name, handle: spawn_erased(name, Box::pin(fut.map(erase))), output: PhantomData }
+}
+
+fn spawn_erased(name: &'static str, fut: BoxFuture<'static, Erased>) -> JoinHandle<Result<Erased, Panicked>> {
+    tokio::spawn(catch_panic(name, fut))
 }
 
 /// Runs blocking work off the async threads. A panic becomes an error. The work cannot be interrupted: it continues
 /// when the future is dropped.
-pub async fn spawn_blocking<T, F>(name: &'static str, work: F) -> Result<T, Panicked>
+pub fn spawn_blocking<T, F>(name: &'static str, work: F) -> impl Future<Output = Result<T, Panicked>>
 where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => Ok(value),
-        Err(error) => Err(join_error(name, error)),
-    }
+    run_blocking(name, Box::new(move || erase(work())))
+}
+
+async fn run_blocking<T: 'static>(name: &'static str, work: Box<dyn FnOnce() -> Erased + Send>) -> Result<T, Panicked> {
+    tokio::task::spawn_blocking(work).await.map(restore).map_err(|error| join_error(name, error))
 }
 
 impl<T> Task<T> {
@@ -79,9 +96,12 @@ impl<T> Task<T> {
     }
 
     /// Waits for the task to end. Dropping this future aborts the task.
-    pub async fn join(mut self) -> Result<T, Panicked> {
+    pub async fn join(mut self) -> Result<T, Panicked>
+    where
+        T: 'static,
+    {
         let name = self.name;
-        (&mut self.handle).await.unwrap_or_else(|error| Err(join_error(name, error)))
+        (&mut self.handle).await.unwrap_or_else(|error| Err(join_error(name, error))).map(restore)
     }
 }
 

@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use basalt_model::MemberName;
 use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::{MemberName, codec};
 use basalt_raft::Replica;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -47,7 +47,7 @@ impl Backup {
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let backup: Backup = rmp_serde::from_slice(&unseal(File::open(path)?)?).context(NEWER)?;
+        let backup: Backup = codec::decode(&unseal(File::open(path)?)?).context(NEWER)?;
         // What this release does not know of the state was just dropped.
         ensure!(backup.replica.state.feature_level <= FEATURE_LEVEL, NEWER);
         Ok(backup)

@@ -21,6 +21,7 @@ pub mod architecture;
 pub mod backup;
 pub mod change;
 pub mod cloud_init;
+pub mod codec;
 pub mod command;
 pub mod decision;
 pub mod device;

@@ -8,7 +8,7 @@ use std::error::Error as _;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version};
+use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version, codec};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::timeout;
@@ -249,7 +249,7 @@ fn from_reply(reply: ProposeReply) -> Attempt {
     use propose_reply::Outcome as Answer;
     match reply.outcome {
         Some(Answer::Applied(_)) => Attempt::Answered(reply.index, Ok(())),
-        Some(Answer::Rejected(rejected)) => match rmp_serde::from_slice(&rejected) {
+        Some(Answer::Rejected(rejected)) => match codec::decode(&rejected) {
             Ok(rejected) => Attempt::Answered(reply.index, Err(rejected)),
             Err(error) => Attempt::Unknown(format!("cannot decode the refusal: {error}")),
         },

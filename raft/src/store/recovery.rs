@@ -14,7 +14,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use basalt_model::command::ClusterCommand;
-use basalt_model::{Command, NodeId};
+use basalt_model::{Command, NodeId, codec};
 use openraft::EntryPayload;
 
 use super::content::Content;
@@ -209,7 +209,7 @@ impl Scan {
 /// The readable entries of a frame.
 fn entries(payload: &[u8]) -> impl Iterator<Item = Entry> {
     let bodies = segment::records(payload).filter_map(|record| record.ok().filter(|(kind, _)| *kind == Kind::Entry));
-    bodies.filter_map(|(_, body)| rmp_serde::from_slice(body).ok())
+    bodies.filter_map(|(_, body)| codec::decode(body).ok())
 }
 
 /// Copies the damaged segment and all later ones into a new folder.

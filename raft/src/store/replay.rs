@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use basalt_model::codec;
 use tracing::warn;
 
 use super::content::Content;
@@ -143,7 +144,7 @@ pub(super) fn erase(file: &File, from: usize, length: usize) -> io::Result<()> {
 /// Applies the records of one frame; returns the greatest index of an entry among them.
 pub(super) fn apply_records(path: &Path, payload: &[u8], content: &mut Content) -> Result<Option<u64>, Error> {
     fn decode<T: serde::de::DeserializeOwned>(path: &Path, body: &[u8]) -> Result<T, Error> {
-        rmp_serde::from_slice(body).map_err(|e| Error::damaged(path, format!("a record cannot be read: {e}")))
+        codec::decode(body).map_err(|e| Error::damaged(path, format!("a record cannot be read: {e}")))
     }
     let mut greatest = None;
     for record in segment::records(payload) {

@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use basalt_model::ClusterState;
+use basalt_model::{ClusterState, codec};
 
 use crate::Error;
 use crate::identity::sync_dir;
@@ -171,7 +171,7 @@ impl SnapshotFile {
         let head = self.chunk(0, HEAD)?;
         let (length, _) = lengths(&head).map_err(invalid)?;
         let meta = self.chunk(HEAD as u64, length)?;
-        rmp_serde::from_slice(&meta).map_err(|e| invalid(e.to_string()))
+        codec::decode(&meta).map_err(|e| invalid(e.to_string()))
     }
 }
 
@@ -226,8 +226,8 @@ fn decode(bytes: &[u8]) -> Result<(SnapshotMeta, ClusterState), String> {
         return Err("its checksum is wrong".into());
     }
     let (meta, state) = bytes[HEAD..].split_at_checked(meta).ok_or("its metadata is cut off")?;
-    let read = |e: rmp_serde::decode::Error| format!("it cannot be read: {e}");
-    Ok((rmp_serde::from_slice(meta).map_err(read)?, rmp_serde::from_slice(state).map_err(read)?))
+    let read = |e: codec::DecodeError| format!("it cannot be read: {e}");
+    Ok((codec::decode(meta).map_err(read)?, ClusterState::decode(state).map_err(read)?))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Conversion between the engine's messages and bytes.
 
+use basalt_model::codec;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,5 +13,5 @@ pub(crate) fn encode(message: &impl Serialize) -> Result<Bytes, Status> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
-    rmp_serde::from_slice(bytes).map_err(|e| Status::invalid_argument(format!("a message cannot be read: {e}")))
+    codec::decode(bytes).map_err(|e| Status::invalid_argument(format!("a message cannot be read: {e}")))
 }
