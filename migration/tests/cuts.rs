@@ -1,9 +1,7 @@
 //! Transfers whose connections break, whose sender is restarted, and whose receiver is killed, at random points.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-#[path = "cuts/link.rs"]
 mod link;
-#[path = "cuts/volume.rs"]
 mod volume;
 
 use std::collections::BTreeMap;

@@ -1,8 +1,6 @@
 //! Leases: whoever is cut off, stopped or restarted, a guest has ended at its old home before it starts at the new one.
 
-#[path = "lease/cluster.rs"]
 mod cluster;
-#[path = "lease/member.rs"]
 mod member;
 
 use cluster::Cluster;

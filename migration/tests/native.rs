@@ -1,7 +1,6 @@
 //! Volumes that follow others in a pool like ZFS, which only adds changes to a state that has come as its own stream.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-#[path = "native/numbered.rs"]
 mod numbered;
 
 use std::path::PathBuf;

@@ -2,7 +2,6 @@
 //! the real engine, seen through their own mounts.
 #![allow(clippy::unwrap_used)]
 
-#[path = "files/bed.rs"]
 mod bed;
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -11,7 +10,7 @@ use std::path::Path;
 use basalt_api::port::files::{FileAttributes, FileError, FileKind, Files, OpenOptions, SetAttributes};
 use bytes::Bytes;
 
-use crate::bed::{Bed, Sort};
+use crate::files::bed::{Bed, Sort};
 
 const READ: OpenOptions =
     OpenOptions { read: true, write: false, append: false, truncate: false, create: None, exclusive: false };

@@ -3,10 +3,8 @@
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::disallowed_methods, reason = "starts its own servers and tools")]
 
-#[path = "northbound/bed.rs"]
-mod bed;
-#[path = "reconcile/world.rs"]
-mod world;
+pub(crate) mod bed;
+use crate::reconcile::world;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,10 +2,8 @@
 //! them.
 #![allow(clippy::unwrap_used)]
 
-#[path = "reconcile/harm.rs"]
 mod harm;
-#[path = "reconcile/world.rs"]
-mod world;
+pub(crate) mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 

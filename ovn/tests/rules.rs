@@ -4,12 +4,8 @@
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::too_many_lines, reason = "a table of packets")]
 
-#[path = "northbound/bed.rs"]
-#[allow(dead_code, reason = "shared with tests that use more of it")]
-mod bed;
-#[path = "reconcile/world.rs"]
-#[allow(dead_code, reason = "shared with tests that use more of it")]
-mod world;
+use crate::northbound::bed;
+use crate::reconcile::world;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

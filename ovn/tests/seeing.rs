@@ -3,12 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "starts its own servers and tools")]
 #![allow(clippy::unwrap_used)]
 
-#[path = "northbound/bed.rs"]
-#[allow(dead_code, reason = "shared with tests that use more of it")]
-mod bed;
-#[path = "reconcile/world.rs"]
-#[allow(dead_code, reason = "shared with tests that use more of it")]
-mod world;
+use crate::northbound::bed;
+use crate::reconcile::world;
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,9 +1,7 @@
 //! Tests that a pass does no work while nothing has changed, and still notices changes to the rows.
 #![allow(clippy::unwrap_used)]
 
-#[path = "reconcile/world.rs"]
-#[allow(dead_code, reason = "shared with other suites")]
-mod world;
+use crate::reconcile::world;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

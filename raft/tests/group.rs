@@ -1,9 +1,7 @@
 //! Members of one group in one process: real logs, real TLS on loopback.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub)]
 
-#[path = "group/harness.rs"]
-mod harness;
-#[path = "group/replication.rs"]
+pub(crate) mod harness;
 mod replication;
 
 use std::time::{Duration, Instant};

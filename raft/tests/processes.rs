@@ -1,16 +1,13 @@
 //! Members as processes of their own: killed, frozen, measured. Each child is this program again, running `member`.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub, dead_code)]
 
-#[path = "group/harness.rs"]
-mod harness;
-
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::group::harness::*;
 use basalt_model::{Cluster, ProjectName};
-use harness::*;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -29,7 +26,7 @@ impl Process {
     async fn start(dir: Arc<TempDir>, address: SocketAddr) -> Process {
         let control = free_address().await;
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["member", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
+            .args(["processes::member", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
             .env("BASALT_TEST_DIR", dir.path())
             .env("BASALT_TEST_ADDRESS", address.to_string())
             .env("BASALT_TEST_CONTROL", control.to_string())

@@ -1,9 +1,7 @@
 //! Backup files: those of LXD and Incus, our own, and those that somebody has made to do harm.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-#[path = "backup_files/hostile.rs"]
 mod hostile;
-#[path = "backup_files/maker.rs"]
 mod maker;
 
 use std::collections::BTreeMap;

@@ -1,21 +1,13 @@
 //! The conformance suite against every driver: the fake and dir always, btrfs and ZFS where this host can.
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
-#[path = "conformance/accounting.rs"]
 mod accounting;
-#[path = "conformance/btrfs.rs"]
 mod btrfs;
-#[path = "conformance/outside.rs"]
 mod outside;
-#[path = "conformance/quotas.rs"]
 mod quotas;
-#[path = "conformance/shifting.rs"]
 mod shifting;
-#[path = "conformance/speed.rs"]
 mod speed;
-#[path = "conformance/zfs.rs"]
 mod zfs;
-#[path = "conformance/zvols.rs"]
 mod zvols;
 
 use std::collections::BTreeMap;

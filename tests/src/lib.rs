@@ -9,7 +9,7 @@
 //!        |                                                    census (what exists on the hosts)
 //!        |                                                    compat (stock clients, and what works with them)
 //!        |                                                    release (programs of earlier versions)
-//!        |                                                    imageserver, s3 (servers that the nodes ask)
+//!        |                                                    imageserver, s3, incus (other servers)
 //!        |                                                    travel (steps of moves and failovers)
 //!        |                                                    machines (what hosts show of virtual machines)
 //!        |                                                    monitor (microVMs without an agent)
@@ -31,23 +31,19 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod api;
-#[cfg(feature = "in-process")]
-pub mod bench;
 pub mod census;
 pub mod compat;
 pub mod facility;
 pub mod host;
 pub mod image;
 pub mod imageserver;
+pub mod incus;
 pub mod load;
 pub mod machines;
-#[cfg(feature = "in-process")]
 pub mod monitor;
 pub mod python;
 pub mod release;
 pub mod s3;
-#[cfg(feature = "in-process")]
-pub mod sim;
 pub mod testbed;
 pub mod travel;
 pub mod vm;

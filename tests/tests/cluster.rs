@@ -12,9 +12,7 @@ use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{facility, host, require, wait};
 use serde_json::{Value, json};
 
-#[path = "cluster/behind.rs"]
 mod behind;
-#[path = "cluster/links.rs"]
 mod links;
 
 const SECOND: Duration = Duration::from_secs(1);

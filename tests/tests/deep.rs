@@ -1,6 +1,5 @@
 //! Tests for `make deep`: they take long, or need another kernel than that of the host.
 
-#[path = "deep/monitor.rs"]
 mod monitor;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(3600);
 #[ignore = "takes half an hour, and more the first time: make deep"]
 fn pools_conform_on_zfs_in_the_kernel() {
     require!(facility::emulation());
-    conforms(&["--exact", "zfs::conforms"]).unwrap();
+    conforms(&["--exact", "conformance::zfs::conforms"]).unwrap();
 }
 
 /// Crashes, lack of space and changes by others there.
@@ -28,7 +27,7 @@ fn pools_conform_on_zfs_in_the_kernel() {
 #[ignore = "takes ten minutes: make deep"]
 fn pools_survive_on_zfs_in_the_kernel() {
     require!(facility::emulation());
-    conforms(&["--exact", "zfs::pools_survive"]).unwrap();
+    conforms(&["--exact", "conformance::zfs::pools_survive"]).unwrap();
 }
 
 /// The same on plain folders, where only the kernel can limit their space.
@@ -36,7 +35,7 @@ fn pools_survive_on_zfs_in_the_kernel() {
 #[ignore = "takes half an hour: make deep"]
 fn plain_folders_conform_with_quotas() {
     require!(facility::emulation());
-    conforms(&["--ignored", "--exact", "quotas::plain_folders_limit_files_by_projects"]).unwrap();
+    conforms(&["--ignored", "--exact", "conformance::quotas::plain_folders_limit_files_by_projects"]).unwrap();
 }
 
 /// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
@@ -67,8 +66,7 @@ fn machines_run_on_kvm_and_take_hardware() {
 fn tiny_guests_run_on_kvm() {
     require!(facility::emulation());
     let files = &[std::env::current_exe().unwrap(), programs().join("basalt-vmm")];
-    let command =
-        "sh -c 'modprobe kvm_amd npt=0 && BASALT_BIN_DIR=/job exec /job/deep-* --ignored --nocapture monitor::'";
+    let command = "sh -c 'modprobe kvm_amd npt=0 && BASALT_BIN_DIR=/job exec /job/suites-* --ignored --nocapture deep::monitor::'";
     let output = vm::run(&Job { kind: Kind::Kvm, files, command, devices: &[], limit: LIMIT }).unwrap();
     assert!(output.contains("3 passed") && !output.contains("skipped: "), "{output}");
 }
@@ -118,7 +116,7 @@ const HARDWARE: &str = "
 
 /// Runs one test of the suite in the machine.
 fn conforms(arguments: &[&str]) -> Result<()> {
-    let suite = test_program("conformance")?;
+    let suite = test_program("storage")?;
     let program = suite.file_name().context("a program has a name")?.to_string_lossy();
     let command = &format!("/job/{program} {} --nocapture", arguments.join(" "));
     let files = std::slice::from_ref(&suite);

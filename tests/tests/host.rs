@@ -13,17 +13,11 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-#[path = "host/bridges.rs"]
 mod bridges;
-#[path = "host/hotplug.rs"]
 mod hotplug;
-#[path = "host/life.rs"]
 mod life;
-#[path = "host/proxy.rs"]
 mod proxy;
-#[path = "host/surroundings.rs"]
 mod surroundings;
-#[path = "host/volumes.rs"]
 mod volumes;
 
 /// Deadline for asynchronous changes on hosts and in guests; two suites may share two cores.

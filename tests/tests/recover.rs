@@ -3,7 +3,6 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
-#[path = "recover/state.rs"]
 mod state;
 
 use std::io::Write;

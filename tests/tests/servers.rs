@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use basalt_tests::bench::incus::{INCUS, Incus, LXD, Program};
 use basalt_tests::compat::{self, Cli, Client, Rows};
+use basalt_tests::incus::{INCUS, Incus, LXD, Program};
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{host, image, require};
 use serde_json::{Value, json};

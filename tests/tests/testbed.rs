@@ -127,7 +127,7 @@ fn sweeps_after_a_killed_run() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("prefix");
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "victim"])
+        .args(["--exact", "testbed::victim"])
         .env("BASALT_TESTBED_VICTIM", &out)
         .spawn()
         .unwrap();
@@ -196,27 +196,6 @@ fn an_inventory_can_be_restored() {
     assert_eq!(api.get("/1.0/profiles").unwrap(), json!(["/1.0/profiles/default"]));
     assert_eq!(api.get("/1.0/projects").unwrap(), json!(["/1.0/projects/default"]));
     assert_eq!(api.call("GET", "/1.0/networks/br9", &Value::Null).unwrap().status, 404);
-}
-
-/// The etcd cluster that the bench compares with: start, a put, and the loss of the leader.
-#[test]
-fn etcd_runs_in_the_testbed() {
-    use basalt_tests::bench::etcd::{Etcd, Put, put};
-    require!(missing().or_else(|| host::which("etcd").is_none().then(|| "etcd is not installed".into())));
-    let bed = Testbed::unstarted(&Options::fake(3)).unwrap();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(async {
-        let mut etcd = Etcd::start(&bed).await.unwrap();
-        let leader = etcd.leader().await.unwrap();
-        let channel = etcd.members[(leader + 1) % 3].connect().await.unwrap();
-        let request = || Put { key: b"k".to_vec(), value: b"v".to_vec() };
-        put(&channel, request()).await.unwrap();
-        etcd.members[leader].kill();
-        let begun = std::time::Instant::now();
-        while put(&channel, request()).await.is_err() {
-            assert!(begun.elapsed() < TIMEOUT, "etcd does not recover");
-        }
-    });
 }
 
 /// Packets pass between nodes, and pass again after a switch was killed and restarted.

@@ -2,33 +2,19 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
-#[path = "travel/carried.rs"]
 mod carried;
-#[path = "travel/container.rs"]
 mod container;
-#[path = "travel/counter.rs"]
 mod counter;
-#[path = "travel/failover.rs"]
 mod failover;
-#[path = "travel/fencing.rs"]
 mod fencing;
-#[path = "travel/hardware.rs"]
 mod hardware;
-#[path = "travel/kill.rs"]
 mod kill;
-#[path = "travel/live.rs"]
 mod live;
-#[path = "travel/machine.rs"]
 mod machine;
-#[path = "travel/matrix.rs"]
 mod matrix;
-#[path = "travel/outcome.rs"]
 mod outcome;
-#[path = "travel/phase.rs"]
 mod phase;
-#[path = "travel/standby.rs"]
 mod standby;
-#[path = "travel/subject.rs"]
 mod subject;
 
 use std::time::{Duration, Instant};

@@ -21,7 +21,7 @@ use basalt_model::{NodeId, Version};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::member::Member;
+use crate::lease::member::Member;
 
 /// Length of a run. Times are milliseconds since its beginning, unless they are of a member's clock.
 const END: u64 = 120_000;

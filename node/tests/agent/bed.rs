@@ -30,7 +30,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
 use basalt_storage::image::ImageStore;
 use basalt_storage::{StorageHost, Store, open_pool};
 
-use crate::machines::{Machines, Steps};
+use crate::agent::machines::{Machines, Steps};
 
 pub(crate) const ME: NodeId = NodeId(1);
 

@@ -7,9 +7,9 @@ use basalt_model::volume::{Content, Origin, Volume};
 use basalt_model::{Cluster, Epoch, InstanceId, NodeId, Timestamp, VolumeId, testing};
 use basalt_storage::NewVolume;
 
-use crate::bed::{ME, Node};
-use crate::custom::{DATA, soon};
-use crate::images::OTHER;
+use crate::agent::bed::{ME, Node};
+use crate::agent::custom::{DATA, soon};
+use crate::agent::images::OTHER;
 
 impl Node {
     /// Creates an instance with the volume `data`.

@@ -16,7 +16,7 @@ use basalt_model::{
 use basalt_storage::{NewVolume, idmap_mounts, shift};
 use uuid::Uuid;
 
-use crate::bed::{ME, Node, volume};
+use crate::agent::bed::{ME, Node, volume};
 
 impl Node {
     pub(crate) fn manage(&self, command: VolumeCommand) {

@@ -13,7 +13,7 @@ use basalt_model::{Cluster, Command, Epoch, InstanceId, ProfileName, ProjectName
 use basalt_node::agent::Agent;
 use basalt_node::agent::instance::desired::configuration;
 
-use crate::bed::{ME, Node, volume};
+use crate::agent::bed::{ME, Node, volume};
 
 impl Node {
     /// Sets a key of the default profile, which all instances here use.

@@ -9,7 +9,7 @@ use basalt_model::instance::{Intent, Origin, Phase};
 use basalt_model::testing;
 use basalt_model::{Command, Epoch, NodeId, Timestamp, TokenId};
 
-use crate::bed::{ME, Node};
+use crate::agent::bed::{ME, Node};
 
 /// Another member, which is not running.
 pub(crate) const OTHER: NodeId = NodeId(2);

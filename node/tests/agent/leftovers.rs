@@ -8,7 +8,7 @@ use basalt_model::member::Health;
 use basalt_model::pool::Pool;
 use basalt_model::{Cluster, Command, Timestamp, testing};
 
-use crate::bed::{ME, Node, volume};
+use crate::agent::bed::{ME, Node, volume};
 
 impl Node {
     /// An operator says that this member is off, or it is heard again.

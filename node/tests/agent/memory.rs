@@ -12,8 +12,8 @@ use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
 use basalt_node::agent::instance::shutdown::stop_guests;
 
-use crate::bed::{ME, Node};
-use crate::custom::soon;
+use crate::agent::bed::{ME, Node};
+use crate::agent::custom::soon;
 
 /// Starts a machine with a small disk.
 async fn machine(node: &Node) -> InstanceId {

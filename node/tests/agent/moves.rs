@@ -15,9 +15,9 @@ use basalt_node::agent::Agent;
 use basalt_node::agent::instance::machine::{Departure, Line};
 use uuid::Uuid;
 
-use crate::bed::{ME, Node};
-use crate::custom::soon;
-use crate::images::OTHER;
+use crate::agent::bed::{ME, Node};
+use crate::agent::custom::soon;
+use crate::agent::images::OTHER;
 
 /// Epoch of the new home.
 const THERE: Epoch = Epoch(2);

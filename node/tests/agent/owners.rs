@@ -6,7 +6,7 @@ use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Epoch};
 use basalt_storage::shift;
 
-use crate::bed::{ME, Node};
+use crate::agent::bed::{ME, Node};
 
 /// The files have a range of ids that the agent does not choose, as if they came from another member.
 #[tokio::test]

@@ -5,7 +5,7 @@ use basalt_model::instance::Intent;
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::{Cluster, Command, PoolName, Timestamp, testing};
 
-use crate::bed::{ME, Node, volume};
+use crate::agent::bed::{ME, Node, volume};
 
 impl Node {
     fn define(&self, pool: &Pool) {

@@ -13,8 +13,8 @@ use basalt_model::volume::Content;
 use basalt_model::{Cluster, Command, Epoch, Generation, InstanceId, ProposeError, StateView, Timestamp};
 use basalt_storage::NewVolume;
 
-use crate::bed::{ME, Node, volume};
-use crate::images::OTHER;
+use crate::agent::bed::{ME, Node, volume};
+use crate::agent::images::OTHER;
 
 #[tokio::test]
 async fn guests_outlive_the_agent_and_are_adopted() {

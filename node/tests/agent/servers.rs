@@ -25,8 +25,8 @@ use tokio::sync::oneshot;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::bed::Node;
-use crate::custom::record;
+use crate::agent::bed::Node;
+use crate::agent::custom::record;
 
 /// Key of the field in which a header says that the server is Basalt. It is the last one.
 const OURS: [u8; 2] = [0xc2, 0x3e];

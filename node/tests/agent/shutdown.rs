@@ -13,7 +13,7 @@ use basalt_model::{Cluster, Command, Epoch, InstanceId};
 use basalt_node::agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, stop_guests};
 use basalt_runtime::{Answer, ScriptedRunner};
 
-use crate::bed::{ME, Node};
+use crate::agent::bed::{ME, Node};
 
 const ASK: &[&str] = &["systemctl", "show", "--property=SystemState", "--value"];
 

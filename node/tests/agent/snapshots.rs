@@ -9,7 +9,7 @@ use basalt_model::level::{FEATURE_LEVEL, VOLUMES_LEVEL};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, testing};
 
-use crate::bed::{ME, Node, volume};
+use crate::agent::bed::{ME, Node, volume};
 
 #[tokio::test]
 async fn a_snapshot_is_taken_gone_back_to_and_removed() {

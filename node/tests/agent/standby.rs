@@ -15,9 +15,9 @@ use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
 
-use crate::bed::Node;
-use crate::custom::soon;
-use crate::images::OTHER;
+use crate::agent::bed::Node;
+use crate::agent::custom::soon;
+use crate::agent::images::OTHER;
 
 /// A way to the home that counts its connections.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use basalt_model::target::Target;
 use basalt_model::testing;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, InstanceName, PoolName, SnapshotId, Timestamp};
 
-use crate::bed::{ME, Node, pool};
+use crate::agent::bed::{ME, Node, pool};
 
 impl Node {
     /// Copies `source` to `pool`, with the snapshot if one is given.

@@ -25,7 +25,7 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 macro_rules! require {
     ($($need:expr),+) => {
         for need in [$($need),+] {
-            if let Some(why) = $crate::bed::lack(need) {
+            if let Some(why) = $crate::ovsdb_live::bed::lack(need) {
                 basalt_facility::skip(module_path!(), &why);
                 return;
             }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use basalt_ovn::session::{Session, Status};
 use basalt_ovn::tables::MonitorTable;
 
-use crate::bed::{NB, SECOND, Server, insert, names, options, port, run, session, wait};
+use crate::ovsdb_live::bed::{NB, SECOND, Server, insert, names, options, port, run, session, wait};
 use crate::require;
 
 async fn three() -> Vec<Server> {

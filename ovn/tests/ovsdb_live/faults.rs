@@ -10,11 +10,11 @@ use basalt_ovn::ovsdb::op::Operation;
 use basalt_ovn::tables::{MonitorTable, Tables};
 use nix::sys::signal::Signal;
 
-use crate::bed::{NB, Proxy, SECOND, Server, insert, names, options, run, session, wait};
+use crate::ovsdb_live::bed::{NB, Proxy, SECOND, Server, insert, names, options, run, session, wait};
 use crate::require;
 
 fn clustered(db: &str) {
-    run("ovsdb-tool", &["create-cluster", db, NB, &format!("tcp:127.0.0.1:{}", crate::bed::port())]);
+    run("ovsdb-tool", &["create-cluster", db, NB, &format!("tcp:127.0.0.1:{}", crate::ovsdb_live::bed::port())]);
 }
 
 /// Inserts rows while the server is killed. A successful insertion must be there once, one not sent must be missing,
@@ -117,7 +117,7 @@ async fn remotes_take_turns() {
     two.kill();
     let mut wanted = options();
     wanted.deadline = SECOND;
-    let alone = crate::bed::session(vec![one.remote()], wanted);
+    let alone = crate::ovsdb_live::bed::session(vec![one.remote()], wanted);
     let error = alone.transact(vec![insert("c")]).await.unwrap_err();
     assert!(matches!(&error, Error::NotSent { .. }), "{error}");
     assert!(error.to_string().contains(&one.socket()) && error.to_string().contains("refused"), "{error}");

@@ -12,7 +12,7 @@ use basalt_ovn::session::Session;
 use basalt_ovn::tables::MonitorTable;
 use uuid::Uuid;
 
-use crate::bed::{NB, Proxy, SECOND, Server, insert, names, options, session};
+use crate::ovsdb_live::bed::{NB, Proxy, SECOND, Server, insert, names, options, session};
 use crate::require;
 
 fn row(pairs: &[(&str, Datum)]) -> Row {
@@ -241,7 +241,7 @@ async fn an_unsuitable_database_is_not_used() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_session_stays_connected() {
     require!("ovsdb-server", NB);
-    let port = crate::bed::port();
+    let port = crate::ovsdb_live::bed::port();
     let remotes = [format!("ptcp:{port}:127.0.0.1")];
     let server =
         Server::with_database(&remotes, |db| drop(crate::bed::run("ovsdb-tool", &["create", db, NB]))).started().await;

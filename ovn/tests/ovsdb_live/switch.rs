@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use basalt_ovn::vswitch::{Datapath, Error, Switch};
 
-use crate::bed::{SECOND, SWITCH, Server, run, wait};
+use crate::ovsdb_live::bed::{SECOND, SWITCH, Server, run, wait};
 use crate::require;
 
 fn vsctl(server: &Server, args: &[&str]) -> String {

@@ -4,7 +4,7 @@ use basalt_ovn::Error;
 use basalt_ovn::session::{Session, Tls};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
-use crate::bed::{NB, SECOND, Server, insert, names, options, port, run};
+use crate::ovsdb_live::bed::{NB, SECOND, Server, insert, names, options, port, run};
 use crate::require;
 
 struct Authority(CertifiedIssuer<'static, KeyPair>);

@@ -298,7 +298,7 @@ fn what_an_earlier_release_stored_can_be_edited() {
         world.make(instance(name, nic(&[("ipv4.address", "10.9.0.5"), ("ipv6.address", "fd42:8::5")])));
     }
     world.0.feature_level = 3;
-    let state: ClusterState = rmp_serde::from_slice(&rmp_serde::to_vec_named(&world.0).unwrap()).unwrap();
+    let state = ClusterState::decode(&rmp_serde::to_vec_named(&world.0).unwrap()).unwrap();
     world.0 = state;
     let mut devices = nic(&[("ipv4.address", "10.9.0.5"), ("ipv6.address", "fd42:8::5"), ("mtu", "1400")]);
     let update = world.update("a", devices.clone());

@@ -7,25 +7,15 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 #![allow(clippy::manual_is_multiple_of, reason = "bytes are cut into fields by their remainders")]
 
-#[path = "apply/commands.rs"]
 mod commands;
-#[path = "apply/failover.rs"]
 mod failover;
-#[path = "apply/history.rs"]
 mod history;
-#[path = "apply/instances.rs"]
 mod instances;
-#[path = "apply/members.rs"]
 mod members;
-#[path = "apply/networks.rs"]
 mod networks;
-#[path = "apply/objects.rs"]
 mod objects;
-#[path = "apply/states.rs"]
 mod states;
-#[path = "apply/values.rs"]
 mod values;
-#[path = "apply/volumes.rs"]
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,11 +30,11 @@ use basalt_model::{ClusterState, Command, InstanceId, Timestamp, invariant};
 use proptest::prelude::*;
 use uuid::Uuid;
 
-use crate::commands::{OPS, Op, command};
-use crate::history::History;
-use crate::instances::refreshing;
-use crate::states::{begun, divided, inhabited, paired, stocked, supplied, watched};
-use crate::values::instance;
+use crate::apply::commands::{OPS, Op, command};
+use crate::apply::history::History;
+use crate::apply::instances::refreshing;
+use crate::apply::states::{begun, divided, inhabited, paired, stocked, supplied, watched};
+use crate::apply::values::instance;
 
 fn encode(state: &ClusterState) -> Vec<u8> {
     rmp_serde::to_vec_named(state).unwrap()
@@ -92,9 +82,9 @@ fn run_as(
         prop_assert_eq!(invariant::check(&state), Vec::<String>::new(), "after {:?}", command);
         history.check(&before, &state)?;
         // From here on the second replica is one that was restored from a snapshot, and the command one read from a log.
-        other = rmp_serde::from_slice(&after).unwrap();
+        other = ClusterState::decode(&after).unwrap();
         prop_assert_eq!(&other, &state);
-        let logged: Command = rmp_serde::from_slice(&rmp_serde::to_vec_named(&command).unwrap()).unwrap();
+        let logged = Command::decode(&rmp_serde::to_vec_named(&command).unwrap()).unwrap();
         prop_assert_eq!(logged, command);
     }
     Ok(())

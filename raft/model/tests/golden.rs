@@ -698,7 +698,7 @@ fn encodings_are_what_they_were() {
                 "{family}: the encoding changed; UPDATE_GOLDEN=1 only if nobody has written it yet"
             );
             let bytes = unhex(golden.split_once(' ').unwrap().1);
-            assert_eq!(&rmp_serde::from_slice::<Command>(&bytes).unwrap(), sample);
+            assert_eq!(&Command::decode(&bytes).unwrap(), sample);
         }
     }
 }

@@ -2,13 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
-#[path = "records/content.rs"]
 mod content;
-#[path = "records/failover.rs"]
 mod failover;
-#[path = "records/moves.rs"]
 mod moves;
-#[path = "records/world.rs"]
 mod world;
 
 use basalt_model::command::{InstanceCommand, ProfileCommand, SnapshotCommand};
@@ -18,7 +14,7 @@ use basalt_model::level::{LIVE_LEVEL, PLACED_LEVEL};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Command, Epoch, Generation, NodeId, Rejected, SnapshotName, Timestamp, decision, testing, warning};
 
-use crate::world::{B, World, copy_of_a, create, forget, id, remove, restore, run, shot, take};
+use crate::records::world::{B, World, copy_of_a, create, forget, id, remove, restore, run, shot, take};
 
 #[test]
 fn a_snapshot_that_is_gone_does_not_come_back() {

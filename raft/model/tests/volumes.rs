@@ -2,13 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
-#[path = "volumes/backups.rs"]
 mod backups;
-#[path = "volumes/moves.rs"]
 mod moves;
-#[path = "volumes/vaults.rs"]
 mod vaults;
-#[path = "volumes/world.rs"]
 mod world;
 
 use basalt_model::command::{
@@ -25,7 +21,7 @@ use basalt_model::volume::{Content, CopyOf, Job, Origin, Report, Stage, Volume, 
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Command, Epoch, ProjectName, Rejected, SnapshotName, Timestamp, VolumeId, WarningId, quota};
 
-use crate::world::{
+use crate::volumes::world::{
     A, B, World, begin, create, delete, forget, id, mount, name, pool, profile, rename, report, run, shot, snapshot,
     update, volume,
 };

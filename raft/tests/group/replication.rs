@@ -7,7 +7,7 @@ use basalt_raft::tls;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::*;
+use crate::group::harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_without_frames_are_served_by_grpc() {

@@ -7,7 +7,7 @@ use basalt_model::{NodeId, Timestamp, testing};
 use basalt_scheduler::{Guest, forecast, forecast_return};
 use serde_json::json;
 
-use crate::world::{Idle, NODES, World, no};
+use crate::evacuate::world::{Idle, NODES, World, no};
 
 #[test]
 fn a_forecast_comes_true() {

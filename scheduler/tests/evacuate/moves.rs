@@ -11,7 +11,7 @@ use basalt_model::{Command, MemberName, NetworkName, NodeId, testing};
 use basalt_scheduler::{forecast, forecast_return};
 use serde_json::json;
 
-use crate::world::{Idle, World, no};
+use crate::evacuate::world::{Idle, World, no};
 
 #[test]
 fn what_can_move_moves_and_comes_back() {

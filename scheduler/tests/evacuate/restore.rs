@@ -6,7 +6,7 @@ use basalt_model::instance::{Instance, MovePlan};
 use basalt_model::member::Health;
 use basalt_model::{Command, NodeId, Timestamp};
 
-use crate::world::{World, no};
+use crate::evacuate::world::{World, no};
 
 #[test]
 fn orders_that_cross_end_well() {

@@ -3,7 +3,7 @@
 use basalt_storage::backup::Subject;
 use tar::EntryType;
 
-use crate::maker::{Archive, Stream};
+use crate::backup_files::maker::{Archive, Stream};
 
 /// One bad file.
 pub(crate) struct Case {

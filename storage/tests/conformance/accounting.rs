@@ -6,7 +6,7 @@ use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::testing::new_files;
 use basalt_storage::{Accounting, Content, Error, ErrorKind, NewVolume, Origin, Owner, Store};
 
-use crate::{id, noise};
+use crate::conformance::{id, noise};
 
 fn new_snapshot() -> SnapshotId {
     SnapshotId(uuid::Uuid::new_v4())

@@ -13,8 +13,8 @@ use basalt_storage::{
     remove_pool, update_pool,
 };
 
-use crate::shifting::shifted_volumes;
-use crate::{host, id, is_root, noise, pool};
+use crate::conformance::shifting::shifted_volumes;
+use crate::conformance::{host, id, is_root, noise, pool};
 
 async fn run(args: &[&str]) -> String {
     HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied())).await.unwrap().text()

@@ -8,8 +8,8 @@ use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::testing::{make_files, open_root};
 use basalt_storage::{Error, Origin, StorageHost, open_pool, remove_pool};
 
-use crate::zfs::Zpool;
-use crate::{id, pool};
+use crate::conformance::zfs::Zpool;
+use crate::conformance::{id, pool};
 
 /// What other programs have done to a pool is told, and nothing takes the place of what is gone.
 pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {

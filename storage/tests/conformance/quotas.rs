@@ -7,7 +7,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::open_pool;
 use basalt_storage::testing::{self, Subject};
 
-use crate::{host, pool};
+use crate::conformance::{host, pool};
 
 /// On XFS, because ext4 lets root exceed its limits.
 #[tokio::test(flavor = "multi_thread")]

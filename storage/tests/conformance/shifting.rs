@@ -6,7 +6,7 @@ use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::testing::{self, make_files, new_files};
 use basalt_storage::{Origin, Point, Progress, Selection, Store};
 
-use crate::id;
+use crate::conformance::id;
 
 /// Snapshots, restores, copies and streams of volumes with shifted ids: each tree comes with its own id map.
 pub(crate) async fn shifted_volumes(store: &Store) {

@@ -8,7 +8,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::testing::{make_files, new_files};
 use basalt_storage::{Origin, Point, Progress, Selection, open_pool};
 
-use crate::{host, id, is_root, noise, pool};
+use crate::conformance::{host, id, is_root, noise, pool};
 
 /// Eight clients create empty volumes: the rate is printed, and must reach a tenth of the goal for the slowest machine.
 #[tokio::test(flavor = "multi_thread")]

@@ -17,11 +17,11 @@ use basalt_storage::{
 };
 use tokio::io::AsyncReadExt;
 
-use crate::accounting::{snapshots_count, space_is_reserved};
-use crate::outside::changes_by_others;
-use crate::shifting::{shifted_volumes, there_and_back};
-use crate::zvols::disks;
-use crate::{host, id, is_root, noise, pool};
+use crate::conformance::accounting::{snapshots_count, space_is_reserved};
+use crate::conformance::outside::changes_by_others;
+use crate::conformance::shifting::{shifted_volumes, there_and_back};
+use crate::conformance::zvols::disks;
+use crate::conformance::{host, id, is_root, noise, pool};
 
 /// Starts zfs-fuse if it is installed and nothing answers; stops it again if it was started here.
 struct Zfs {

@@ -8,7 +8,7 @@ use basalt_storage::{
     Accounting, Attached, Content, Error, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store,
 };
 
-use crate::id;
+use crate::conformance::id;
 
 /// New disks are zvols, where ZFS has them. The disk of an earlier release stays a file, and goes on as before.
 pub(crate) async fn disks(host: &StorageHost, name: &PoolName, zpool: &str, store: &Store) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use basalt_model::instance::Kind;
 use basalt_tests::testbed::Node;
 use basalt_tests::{census, wait};
 
-use crate::SECOND;
+use crate::travel::SECOND;
 
 const SECTOR: usize = 512;
 

@@ -9,7 +9,7 @@ use basalt_tests::testbed::Node;
 use basalt_tests::wait;
 use serde_json::Value;
 
-use crate::SECOND;
+use crate::travel::SECOND;
 
 const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
 

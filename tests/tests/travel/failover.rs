@@ -12,10 +12,10 @@ use basalt_tests::travel::{beside, cluster, successor, wait_for_copy, wait_for_g
 use basalt_tests::{census, facility, require, wait};
 use serde_json::{Value, json};
 
-use crate::SECOND;
-use crate::container::{Container, delete_disk};
-use crate::counter::last;
-use crate::live::make;
+use crate::travel::SECOND;
+use crate::travel::container::{Container, delete_disk};
+use crate::travel::counter::last;
+use crate::travel::live::make;
 
 impl Container {
     fn count(&self, node: &Node) -> Result<u64> {

@@ -15,17 +15,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use basalt_node::fact;
 use basalt_tests::testbed::{Cut, Node, Testbed};
 use basalt_tests::travel::{beside, cluster, home, standby_file, successor, wait_for_guard, wait_for_leases};
 use basalt_tests::{census, facility, require, wait};
+use nix::sys::time::TimeValLike as _;
+use nix::time::{ClockId, clock_gettime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use crate::SECOND;
-use crate::container::{Container, delete_disk};
-use crate::subject::tail;
+use crate::travel::SECOND;
+use crate::travel::container::{Container, delete_disk};
+use crate::travel::subject::tail;
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=50;
 const NAME: &str = "ticker";
@@ -205,7 +206,7 @@ fn wait_for_successor(bed: &Testbed, container: &Container, old: &Node) -> Resul
 
 /// Milliseconds since the machine's boot.
 fn now() -> Result<i64> {
-    Ok(i64::try_from(fact::uptime().as_millis())?)
+    Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)?.num_milliseconds())
 }
 
 /// The times that the container has noted, in milliseconds since the machine's boot, each with its run.

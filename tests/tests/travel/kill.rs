@@ -4,7 +4,7 @@
 //!   8 phases  x  the agents of both homes, the leader, the guest's engine, the network between the homes  x  seeds
 //! ```
 //! Afterwards one copy runs, with everything that the guest had saved; no member keeps anything else of it; and the
-//! operation has told where the instance is: see [`crate::outcome`]. `make test` has one run for each phase of containers and a
+//! operation has told where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each phase of containers and a
 //! few for machines, `make deep` the whole [matrix](crate::matrix).
 
 use std::fmt;
@@ -20,10 +20,10 @@ use basalt_tests::{facility, host, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::outcome::Outcome;
-use crate::phase::{Phase, Watch};
-use crate::subject::Subject;
-use crate::{SECOND, live};
+use crate::travel::outcome::Outcome;
+use crate::travel::phase::{Phase, Watch};
+use crate::travel::subject::Subject;
+use crate::travel::{SECOND, live};
 
 /// How long a fault lasts with every fifth seed: in the matrix, the member counts as offline by then.
 const LOST: Duration = Duration::from_secs(8);

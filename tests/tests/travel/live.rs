@@ -12,9 +12,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::counter::{self, last};
-use crate::subject::Subject;
-use crate::{SECOND, carried};
+use crate::travel::counter::{self, last};
+use crate::travel::subject::Subject;
+use crate::travel::{SECOND, carried};
 
 /// Everything that the counter has written.
 pub(super) fn counted(api: &Api) -> Result<String> {

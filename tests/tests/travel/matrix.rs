@@ -7,10 +7,10 @@ use basalt_model::instance::Kind;
 use basalt_tests::{facility, require};
 use serde_json::json;
 
-use crate::kill::{Run, Victim};
-use crate::phase::Phase;
-use crate::subject::Subject;
-use crate::{live, machine};
+use crate::travel::kill::{Run, Victim};
+use crate::travel::phase::Phase;
+use crate::travel::subject::Subject;
+use crate::travel::{live, machine};
 
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=10;
 /// Seconds of silence after which a member counts as offline. It cannot be shorter.

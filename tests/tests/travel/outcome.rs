@@ -6,8 +6,8 @@ use basalt_tests::testbed::Node;
 use basalt_tests::travel::home;
 use serde_json::Value;
 
-use crate::counter::{last, run};
-use crate::subject::Subject;
+use crate::travel::counter::{last, run};
+use crate::travel::subject::Subject;
 
 /// A move that has ended.
 #[derive(Debug)]

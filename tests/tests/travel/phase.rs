@@ -9,7 +9,7 @@ use basalt_tests::api::{Api, Connection};
 use basalt_tests::census::{self, Guest};
 use basalt_tests::testbed::Node;
 
-use crate::subject::Subject;
+use crate::travel::subject::Subject;
 
 /// Time between two looks. The shortest phases last for some milliseconds. Each look costs about one, so there are fewer as long
 /// as the phase is far away.

@@ -12,9 +12,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::SECOND;
-use crate::counter::last;
-use crate::live::{count, counting};
+use crate::travel::SECOND;
+use crate::travel::counter::last;
+use crate::travel::live::{count, counting};
 
 const ROUNDS: usize = 4;
 

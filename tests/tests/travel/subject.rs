@@ -12,7 +12,7 @@ use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel::{BOOT, home};
 use basalt_tests::{census, wait};
 
-use crate::{carried, live, machine};
+use crate::travel::{carried, live, machine};
 
 /// How much of a file is read to find its last line.
 const TAIL: u64 = 4096;

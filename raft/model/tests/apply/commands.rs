@@ -6,11 +6,11 @@ use basalt_model::secrets::Secrets;
 use basalt_model::{ClusterState, Command, NodeId, Timestamp};
 use uuid::Uuid;
 
-use crate::instances::{instance_command, move_command, snapshot_command};
-use crate::members::{identity_command, member_command};
-use crate::networks::{beside_command, network_command, set_command, zone_command};
-use crate::objects::{image_command, other_command, profile_command, warning_command};
-use crate::values::{expect, member, member_name};
+use crate::apply::instances::{instance_command, move_command, snapshot_command};
+use crate::apply::members::{identity_command, member_command};
+use crate::apply::networks::{beside_command, network_command, set_command, zone_command};
+use crate::apply::objects::{image_command, other_command, profile_command, warning_command};
+use crate::apply::values::{expect, member, member_name};
 
 /// One command to be, as bytes: the first picks the variant, the rest its fields. Shrinks well.
 pub(crate) type Op = [u8; 6];

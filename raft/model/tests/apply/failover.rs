@@ -8,8 +8,8 @@ use basalt_model::instance::LiveStage;
 use basalt_model::member::Health;
 use basalt_model::{ClusterState, Command, Epoch, NodeId, Timestamp};
 
-use crate::commands::{Op, command};
-use crate::values::{instance_id, node};
+use crate::apply::commands::{Op, command};
+use crate::apply::values::{instance_id, node};
 
 /// Number of kinds of commands here.
 const KINDS: u8 = 12;

@@ -8,8 +8,10 @@ use basalt_model::target::Target;
 use basalt_model::{ClusterState, Command, Epoch, Generation, InstanceId, SnapshotId, SnapshotName, Timestamp};
 use uuid::Uuid;
 
-use crate::commands::{Op, command};
-use crate::values::{copy, expect, fingerprint, instance, instance_id, instance_name, node, pick, project, spec};
+use crate::apply::commands::{Op, command};
+use crate::apply::values::{
+    copy, expect, fingerprint, instance, instance_id, instance_name, node, pick, project, spec,
+};
 
 pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], at: Timestamp) -> InstanceCommand {
     let [a, b, c, d, e] = fields;

@@ -8,7 +8,7 @@ use basalt_model::identity::{Certificate, CertificateKind, Grant, Token};
 use basalt_model::member::{Duty, Group, Health, Role};
 use basalt_model::{ClusterState, NodeId, ProjectName, Timestamp};
 
-use crate::values::{announcement, fingerprint, group, member, member_name, node, pick, project, token_id};
+use crate::apply::values::{announcement, fingerprint, group, member, member_name, node, pick, project, token_id};
 
 pub(crate) fn member_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5], at: Timestamp) -> MemberCommand {
     let (id, name) = (node(a), group(b));

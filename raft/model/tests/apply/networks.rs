@@ -14,7 +14,7 @@ use basalt_model::{
     SetName, ZoneName,
 };
 
-use crate::values::{device, expect, instance_id, owned, pick};
+use crate::apply::values::{device, expect, instance_id, owned, pick};
 
 /// Logical networks and their uplinks; addresses mostly as the leader would choose them.
 pub(crate) fn network_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8; 5]) -> NetworkCommand {

@@ -15,7 +15,7 @@ use basalt_model::warning::{self, Cause};
 use basalt_model::{AliasKey, ClusterState, Command, Generation, InProject, Timestamp, WarningId};
 use uuid::Uuid;
 
-use crate::values::{
+use crate::apply::values::{
     alias, bounds, config, device, devices, expect, fingerprint, network, node, owner, pick, pool, profile, project,
 };
 

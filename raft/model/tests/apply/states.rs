@@ -9,10 +9,10 @@ use basalt_model::project::Project;
 use basalt_model::{ClusterState, Command, Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp};
 use uuid::Uuid;
 
-use crate::commands::command;
-use crate::objects::image_command;
-use crate::values::{device, devices, instance, member, member_name, profile, project};
-use crate::volumes::any_command;
+use crate::apply::commands::command;
+use crate::apply::objects::image_command;
+use crate::apply::values::{device, devices, instance, member, member_name, profile, project};
+use crate::apply::volumes::any_command;
 
 /// A cluster with a member, a pool, a network and a default profile that uses both: most commands have a chance.
 pub(crate) fn begun() -> ClusterState {

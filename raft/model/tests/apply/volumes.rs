@@ -12,8 +12,8 @@ use basalt_model::{
 };
 use uuid::Uuid;
 
-use crate::commands::{Op, command};
-use crate::values::{device, expect, instance, pick, pool, project};
+use crate::apply::commands::{Op, command};
+use crate::apply::values::{device, expect, instance, pick, pool, project};
 
 /// Number of kinds of commands here.
 const KINDS: u8 = 16;

@@ -5,7 +5,7 @@ use basalt_model::instance::{CopyOf, Intent, Origin, Phase, Placement, Report, S
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::{Command, Epoch, Fingerprint, Generation, Rejected, SnapshotName, Timestamp};
 
-use crate::world::{A, World, copy_of_a, id, run, shot, take, taken};
+use crate::records::world::{A, World, copy_of_a, id, run, shot, take, taken};
 
 fn rebuild(world: &World, origin: Origin, snapshots_too: bool) -> Command {
     let spec = Box::new(Spec { origin, ..world.get("a").spec.clone() });

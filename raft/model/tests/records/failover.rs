@@ -12,7 +12,7 @@ use basalt_model::volume::{self, Volume};
 use basalt_model::warning::Kind;
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp, testing};
 
-use crate::world::{A, B, World, abort, id, run, shot, take};
+use crate::records::world::{A, B, World, abort, id, run, shot, take};
 
 const ROUND: Round = Round { term: 3, number: 1 };
 const OFFLINE: Health = Health::Offline { since: Timestamp(5) };

@@ -10,7 +10,7 @@ use basalt_model::{
     Command, Epoch, Generation, InstanceName, NodeId, PoolName, Rejected, Timestamp, VolumeId, testing,
 };
 
-use crate::world::{A, B, World, abort, create, id, landed, run, take, taken};
+use crate::records::world::{A, B, World, abort, create, id, landed, run, take, taken};
 
 #[test]
 fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {

@@ -8,7 +8,7 @@ use basalt_model::target::Target;
 use basalt_model::volume::Report;
 use basalt_model::{BackupName, Command, Epoch, Rejected, SnapshotId, Timestamp, VolumeId};
 
-use crate::world::{B, World, delete, id, report, run, shot, volume};
+use crate::volumes::world::{B, World, delete, id, report, run, shot, volume};
 
 fn backup(volume: VolumeId, number: u128, name: &str) -> Command {
     let (id, name) = (shot(number), BackupName::new(name).unwrap());

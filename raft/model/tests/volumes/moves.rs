@@ -8,7 +8,7 @@ use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, Report, Volume, Work};
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp};
 
-use crate::world::{
+use crate::volumes::world::{
     A, B, World, begin, create, delete, forget, id, mount, profile, rename, report, shot, snapshot, update, volume,
 };
 

@@ -9,7 +9,7 @@ use basalt_model::vault::Vault;
 use basalt_model::volume::{CopyOf, Origin, Report, Volume};
 use basalt_model::{Command, Epoch, Generation, Rejected, Timestamp, VaultName, VolumeId};
 
-use crate::world::{B, World, create, delete, id, report, run, shot, update, volume};
+use crate::volumes::world::{B, World, create, delete, id, report, run, shot, update, volume};
 
 fn vault() -> VaultName {
     testing::vault("nas").name

@@ -3,7 +3,7 @@
 use basalt_tests::wait;
 use serde_json::json;
 
-use crate::{Bed, TIMEOUT};
+use crate::stock::{Bed, TIMEOUT};
 
 fn create(bed: &Bed) {
     let line = [bed.create(), "v2", "--empty", "--vm", "-p", "default", "-d", "root,size=64MiB"];

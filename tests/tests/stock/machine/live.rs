@@ -3,7 +3,7 @@
 use basalt_tests::wait;
 
 use super::{guest, ready};
-use crate::{Bed, TIMEOUT};
+use crate::stock::{Bed, TIMEOUT};
 
 /// Waits until a script succeeds in the guest, which sees changes a moment after the command.
 fn succeeds(bed: &Bed, script: &str) {

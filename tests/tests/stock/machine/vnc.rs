@@ -9,7 +9,7 @@ use basalt_tests::wait;
 use serde_json::json;
 
 use super::ready;
-use crate::{Bed, TIMEOUT};
+use crate::stock::{Bed, TIMEOUT};
 
 const VERSION: &[u8; 12] = b"RFB 003.008\n";
 

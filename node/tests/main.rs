@@ -1,0 +1,8 @@
+//! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
+
+mod agent;
+mod check_config;
+mod files;
+mod network;
+mod peer;
+mod remote;

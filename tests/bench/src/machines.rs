@@ -1,0 +1,37 @@
+//! What virtual machines cost beyond QEMU itself.
+//!
+//! ```text
+//!   start    from the request to the first instruction, less what bare QEMU takes with the same command line
+//!   many     the state of 20 idle machines, and the agent's memory for each
+//!   writes   how fast a guest writes to a file, and how fast it does in bare QEMU
+//! ```
+
+mod bare;
+mod many;
+mod start;
+mod writes;
+
+use anyhow::Result;
+
+use super::Report;
+use basalt_tests::facility;
+use basalt_tests::testbed::{Options, Testbed};
+
+/// # Errors
+/// When a step fails.
+pub fn measure(report: &mut Report) -> Result<()> {
+    println!("virtual machines: one node, `dir` pool");
+    if let Some(why) = facility::machines() {
+        report.skip("virtual machines", &why);
+        return Ok(());
+    }
+    let bed = Testbed::cluster(&Options::real(1))?;
+    start::measure(report, &bed)?;
+    many::measure(report, &bed.nodes[0])?;
+    writes::measure(report, &bed)
+}
+
+/// Whose turn it is in each of these rounds, A-B-B-A: `true` is ours.
+fn turns(rounds: usize) -> impl Iterator<Item = bool> {
+    [true, false, false, true].into_iter().cycle().take(2 * rounds)
+}

@@ -1,0 +1,161 @@
+//! QEMU without an agent, with the command line that the agent gave one of its machines.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::Child;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use basalt_tests::testbed::Node;
+use basalt_tests::{census, host, wait};
+
+const LIMIT: Duration = Duration::from_secs(60);
+/// Prints the time and becomes QEMU, whose control socket is descriptor 3. So entering the node's namespaces is not counted.
+const BEGIN: &str = r#"exec 3<&0 </dev/null; echo "$EPOCHREALTIME"; exec "$@""#;
+
+/// The only machine that runs on a node.
+#[derive(Debug)]
+pub(super) struct Original {
+    pub(super) pid: i32,
+    /// Its runtime folder.
+    pub(super) folder: PathBuf,
+    /// Its volume.
+    pub(super) volume: PathBuf,
+    arguments: Vec<String>,
+}
+
+impl Original {
+    pub(super) fn of(node: &Node) -> Result<Self> {
+        let (id, guest) = census::guests(node).pop_first().context("a running machine")?;
+        let line = std::fs::read_to_string(format!("/proc/{}/cmdline", guest.pid)).context("QEMU's command line")?;
+        Ok(Original {
+            pid: guest.pid,
+            folder: node.dir.join("qemu").join(&id),
+            volume: node.dir.join("storage-pools/default/instances").join(&id),
+            arguments: line.split_terminator('\0').map(str::to_owned).collect(),
+        })
+    }
+
+    /// Its command line, with the sockets and logs in another folder.
+    pub(super) fn line(&self, folder: &Path) -> Line {
+        Line { folder: folder.to_owned(), arguments: self.arguments.clone() }.moved(&self.folder, folder)
+    }
+}
+
+/// A command line for bare QEMU.
+#[derive(Debug)]
+pub(super) struct Line {
+    folder: PathBuf,
+    arguments: Vec<String>,
+}
+
+impl Line {
+    /// With the files of one folder in another.
+    pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
+        let (from, to) = (from.to_string_lossy(), to.to_string_lossy());
+        self.arguments.iter_mut().for_each(|argument| *argument = argument.replace(&*from, &to));
+        self
+    }
+
+    /// For a machine that runs beside the original, and shares one disk with it.
+    pub(super) fn beside(mut self, disk: &Path) -> Self {
+        for argument in &mut self.arguments {
+            let Ok(mut object) = serde_json::from_str::<Value>(argument) else { continue };
+            if let Some(address) = object["guest-cid"].as_u64() {
+                object["guest-cid"] = json!(address + 1);
+            } else if object["file"]["filename"].as_str().is_some_and(|name| Path::new(name) == disk) {
+                object["file"]["locking"] = json!("off");
+            } else {
+                continue;
+            }
+            *argument = object.to_string();
+        }
+        self
+    }
+
+    /// Starts the machine in the node's namespaces, and lets it run.
+    pub(super) fn start(&self, node: &Node) -> Result<Bare> {
+        let folder = &self.folder;
+        // Left by the start before.
+        let _ = std::fs::remove_dir_all(folder);
+        std::fs::create_dir_all(folder.join("vsock")).context("a folder for bare QEMU")?;
+        let vsock = self.vsock(node)?;
+        let (control, log) = (folder.join("qmp.sock"), folder.join("qemu.log"));
+        let (listener, output) = (UnixListener::bind(&control)?, File::create(&log)?);
+        let mut command = node.inside(Path::new("bash"));
+        command.args(["-c", BEGIN, "bash"]).args(&self.arguments).env("LC_ALL", "C");
+        command.stdin(OwnedFd::from(listener)).stdout(output.try_clone()?).stderr(output);
+        let qemu = Running(command.spawn().context("start bare QEMU")?);
+        // Only QEMU may keep the socket, so that its end is noticed.
+        drop(command);
+        resume(&control)
+            .with_context(|| format!("bare QEMU: {}", std::fs::read_to_string(&log).unwrap_or_default()))?;
+        Ok(Bare { qemu, _vsock: vsock })
+    }
+
+    /// Starts the program that carries vsock, if the machine needs one.
+    fn vsock(&self, node: &Node) -> Result<Option<Running>> {
+        let control = self.folder.join("vsock/control");
+        if !self.arguments.iter().any(|argument| argument.contains(&*control.to_string_lossy())) {
+            return Ok(None);
+        }
+        let mut command = node.inside(&host::which("vhost-device-vsock").context("vhost-device-vsock")?);
+        command
+            .arg("--guest-cid=3")
+            .arg("--socket")
+            .arg(&control)
+            .arg("--uds-path")
+            .arg(self.folder.join("vsock/guest"));
+        let log = File::create(self.folder.join("vsock.log"))?;
+        let program = Running(command.stderr(log).spawn().context("start vhost-device-vsock")?);
+        wait::until_true("vhost-device-vsock listens", LIMIT, || Ok(control.exists()))?;
+        Ok(Some(program))
+    }
+}
+
+/// Lets a machine run as soon as its QEMU answers.
+fn resume(control: &Path) -> Result<()> {
+    let mut socket = UnixStream::connect(control)?;
+    socket.set_read_timeout(Some(LIMIT))?;
+    let mut lines = BufReader::new(socket.try_clone()?).lines();
+    // Commands that come before its greeting may be lost.
+    lines.next().context("it has ended")??;
+    socket.write_all(br#"{"execute": "qmp_capabilities"} {"execute": "cont"}"#)?;
+    for line in lines {
+        let message: Value = serde_json::from_str(&line?)?;
+        ensure!(message["error"].is_null(), "{message}");
+        if message["event"] == "RESUME" {
+            return Ok(());
+        }
+    }
+    bail!("it has ended")
+}
+
+/// A running machine. Dropping it kills it.
+#[derive(Debug)]
+pub(super) struct Bare {
+    qemu: Running,
+    _vsock: Option<Running>,
+}
+
+impl Bare {
+    pub(super) fn pid(&self) -> i32 {
+        self.qemu.0.id().cast_signed()
+    }
+}
+
+#[derive(Debug)]
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

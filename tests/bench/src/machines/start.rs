@@ -1,0 +1,60 @@
+//! The start of a machine with the usual hardware. QEMU's own trace says when it runs its first instruction.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Context, Result};
+
+use super::bare::{Line, Original};
+use super::turns;
+use crate::trace::{between, last, moment};
+use crate::{Report, Sample, Target};
+use basalt_tests::testbed::{Node, Testbed};
+use basalt_tests::wait;
+
+const NAME: &str = "empty";
+const ROUNDS: usize = 15;
+const TRACE: &str = "raw.qemu=-msg timestamp=on -trace runstate_set";
+const LIMIT: Duration = Duration::from_secs(10);
+
+pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
+    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    // The first start is not counted: it makes the machine's keys and the variables of its firmware.
+    node.basalt(&["launch", NAME, "--vm", "--empty", "-d", "root,size=64MiB", "-c", TRACE])?;
+    let (original, folder) = (Original::of(node)?, bed.dir().join("bare"));
+    let line = original.line(&folder);
+    api.act(NAME, "stop", true)?;
+    let (mut ours, mut theirs) = (Sample::default(), Sample::default());
+    for is_ours in turns(ROUNDS) {
+        if is_ours {
+            let asked = SystemTime::now();
+            api.act(NAME, "start", false)?;
+            ours.push_time(between(asked, ran(&original.folder)?.0));
+            api.act(NAME, "stop", true)?;
+        } else {
+            node.freeze()?;
+            let took = bare(node, &line, &folder);
+            node.thaw()?;
+            theirs.push_time(took?);
+        }
+    }
+    report.note("start of a machine", &ours, "ms");
+    report.note("start of a machine, bare QEMU", &theirs, "ms");
+    let overhead = Sample(ours.0.iter().map(|took| took - theirs.median()).collect());
+    report.check("start of a machine, our part", &overhead, "ms", Target::AtMost(60.0));
+    api.delete(NAME).map(drop)
+}
+
+fn bare(node: &Node, line: &Line, folder: &Path) -> Result<Duration> {
+    let _machine = line.start(node)?;
+    let (ran, log) = ran(folder)?;
+    Ok(between(log.lines().next().and_then(moment).context("the time at which bare QEMU was started")?, ran))
+}
+
+/// When the machine with this runtime folder began to run, and its log.
+fn ran(folder: &Path) -> Result<(SystemTime, String)> {
+    wait::until("the machine runs", LIMIT, || {
+        let log = std::fs::read_to_string(folder.join("qemu.log"))?;
+        Ok(Some((last(&log, "(running)")?, log)))
+    })
+}

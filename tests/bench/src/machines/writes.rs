@@ -1,0 +1,112 @@
+//! Writes of a guest to a disk in a file. Our machine and a copy of it in bare QEMU have the same file, and take turns.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::bare::Original;
+use super::turns;
+use crate::{Report, Sample, Target};
+use basalt_tests::testbed::Testbed;
+use basalt_tests::travel::{self, BOOT};
+use basalt_tests::{host, wait};
+
+const NAME: &str = "writer";
+const ROUNDS: usize = 8;
+/// Size of the disk, all of which is written in each round.
+const MEBIBYTES: u32 = 128;
+
+pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
+    let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
+    let (disk, folder, volume) = (bed.dir().join("disk.img"), bed.dir().join("bare"), bed.dir().join("bare-volume"));
+    File::create(&disk)?.set_len(u64::from(MEBIBYTES) << 20)?;
+    let device = format!("data,type=disk,source={}", disk.display());
+    // Without an interface, which only one of the two could have.
+    let options = ["--no-profiles", "-s", "default", "-d", &device, "-c", "security.secureboot=false"];
+    travel::launch_machine(bed, NAME, node, &options)?;
+    let first = Original::of(node)?;
+    api.act(NAME, "stop", true)?;
+    host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;
+    api.act(NAME, "start", false)?;
+    let original = Original::of(node)?;
+    let bare = original.line(&folder).moved(&original.volume, &volume).beside(&disk).start(node)?;
+    let (mut ours, mut theirs) = (Guest::of(original.pid, &original.folder)?, Guest::of(bare.pid(), &folder)?);
+    for guest in [&mut ours, &mut theirs] {
+        guest.prepare()?;
+    }
+    for is_ours in turns(ROUNDS) {
+        if is_ours {
+            ours.write_without(theirs.qemu)?;
+        } else {
+            node.freeze()?;
+            let written = theirs.write_without(ours.qemu);
+            node.thaw()?;
+            written?;
+        }
+    }
+    report.ratio(("writes of a machine", "MiB/s"), &ours.rates, ("bare QEMU", &theirs.rates), Target::AtLeast(0.95));
+    api.act(NAME, "stop", true)?;
+    api.delete(NAME).map(drop)
+}
+
+/// A guest, and the shell on its serial port.
+struct Guest {
+    qemu: Pid,
+    console: UnixStream,
+    rates: Sample,
+}
+
+impl Guest {
+    /// Waits for the shell of the machine with this runtime folder.
+    fn of(qemu: i32, folder: &Path) -> Result<Self> {
+        let log = folder.join("console.log");
+        wait::until_true("the guest has a shell", BOOT, || {
+            Ok(String::from_utf8_lossy(&std::fs::read(&log)?).contains("built-in shell"))
+        })?;
+        let console = UnixStream::connect(folder.join("console.sock")).context("the guest's console")?;
+        console.set_read_timeout(Some(BOOT))?;
+        Ok(Guest { qemu: Pid::from_raw(qemu), console, rates: Sample::default() })
+    }
+
+    /// Finds the disk by its size, as disks get their names in any order. Waits for the agent in the guest, whose start
+    /// would slow down the first rounds. The first writes give the file its blocks.
+    fn prepare(&mut self) -> Result<()> {
+        self.run(&format!("disk=$(grep -lx {} /sys/block/*/size | cut -d/ -f4); [ -b /dev/$disk ]", MEBIBYTES << 11))?;
+        self.run("until pidof incus-agent lxd-agent; do sleep 1; done")?;
+        self.write().map(drop)
+    }
+
+    /// Measures once, while another QEMU is frozen.
+    fn write_without(&mut self, other: Pid) -> Result<()> {
+        kill(other, Signal::SIGSTOP)?;
+        let took = self.write();
+        kill(other, Signal::SIGCONT)?;
+        self.rates.push(f64::from(MEBIBYTES) / took?.as_secs_f64());
+        Ok(())
+    }
+
+    fn write(&mut self) -> Result<Duration> {
+        let begun = Instant::now();
+        self.run(&format!("dd if=/dev/zero of=/dev/$disk bs=1M count={MEBIBYTES} oflag=direct conv=fsync"))?;
+        Ok(begun.elapsed())
+    }
+
+    fn run(&mut self, command: &str) -> Result<()> {
+        // The quotes keep the echo of what is typed from looking like the answer.
+        self.console.write_all(format!("{command}; echo \"=$?= en\"ded\r").as_bytes())?;
+        let (mut said, mut buffer) = (String::new(), [0; 4096]);
+        while !said.contains("= ended") {
+            let length = self.console.read(&mut buffer).with_context(|| format!("{command}: {said}"))?;
+            ensure!(length > 0, "the guest has ended: {said}");
+            said.push_str(&String::from_utf8_lossy(&buffer[..length]));
+        }
+        ensure!(said.contains("=0= ended"), "{said}");
+        Ok(())
+    }
+}

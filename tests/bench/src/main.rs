@@ -1,0 +1,26 @@
+//! `make bench`: compares Basalt with bare LXC, etcd and Incus on this machine. Its argument names parts, separated by
+//! commas. The parts, the rules of measuring and the current figures are in `docs/bench.md`.
+
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use basalt_bench::{busy, parts};
+use basalt_tests::facility;
+
+fn main() -> ExitCode {
+    run().unwrap_or_else(|error| {
+        eprintln!("bench: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+fn run() -> Result<ExitCode> {
+    if let Some(code) = busy::keep()? {
+        return Ok(code);
+    }
+    if let Some(missing) = facility::containers() {
+        bail!("{missing}");
+    }
+    parts::run(&std::env::args().skip(1).collect::<Vec<_>>().join(","))?;
+    Ok(ExitCode::SUCCESS)
+}

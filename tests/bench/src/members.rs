@@ -1,0 +1,66 @@
+//! Clusters of 3, 10 and 30 members with the fake engine: each member should add the same small cost. All share this
+//! machine's cores, so processor time says more here than rates do.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::daemons::Daemons;
+use super::window::{self, Series};
+use super::{Report, Sample};
+use basalt_tests::testbed::{Options, Testbed};
+
+const SIZES: [u8; 3] = [3, 10, 30];
+const INSTANCES: usize = 100;
+/// Numbers of clients, and the rounds with each.
+const LOADS: [(usize, usize); 2] = [(1, 3), (16, 1)];
+/// For the work that follows the last request.
+const SETTLE: Duration = Duration::from_secs(1);
+const IDLE: Duration = Duration::from_secs(5);
+
+/// The figures of one cluster.
+#[derive(Debug)]
+struct Costs {
+    members: u8,
+    /// Per cent of a core for each member.
+    idle: f64,
+    /// For each of [`LOADS`].
+    writes: Vec<Series>,
+}
+
+/// # Errors
+/// When a step fails.
+pub fn measure(report: &mut Report) -> Result<()> {
+    // All rows come at the end: the last ones rest on all clusters, and so must their busy mark.
+    let clusters = SIZES.into_iter().map(costs).collect::<Result<Vec<_>>>()?;
+    for Costs { members, idle, writes } in &clusters {
+        report.note(&format!("{members} members, idle: CPU of each member"), &Sample::one(*idle), "% of a core");
+        for ((clients, _), series) in LOADS.iter().zip(writes) {
+            series.note(report, &format!("{members} members, PATCH, {clients} client(s)"));
+        }
+    }
+    for (smaller, larger) in clusters.iter().zip(&clusters[1..]) {
+        let more = larger.writes[0].cpu.median() - smaller.writes[0].cpu.median();
+        let each = more / f64::from(larger.members - smaller.members);
+        let figure = format!("CPU that a member adds to a commit, {} to {}, 1 client", smaller.members, larger.members);
+        report.note(&figure, &Sample::one(each), "ms");
+    }
+    Ok(())
+}
+
+fn costs(members: u8) -> Result<Costs> {
+    println!("{members} members, {INSTANCES} instances");
+    let bed = Testbed::cluster(&Options::fake(members.into()))?;
+    let (api, daemons) = (bed.leader()?.api(), Daemons::of(&bed.nodes));
+    window::create_instances(&api, INSTANCES, None)?;
+    std::thread::sleep(SETTLE);
+    let (before, begun) = (daemons.cpu()?, Instant::now());
+    std::thread::sleep(IDLE);
+    let idle = daemons.cpu()?.saturating_sub(before).div_duration_f64(begun.elapsed()) * 100.0 / f64::from(members);
+    let mut writes = Vec::new();
+    for (clients, rounds) in LOADS {
+        let windows = (0..rounds).map(|_| window::patches(&api, &daemons, clients)).collect::<Result<Vec<_>>>()?;
+        writes.push(Series::of(&windows));
+    }
+    Ok(Costs { members, idle, writes })
+}

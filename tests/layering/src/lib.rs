@@ -1,0 +1,342 @@
+//! Rules that the compiler does not check: which crate may import which, what is at the top level, and which external
+//! crates and licences are allowed.
+//!
+//! This crate has only tests. They read `cargo metadata` and the source text, and link nothing of the product but the
+//! tables of configuration keys.
+
+#![cfg(test)]
+#![allow(clippy::disallowed_methods)] // the facts come from cargo
+
+mod cycles;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use basalt_model::keys::OBJECTS;
+use serde_json::Value;
+
+/// Folder, name, and permitted imports of each workspace crate. `*` allows all.
+const TABLE: &[(&str, &str, &[&str])] = &[
+    ("raft/model", "basalt-model", &[]),
+    // Replaces a crate of the registry, whose name it must have.
+    ("raft/histogram", "base2histogram", &[]),
+    ("node/runtime", "basalt-runtime", &[]),
+    ("scheduler", "basalt-scheduler", &["basalt-model"]),
+    ("node/driver", "basalt-driver", &["basalt-model", "basalt-runtime"]),
+    ("storage", "basalt-storage", &["basalt-model", "basalt-runtime"]),
+    ("ovn", "basalt-ovn", &["basalt-model", "basalt-runtime"]),
+    ("raft", "basalt-raft", &["basalt-model", "basalt-runtime"]),
+    ("node/net", "basalt-net", &["basalt-model", "basalt-runtime"]),
+    ("node/lxc", "basalt-lxc", &["basalt-model", "basalt-runtime", "basalt-driver"]),
+    ("node/machine", "basalt-machine", &["basalt-model", "basalt-runtime", "basalt-driver"]),
+    ("node/qemu", "basalt-qemu", &["basalt-model", "basalt-runtime", "basalt-driver", "basalt-machine"]),
+    ("node/vmm", "basalt-vmm", &[]),
+    (
+        "node/micro",
+        "basalt-micro",
+        &["basalt-model", "basalt-runtime", "basalt-driver", "basalt-machine", "basalt-vmm"],
+    ),
+    ("migration", "basalt-migration", &["basalt-model", "basalt-runtime", "basalt-storage", "basalt-driver"]),
+    ("api/types", "basalt-types", &[]),
+    ("api/tasks", "basalt-tasks", &["basalt-model", "basalt-types"]),
+    ("api", "basalt-api", &["basalt-model", "basalt-types", "basalt-tasks", "basalt-scheduler"]),
+    ("api/client", "basalt-client", &["basalt-types"]),
+    ("api/cli", "basalt", &["basalt-types", "basalt-client"]),
+    ("node", "basaltd", &["*"]),
+    ("tests", "basalt-tests", &[FOR_TESTS, "basalt-image", "basalt-model", "basalt-vmm"]),
+    ("tests/bench", "basalt-bench", &["*"]),
+    ("tests/sim", "basalt-sim", &["*"]),
+    ("tests/layering", "basalt-layering", &["basalt-model"]),
+    ("tests/facility", FOR_TESTS, &[]),
+    ("tests/image", "basalt-image", &[]),
+];
+
+/// The tests of every crate may import this one; no program does.
+const FOR_TESTS: &str = "basalt-facility";
+
+/// The fixed top level, without hidden files.
+const TOP_LEVEL: &[&str] =
+    &["Cargo.toml", "node", "raft", "scheduler", "ovn", "migration", "storage", "api", "ansible", "tests", "README.md"];
+/// Other names that are allowed there, as are hidden files; `target` is the build folder.
+const ALSO_ALLOWED: &[&str] = &["Cargo.lock", "Makefile", "LICENSE", "target"];
+
+/// Crates that would need more of a C toolchain, or duplicate what we already use.
+const FORBIDDEN: &[&str] = &["aws-lc-rs", "aws-lc-sys", "openssl", "openssl-sys", "native-tls", "bindgen"];
+
+/// Licences that may be linked into an Apache-2.0 program. Of a choice of licences, one must be here.
+const LICENCES: &[&str] = &[
+    "Apache-2.0",
+    "Apache-2.0 WITH LLVM-exception",
+    "MIT",
+    "MIT-0",
+    "BSD-1-Clause",
+    "BSD-2-Clause",
+    "BSD-3-Clause",
+    "ISC",
+    "Zlib",
+    "0BSD",
+    "CC0-1.0",
+    "Unicode-3.0",
+    "Unicode-DFS-2016",
+    "Unlicense",
+    "BSL-1.0",
+    "MPL-2.0",
+    "CDLA-Permissive-2.0",
+    "OpenSSL",
+];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tests/ is in the workspace").to_owned()
+}
+
+fn cargo_metadata(arguments: &[&str]) -> Value {
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let output = Command::new(program)
+        .current_dir(root())
+        .args(["metadata", "--format-version", "1", "--locked"])
+        .args(arguments)
+        .output()
+        .expect("cargo can be run");
+    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON")
+}
+
+fn text<'a>(value: &'a Value, key: &str) -> &'a str {
+    value[key].as_str().unwrap_or_default()
+}
+
+fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
+    value[key].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// The workspace crates by folder, each with its name and the workspace crates that it imports.
+fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
+    let metadata = cargo_metadata(&["--no-deps"]);
+    let mut crates = BTreeMap::new();
+    for package in list(&metadata, "packages") {
+        let folder = Path::new(text(package, "manifest_path")).parent().expect("a manifest is in a folder").to_owned();
+        let folder = folder.strip_prefix(root()).expect("members are in the workspace").to_string_lossy().into_owned();
+        let name = text(package, "name").to_owned();
+        let imports = list(package, "dependencies")
+            .iter()
+            .filter(|d| !d["path"].is_null())
+            .filter(|d| !(text(d, "kind") == "dev" && text(d, "name") == FOR_TESTS))
+            .map(|d| text(d, "name").to_owned())
+            .filter(|d| *d != name)
+            .collect();
+        crates.insert(folder, (name, imports));
+    }
+    crates
+}
+
+#[test]
+fn imports_point_down() {
+    let table: BTreeMap<&str, (&str, &[&str])> =
+        TABLE.iter().map(|(folder, name, allowed)| (*folder, (*name, *allowed))).collect();
+    let mut errors = Vec::new();
+    for (folder, (name, imports)) in workspace_crates() {
+        let Some((expected, allowed)) = table.get(folder.as_str()) else {
+            errors.push(format!("{folder}: not a crate of the architecture"));
+            continue;
+        };
+        if name != *expected {
+            errors.push(format!("{folder}: is called {name}, not {expected}"));
+        }
+        for import in imports.iter().filter(|i| !allowed.contains(&"*") && !allowed.contains(&i.as_str())) {
+            errors.push(format!("{name} may not import {import}"));
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+#[test]
+fn every_crate_inherits_the_lints_and_has_a_head() {
+    let mut errors = Vec::new();
+    for folder in workspace_crates().keys() {
+        let manifest =
+            std::fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a member has a manifest");
+        if !manifest.contains("[lints]\nworkspace = true") {
+            errors.push(format!("{folder}: does not inherit the lint table"));
+        }
+        let head = ["src/lib.rs", "src/main.rs"]
+            .iter()
+            .find_map(|file| std::fs::read_to_string(root().join(folder).join(file)).ok())
+            .unwrap_or_default();
+        let lines = head.lines().take_while(|l| l.starts_with("//!")).count();
+        if lines < 5 {
+            errors.push(format!(
+                "{folder}: its head has only {lines} lines; it needs purpose, picture, invariants, failure"
+            ));
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+}
+
+/// Clients of the API, which write configuration keys as users' programs do.
+const CLIENTS: &[&str] = &["api/cli", "api/client", "tests"];
+
+/// The source files in a folder, without tests.
+fn sources(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).expect("a folder of the workspace can be listed").flatten();
+    let below = |path: PathBuf| match path.file_name().and_then(|name| name.to_str()).unwrap_or_default() {
+        "tests" | "tests.rs" | "target" => Vec::new(),
+        _ if path.is_dir() => sources(&path),
+        name if name.ends_with(".rs") => vec![path],
+        _ => Vec::new(),
+    };
+    entries.flat_map(|entry| below(entry.path())).collect()
+}
+
+#[test]
+fn configuration_keys_are_literals_only_in_their_tables() {
+    let entries = OBJECTS.iter().flat_map(|object| object.keys);
+    // A name without a dot may also be an ordinary word.
+    let names: BTreeSet<&str> =
+        entries.map(|key| key.name.trim_end_matches('*')).filter(|name| name.contains('.')).collect();
+    let mut errors = Vec::new();
+    for folder in TOP_LEVEL.iter().map(|name| root().join(name)).filter(|path| path.is_dir()) {
+        for path in sources(&folder) {
+            let file = path.strip_prefix(root()).expect("it is in the workspace").to_string_lossy().into_owned();
+            if file.starts_with("raft/model/src/keys") || CLIENTS.iter().any(|client| file.starts_with(client)) {
+                continue;
+            }
+            let text = std::fs::read_to_string(&path).expect("a source file can be read");
+            let code = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+            let lines = code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"));
+            let has_key = |line: &str| {
+                // Byte strings are names of extended attributes.
+                let line = line.replace("b\"", "");
+                let parts: Vec<&str> = line.split('"').collect();
+                matches!(&parts[..], [_, quoted @ .., _] if quoted.iter().any(|part| names.contains(*part)))
+            };
+            for (at, line) in lines.filter(|(_, line)| has_key(line)) {
+                errors.push(format!("{file}:{}: {}", at + 1, line.trim()));
+            }
+        }
+    }
+    assert!(errors.is_empty(), "take the key from basalt_model::keys:\n{}", errors.join("\n"));
+}
+
+/// The Makefile selects tests by `--workspace --test NAME`.
+#[test]
+fn test_programs_have_unique_names() {
+    let metadata = cargo_metadata(&["--no-deps"]);
+    let mut seen = BTreeMap::new();
+    for package in list(&metadata, "packages") {
+        for target in list(package, "targets") {
+            let name = text(target, "name").to_owned();
+            let is_test = list(target, "kind").iter().any(|k| k == "test");
+            if let Some(other) = is_test.then(|| seen.insert(name.clone(), text(package, "name").to_owned())).flatten()
+            {
+                panic!("two test programs are called {name}: in {other} and in {}", text(package, "name"));
+            }
+        }
+    }
+}
+
+/// Cargo does not discover the files beside a `tests/main.rs`, so one that is not declared there would never run.
+#[test]
+fn every_test_file_is_part_of_its_program() {
+    for folder in workspace_crates().keys().map(|folder| root().join(folder).join("tests")) {
+        let Ok(main) = std::fs::read_to_string(folder.join("main.rs")) else { continue };
+        for path in std::fs::read_dir(&folder).expect("it has a file").flatten().map(|entry| entry.path()) {
+            let module = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".rs")).unwrap_or("main");
+            assert!(module == "main" || main.contains(&format!("mod {module};")), "{}: not in main.rs", path.display());
+        }
+    }
+}
+
+#[test]
+fn the_top_level_has_no_other_names() {
+    let extra: Vec<String> = std::fs::read_dir(root())
+        .expect("the workspace can be listed")
+        .flatten()
+        .filter_map(|e| e.file_name().into_string().ok())
+        .filter(|name| {
+            !name.starts_with('.') && !TOP_LEVEL.contains(&name.as_str()) && !ALSO_ALLOWED.contains(&name.as_str())
+        })
+        .collect();
+    assert!(extra.is_empty(), "not part of the top level: {extra:?}");
+}
+
+/// The packages that our programs use on this platform, without dev-dependencies of external crates.
+fn packages() -> Vec<Value> {
+    let metadata = cargo_metadata(&["--filter-platform", "x86_64-unknown-linux-gnu"]);
+    let reached: BTreeSet<String> =
+        list(&metadata["resolve"], "nodes").iter().map(|n| text(n, "id").to_owned()).collect();
+    list(&metadata, "packages").iter().filter(|p| reached.contains(text(p, "id"))).cloned().collect()
+}
+
+#[test]
+fn no_forbidden_crates() {
+    let found: Vec<String> =
+        packages().iter().map(|p| text(p, "name").to_owned()).filter(|n| FORBIDDEN.contains(&n.as_str())).collect();
+    assert!(found.is_empty(), "forbidden: {found:?}");
+}
+
+#[test]
+fn licences_are_allowed() {
+    let bad: Vec<String> = packages()
+        .iter()
+        .filter(|p| !p["source"].is_null() && !is_allowed(text(p, "license")))
+        .map(|p| format!("{} {}: {:?}", text(p, "name"), text(p, "version"), text(p, "license")))
+        .collect();
+    assert!(bad.is_empty(), "{}", bad.join("\n"));
+}
+
+/// Evaluates an SPDX expression: `AND` needs all, `OR` needs one. Old manifests write `/` for `OR`.
+fn is_allowed(expression: &str) -> bool {
+    let spaced = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
+    let words: Vec<&str> = spaced.split_whitespace().collect();
+    let (verdict, rest) = parse_or(&words);
+    verdict && rest.is_empty()
+}
+
+fn parse_or<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
+    let (mut verdict, mut rest) = parse_and(words);
+    while let Some((&"OR", after)) = rest.split_first() {
+        let (next, left) = parse_and(after);
+        (verdict, rest) = (verdict || next, left);
+    }
+    (verdict, rest)
+}
+
+fn parse_and<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
+    let (mut verdict, mut rest) = parse_licence(words);
+    while let Some((&"AND", after)) = rest.split_first() {
+        let (next, left) = parse_licence(after);
+        (verdict, rest) = (verdict && next, left);
+    }
+    (verdict, rest)
+}
+
+fn parse_licence<'a>(words: &'a [&'a str]) -> (bool, &'a [&'a str]) {
+    match words {
+        ["(", rest @ ..] => {
+            let (verdict, left) = parse_or(rest);
+            (verdict && left.first() == Some(&")"), left.get(1..).unwrap_or_default())
+        }
+        [licence, "WITH", exception, rest @ ..] => {
+            (LICENCES.contains(&format!("{licence} WITH {exception}").as_str()), rest)
+        }
+        [licence, rest @ ..] => (LICENCES.contains(licence), rest),
+        [] => (false, words),
+    }
+}
+
+#[test]
+fn licence_expressions_are_understood() {
+    for good in [
+        "MIT",
+        "MIT OR GPL-3.0",
+        "MIT/Apache-2.0",
+        "(MIT OR GPL-2.0) AND Unicode-3.0",
+        "Apache-2.0 WITH LLVM-exception",
+    ] {
+        assert!(is_allowed(good), "{good}");
+    }
+    for bad in ["", "GPL-3.0", "MIT AND GPL-3.0", "(MIT", "GPL-2.0 WITH Classpath-exception-2.0"] {
+        assert!(!is_allowed(bad), "{bad}");
+    }
+}

@@ -1,0 +1,208 @@
+//! Carries out the steps of a plan on the simulated host, and reports their results.
+
+use basalt_driver::State;
+use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::instance::{Intent, Origin, Phase, Report, Restore, StopMode};
+use basalt_model::{Command, InstanceId, NodeId, Timestamp};
+use basalt_node::agent::instance::plan::{Desired, HostStep, Leftover, Message};
+
+use super::propose;
+use crate::log::Proposer;
+use crate::world::World;
+use crate::{oracle, transfer};
+
+/// The state of an instance after a step, as the agent reports it.
+pub(super) struct Observed {
+    phase: Phase,
+    made: bool,
+    reason: String,
+}
+
+/// After a failed step: reports it, if the cluster needs to know.
+pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failure): (HostStep, Observed)) {
+    let id = target.id;
+    world.count("failed steps");
+    world.note(|| format!("{at}: {step:?} of {id} failed: {}", failure.reason));
+    let end = |world: &mut World| world.node(at).tasks.get_mut(&id).expect("it was there").failed = true;
+    match step {
+        HostStep::TakeSnapshot(snapshot) => {
+            end(world);
+            tell(world, at, target, Message::SnapshotFailed(snapshot, failure.reason));
+        }
+        HostStep::RemoveSnapshot(_) => {
+            world.node(at).tasks.remove(&id);
+        }
+        _ if target.run.intent == Intent::Deleted => {
+            world.node(at).tasks.remove(&id);
+        }
+        // The instance is as it was, and what was requested since goes on.
+        HostStep::RestoreSnapshot(_) => {
+            end(world);
+            let request = target.restore.map_or(target.run.request, |restore| restore.request);
+            report(world, at, target, request, Observed { phase: Phase::Stopped, ..failure });
+        }
+        _ => {
+            end(world);
+            report(world, at, target, target.run.request, failure);
+        }
+    }
+}
+
+/// Proposes a message of the plan to the cluster.
+pub(super) fn tell(world: &mut World, at: NodeId, target: &Desired, message: Message) {
+    let (id, epoch) = (target.id, target.epoch);
+    let command = match message {
+        Message::Report { phase, made, reason } => {
+            let reason = reason.unwrap_or_default();
+            return report(world, at, target, target.run.request, Observed { phase, made, reason });
+        }
+        Message::Restored(Restore { request, .. }) | Message::Refreshed(request) => {
+            let stopped = Observed { phase: Phase::Stopped, made: true, reason: String::new() };
+            return report(world, at, target, request, stopped);
+        }
+        Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
+        Message::DeleteEphemeral => {
+            world.client.may_vanish(id);
+            let instance = world.nodes[&at].replica.state.instances.get(&id);
+            if let Some(target_epoch) = instance.and_then(|i| Some(i.placement.moving()?.target_epoch)) {
+                let reason = "it has ended, and is ephemeral".into();
+                let abort = Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason });
+                world.propose(Proposer::Background(at), at, abort);
+            }
+            let (intent, stop, now) = (Intent::Deleted, StopMode::default(), world.clock(at));
+            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at: now })
+        }
+        Message::SnapshotTaken(snapshot) => {
+            Command::Snapshot(SnapshotCommand::Taken { instance: id, id: snapshot, epoch, size: 1 })
+        }
+        Message::SnapshotFailed(snapshot, reason) => {
+            Command::Snapshot(SnapshotCommand::Failed { instance: id, id: snapshot, epoch, reason })
+        }
+        Message::SnapshotRemoved(snapshot) => {
+            Command::Snapshot(SnapshotCommand::Forget { instance: id, id: snapshot, epoch })
+        }
+    };
+    propose(world, at, id, command);
+}
+
+/// Carries out a step on the host: `Ok(true)` if it is done, `Ok(false)` if there is more to do.
+pub(super) fn carry_out(
+    world: &mut World,
+    at: NodeId,
+    target: &Desired,
+    step: HostStep,
+) -> Result<Result<bool, Observed>, String> {
+    let id = target.id;
+    world.note(|| format!("{at} does {step:?} for {id}"));
+    if let Some(failure) = world.fault(3).then(|| injected(target, step)).flatten() {
+        return Ok(Err(failure));
+    }
+    let failed = |made, phase| move |reason: String| Observed { phase, made, reason };
+    Ok(match step {
+        HostStep::EnsureVolume if !image_is_there(world, at, id) => Err(no_image()),
+        HostStep::EnsureVolume => {
+            oracle::may_make_volume(world, at, id)?;
+            transfer::make_volume(world, at, target).map_err(failed(false, Phase::Failed))
+        }
+        HostStep::Prepare => world.node(at).host.prepare(target).map(|()| true).map_err(failed(true, Phase::Failed)),
+        HostStep::Start => {
+            oracle::may_start(world, at, target)?;
+            world.count("starts");
+            world.has_run.insert(id);
+            let now = world.now;
+            let host = &mut world.node(at).host;
+            let started = host.prepare(target).and_then(|()| host.start(target, now));
+            started.map(|()| true).map_err(failed(true, Phase::Failed))
+        }
+        HostStep::Stop(mode) => {
+            oracle::may_stop(world, at, target)?;
+            let stubborn = world.fault(15);
+            let stopped = world.node(at).host.stop(id, mode, stubborn);
+            stopped.map(|()| true).map_err(failed(true, Phase::Running))
+        }
+        HostStep::Pause => {
+            let paused = world.node(at).host.set_state(id, State::Running, State::Frozen);
+            paused.map(|()| true).map_err(failed(true, Phase::Running))
+        }
+        HostStep::Resume => {
+            let resumed = world.node(at).host.set_state(id, State::Frozen, State::Running);
+            resumed.map(|()| true).map_err(failed(true, Phase::Frozen))
+        }
+        HostStep::RestoreSnapshot(snapshot) => {
+            oracle::may_restore(world, at, id, snapshot)?;
+            world.count("restores");
+            world.node(at).host.restore(id, snapshot).map(|()| true).map_err(failed(true, Phase::Failed))
+        }
+        HostStep::Refresh(_) => return Err("nobody has asked for a refresh".into()),
+        HostStep::TakeSnapshot(snapshot) => {
+            world.count("snapshots");
+            world.node(at).host.take_snapshot(id, snapshot)?;
+            Ok(true)
+        }
+        HostStep::RemoveSnapshot(snapshot) => {
+            if let Some(volume) = world.node(at).host.volumes.get_mut(&id) {
+                volume.snapshots.remove(&snapshot);
+            }
+            Ok(true)
+        }
+        HostStep::Destroy(leftover) => {
+            destroy(world, at, id, leftover)?;
+            Ok(true)
+        }
+    })
+}
+
+/// The failure that a fault causes in a step; `None` if it does not affect that step.
+fn injected(target: &Desired, step: HostStep) -> Option<Observed> {
+    let failed = |made, reason: &str| Some(Observed { phase: Phase::Failed, made, reason: reason.into() });
+    match step {
+        HostStep::EnsureVolume => Some(no_image()),
+        HostStep::Prepare | HostStep::Start => failed(true, "the host has failed"),
+        HostStep::RestoreSnapshot(_) => failed(true, "the snapshot cannot be read"),
+        HostStep::TakeSnapshot(_) | HostStep::RemoveSnapshot(_) => failed(true, "the pool is full"),
+        HostStep::Destroy(_) => failed(target.report.as_ref().is_some_and(|r| r.made), "is busy"),
+        HostStep::Stop(_) | HostStep::Pause | HostStep::Resume | HostStep::Refresh(_) => None,
+    }
+}
+
+fn no_image() -> Observed {
+    Observed { phase: Phase::Failed, made: false, reason: "the image is not available".into() }
+}
+
+pub(super) fn destroy(world: &mut World, at: NodeId, id: InstanceId, leftover: Leftover) -> Result<(), String> {
+    let host = &mut world.node(at).host;
+    match leftover {
+        Leftover::Guest => {
+            host.guests.remove(&id);
+            world.leftovers.remove(&(id, at));
+        }
+        Leftover::Volume => {
+            host.volumes.remove(&id);
+        }
+        Leftover::Strays => return Err("there is only one pool".into()),
+    }
+    Ok(())
+}
+
+fn image_is_there(world: &World, at: NodeId, id: InstanceId) -> bool {
+    let view = &world.nodes[&at].replica.state;
+    view.instances.get(&id).is_none_or(|i| match &i.spec.origin {
+        Origin::Empty => true,
+        Origin::Image(fingerprint) => view.image_with(fingerprint).is_some(),
+        Origin::Copy(_) | Origin::External => true,
+    })
+}
+
+fn report(world: &mut World, at: NodeId, target: &Desired, request: u64, observed: Observed) {
+    let after_last = target.report.as_ref().map_or(Timestamp::NEVER, |r| Timestamp(r.at.0 + 1));
+    let report = Report {
+        epoch: target.epoch,
+        generation: target.generation,
+        phase: observed.phase,
+        made: observed.made,
+        request,
+        reason: Some(observed.reason).filter(|reason| !reason.is_empty()),
+        at: world.clock(at).max(after_last),
+    };
+    propose(world, at, target.id, Command::Instance(InstanceCommand::Report { id: target.id, report }));
+}

@@ -1,0 +1,30 @@
+//! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
+
+mod ansible;
+mod backups;
+mod chaos;
+mod client;
+mod clients_cluster;
+mod cluster;
+mod config;
+mod deep;
+mod deploy;
+mod fresh;
+mod host;
+mod image_servers;
+mod input;
+mod metrics;
+mod openapi;
+mod ovn;
+mod publish;
+mod pylxd;
+mod recover;
+mod servers;
+mod stock;
+mod stock_ovn;
+mod testbed;
+mod transfers;
+mod travel;
+mod upgrade;
+mod vault;
+mod zones;
