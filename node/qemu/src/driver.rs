@@ -1,6 +1,7 @@
 //! Life cycle of virtual machines, through QEMU's processes.
 
 mod access;
+mod agent_status;
 mod contact;
 mod crash;
 mod discover;
@@ -11,6 +12,7 @@ mod limits;
 mod merge;
 mod migrate;
 mod nodes;
+mod pause;
 mod plug;
 mod recorded;
 mod screen;
@@ -44,10 +46,11 @@ use tokio::sync::{OnceCell, mpsc};
 use crate::accelerator::{self, Accelerator};
 use crate::passthrough;
 use crate::probe::{self, Version};
-use crate::qmp::{Qmp, QmpError, QueryStatus, RunState, Stop};
+use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::Sought;
 use discover::MachineRecord;
 use events::Listeners;
+use pause::Calls;
 
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
 const EVENTS: usize = 1024;
@@ -66,6 +69,7 @@ struct Host {
     layout: Layout,
     /// Guests whose agents cannot be called yet.
     sought: Sought,
+    calls: Calls,
 }
 
 impl Host {
@@ -119,7 +123,7 @@ impl QemuDriver {
         }
         let (sender, receiver) = mpsc::channel(EVENTS);
         let prefix = check_cgroup_prefix(cgroup_prefix)?;
-        let host = Arc::new(Host { root, prefix, runner, layout, sought: Sought::default() });
+        let host = Arc::new(Host { root, prefix, runner, layout, sought: Sought::default(), calls: Calls::default() });
         Ok(QemuDriver {
             _rotation: spawn("qemu console logs", rotate(host.root.clone())),
             listeners: Listeners::new(Arc::clone(&host), sender.clone()),
@@ -311,9 +315,7 @@ impl InstanceDriver for QemuDriver {
     }
 
     async fn pause(&self, id: InstanceId) -> Result<(), Error> {
-        self.running(id).await?;
-        let paused = async { self.qmp(id).await?.run(&Stop {}).await };
-        paused.await.map(drop).map_err(qmp_error(id, "pause"))
+        self.pause_guest(id).await
     }
 
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 //! ```text
 //!   Transport::Kernel   socket of the family vsock to (context id, 8443)                         \
 //!   Transport::Socket   Unix socket of a program: "CONNECT 8443\n", "OK ...\n", then bytes        +--> TLS --> HTTP/1.1
+//!   Transport::Program  the same, and the socket stays open until the guest has answered          /
 //! ```
 //! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
 
@@ -25,7 +26,6 @@ use rustls::{ClientConfig, RootCertStore};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -36,9 +36,8 @@ use basalt_runtime::{BoxError, spawn, spawn_blocking};
 
 use super::error::Error;
 use super::keys::{Identity, Keys};
+use super::port::{PORT, connect_through_program, connect_through_socket};
 
-/// The port that agents listen on.
-const PORT: u32 = 8443;
 /// The host name in their certificates.
 pub(super) const NAME: &str = "unspecified";
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
@@ -46,8 +45,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest answer in bytes; the longest is the state of a guest with many interfaces. A hostile guest can make it take many
 /// times as much memory here.
 const MAX_ANSWER: usize = 1 << 20;
-/// Longest line in bytes that vhost-device-vsock answers.
-const MAX_LINE: usize = 64;
 /// Largest message on a websocket in bytes. Agents send at most 128 KiB.
 const MAX_MESSAGE: usize = 4 << 20;
 
@@ -61,8 +58,10 @@ pub(super) type WebSocket = WebSocketStream<Stream>;
 pub enum Transport {
     /// The host's kernel, by the guest's context id.
     Kernel(u32),
-    /// The program vhost-device-vsock or basalt-vmm, by its Unix socket.
+    /// basalt-vmm, by its Unix socket.
     Socket(PathBuf),
+    /// vhost-device-vsock, by its Unix socket.
+    Program(PathBuf),
 }
 
 /// HTTP client for one agent.
@@ -171,7 +170,8 @@ impl Client {
         let opened = async {
             let stream = match &self.transport {
                 Transport::Kernel(guest) => connect_vsock(*guest).await?,
-                Transport::Socket(path) => connect_through_program(UnixStream::connect(path).await?).await?,
+                Transport::Socket(path) => connect_through_socket(path).await?,
+                Transport::Program(path) => connect_through_program(path).await?,
             };
             let name = ServerName::try_from(NAME).map_err(io::Error::other)?;
             self.tls.connect(name, stream).await
@@ -223,20 +223,6 @@ async fn connect_vsock(guest: u32) -> io::Result<UnixStream> {
     let stream = std::os::unix::net::UnixStream::from(connected.await.map_err(io::Error::other)??);
     stream.set_nonblocking(true)?;
     UnixStream::from_std(stream)
-}
-
-/// Asks vhost-device-vsock for the agent's port. What follows its answer comes from the guest, so not a byte more is
-/// read.
-pub(super) async fn connect_through_program(mut stream: UnixStream) -> io::Result<UnixStream> {
-    stream.write_all(format!("CONNECT {PORT}\n").as_bytes()).await?;
-    let mut line = Vec::new();
-    while line.last() != Some(&b'\n') && line.len() < MAX_LINE {
-        line.push(stream.read_u8().await?);
-    }
-    match line.starts_with(b"OK ") {
-        true => Ok(stream),
-        false => Err(io::Error::new(io::ErrorKind::ConnectionRefused, String::from_utf8_lossy(&line).into_owned())),
-    }
 }
 
 #[cfg(test)]

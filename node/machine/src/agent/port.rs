@@ -1,22 +1,31 @@
-//! Whether the agent in a guest listens, found out without a call to it.
+//! The agent's port in a guest, reached through the Unix socket of a program that carries vsock(7).
 
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::client::connect_through_program;
-
+/// The port that agents listen on.
+pub(super) const PORT: u32 = 8443;
+/// Longest line in bytes that a program answers.
+const MAX_LINE: usize = 64;
 /// Delay between attempts to connect to the program.
 const RETRY: Duration = Duration::from_millis(100);
+/// How long a connection that nobody waits for is kept. The device of a guest that runs and does not answer is replaced much
+/// earlier.
+const LINGER: Duration = Duration::from_secs(300);
 
 /// The agent's port in a guest, as a connection through vhost-device-vsock finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
     /// The agent listens.
     Open,
-    /// It does not: the guest boots, or has no agent.
+    /// The guest refuses: its agent has not started yet, or it has none.
     Closed,
+    /// No driver uses the device: the guest boots, has no such driver, or has missed the device.
+    NoDriver,
     /// Nothing answers: the program serves its guest no longer.
     Silent,
 }
@@ -24,26 +33,46 @@ pub enum Port {
 /// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for at most
 /// `patience`.
 pub async fn probe_port(socket: &Path, patience: Duration) -> Port {
-    let connected = async {
-        let stream = loop {
-            match UnixStream::connect(socket).await {
-                Ok(stream) => break stream,
+    let answered = async {
+        loop {
+            let Err(error) = connect_through_program(socket).await else { break Port::Open };
+            match error.kind() {
+                // Without a driver, the program closes a connection unread. It passes on a refusal after it has read the line.
+                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break Port::NoDriver,
+                ErrorKind::UnexpectedEof | ErrorKind::Other => break Port::Closed,
                 // The program makes its socket anew when QEMU has left.
-                Err(_) => tokio::time::sleep(RETRY).await,
+                _ => tokio::time::sleep(RETRY).await,
             }
-        };
-        connect_through_program(stream).await
+        }
     };
-    match tokio::time::timeout(patience, connected).await {
-        Ok(Ok(_stream)) => Port::Open,
-        Ok(Err(_closed)) => Port::Closed,
-        Err(_late) => Port::Silent,
+    tokio::time::timeout(patience, answered).await.unwrap_or(Port::Silent)
+}
+
+/// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
+/// socket stays open until the guest has answered, even if this future is dropped.
+pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStream> {
+    let socket = socket.to_owned();
+    #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and ends by itself")]
+    let connected = tokio::spawn(async move { tokio::time::timeout(LINGER, connect_through_socket(&socket)).await? });
+    connected.await?
+}
+
+/// Asks a program for the agent's port. What follows its answer comes from the guest, so not a byte more is read.
+pub(super) async fn connect_through_socket(socket: &Path) -> io::Result<UnixStream> {
+    let mut stream = UnixStream::connect(socket).await?;
+    stream.write_all(format!("CONNECT {PORT}\n").as_bytes()).await?;
+    let mut line = Vec::new();
+    while line.last() != Some(&b'\n') && line.len() < MAX_LINE {
+        line.push(stream.read_u8().await?);
+    }
+    match line.starts_with(b"OK ") {
+        true => Ok(stream),
+        false => Err(io::Error::other(String::from_utf8_lossy(&line).into_owned())),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixListener;
 
     use super::*;
@@ -63,7 +92,10 @@ mod tests {
         assert_eq!(probe_port(&path, SHORT).await, Port::Silent, "the program accepts nothing any more");
         drop(listener.accept().await);
 
-        let refuse = async { drop(listener.accept().await) };
+        let close = async { drop(listener.accept().await) };
+        assert_eq!(tokio::join!(probe_port(&path, LONG), close).0, Port::NoDriver);
+
+        let refuse = async { listener.accept().await.unwrap().0.read_exact(&mut [0; 13]).await.unwrap() };
         assert_eq!(tokio::join!(probe_port(&path, LONG), refuse).0, Port::Closed);
 
         let accept = async {

@@ -28,7 +28,7 @@ impl Host {
         }
         let (record, folder) = (self.machine_record(id)?, self.folder(id));
         let transport = match vsock::has_program(folder.path()) {
-            true => Transport::Socket(vsock::guest(folder.path())),
+            true => Transport::Program(vsock::guest(folder.path())),
             false => Transport::Kernel(record.vsock_id),
         };
         let keys = Keys::of(id, &record.state)?;
@@ -64,8 +64,12 @@ impl QemuDriver {
         if self.host.machine_record(id)?.ignores_agent {
             return Ok(as_seen());
         }
-        match tokio::time::timeout(STATE_TIMEOUT, self.agent(id)).await {
-            Ok(Ok(agent)) => Ok(agent.report().await?.unwrap_or_else(as_seen)),
+        let ready = async {
+            let call = self.host.calls.begin(id).await;
+            self.agent(id).await.map(|agent| (agent, call))
+        };
+        match tokio::time::timeout(STATE_TIMEOUT, ready).await {
+            Ok(Ok((agent, _call))) => Ok(agent.report().await?.unwrap_or_else(as_seen)),
             Ok(Err(Error::NoAgent { .. })) | Err(_) => Ok(as_seen()),
             Ok(Err(error)) => Err(error),
         }

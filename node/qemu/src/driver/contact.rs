@@ -1,14 +1,15 @@
 //! Contact with the agent of a guest whose vsock(7) a program carries.
 //!
 //! vhost-device-vsock stops serving its guest, without a word, if somebody connects while the guest's driver begins to use the
-//! device, or while the machine is paused; or if somebody hangs up before the guest has answered. All later connections wait for
-//! nothing. So one task for each machine connects first, and everybody else only once the agent listens:
+//! device, or while the machine is paused. All later connections wait for nothing. So one task for each machine connects first,
+//! and everybody else only once the agent listens. To a new device, that task connects when the agent writes to its serial port:
 //!
 //! ```text
-//!   connects --+-- accepted ----> the agent listens: the others may connect. Looks again from time to time
-//!       ^      |-- refused -----> the guest boots, or has no agent: tries again a moment later
-//!       |      '-- no answer ---> the device is dead, and the guest gets another one --.
-//!       '------------------------------------------------------------------------------'
+//!   waits for the agent --> connects --+-- accepted ---> the others may connect. Looks again from time to time
+//!       ^                              |-- refused ----> the driver works, but no agent listens: connects again soon
+//!       |                              |-- no driver --> waits again. If the agent keeps writing, the guest has missed it --.
+//!       |                              '-- no answer --> the device is dead -----------------------------------------------+
+//!       '------------------------------------------- the guest gets another device <--------------------------------------'
 //! ```
 //! **Failure.** A guest that does not release the dead device stays without contact until it reboots.
 
@@ -21,7 +22,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{Backoff, BoxError, chain};
 use serde_json::json;
 
-use super::{CONNECT_TIMEOUT, Host};
+use super::{CONNECT_TIMEOUT, Host, agent_status};
 use crate::hardware::{VSOCK_PORT, user};
 use crate::qmp::{ChardevAdd, ChardevRemove, DeviceAdd, DeviceDel, Qmp, QmpError, QueryStatus, RunState};
 use crate::vsock::{self, Backend, Vsock};
@@ -38,12 +39,16 @@ const RETRY: Duration = Duration::from_secs(1);
 const MAX_RETRY: Duration = Duration::from_secs(5);
 /// After so many attempts without a socket to connect to, the program has ended. It makes a new one for each device.
 const ATTEMPTS: u32 = 4;
+/// A guest has missed its device if no driver uses it while the agent writes so often. Agents write every 5 s.
+const MISSED_AFTER: u32 = 3;
 
 /// What is known of a guest's vsock device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Device {
-    /// Nobody has connected yet.
+    /// The guest's driver may not have started yet.
     New,
+    /// The driver has answered, so connecting does no harm.
+    InUse,
     /// The guest may have rebooted, or may have none.
     Unknown,
     /// It was reset, or does not answer.
@@ -87,35 +92,80 @@ pub(super) async fn keep(host: &Host, id: InstanceId) {
     let folder = host.folder(id);
     while vsock::has_program(folder.path()) {
         tokio::time::sleep(PERIOD).await;
-        if runs(host, id).await && probe_port(&vsock::guest(folder.path()), PATIENCE).await == Port::Silent {
+        if probe(host, id, PATIENCE).await == Some(Port::Silent) {
             seek(host, id, Device::Dead, PATIENCE).await;
         }
     }
 }
 
 async fn seek(host: &Host, id: InstanceId, mut device: Device, patience: Duration) {
-    let (socket, begun) = (vsock::guest(host.folder(id).path()), Instant::now());
-    let mut held = None;
+    let begun = Instant::now();
+    let (mut held, mut writes, mut missed_after) = (None, 0, MISSED_AFTER);
     loop {
         if device != Device::Unknown {
             held.get_or_insert_with(|| host.sought.add(id));
         }
         if device == Device::Dead {
             replace(host, id).await;
+            // What the agent has written so far says nothing about the driver of this device.
+            let _ = agent_status::has_written(&host.folder(id)).await;
+            writes = 0;
         }
-        until_runs(host, id).await;
-        device = match (probe_port(&socket, patience).await, device) {
-            (Port::Open, _) => return,
-            (Port::Closed, Device::New | Device::Dead) => {
-                tokio::time::sleep(if begun.elapsed() < BOOTING_FOR { BOOTING } else { PERIOD }).await;
-                Device::New
+        match device {
+            // An agent that never writes is found, too, by attempts that are too rare to be likely to do harm.
+            Device::New | Device::Dead => writes += u32::from(agent_writes(host, id, begun, 2 * patience).await),
+            Device::InUse => tokio::time::sleep(delay(begun)).await,
+            Device::Unknown => {}
+        }
+        let port = loop {
+            match probe(host, id, patience).await {
+                Some(port) => break port,
+                None => tokio::time::sleep(RETRY).await,
             }
-            (Port::Closed, Device::Unknown) => Device::Dead,
-            (Port::Silent, _) => {
+        };
+        device = match port {
+            Port::Open => return,
+            Port::Closed => Device::InUse,
+            // After a migration or with saved memory, it has no device.
+            Port::NoDriver if device == Device::Unknown => Device::Dead,
+            Port::NoDriver if writes < missed_after => Device::New,
+            Port::NoDriver => {
+                tracing::info!(instance = %id, "the guest does not use its vsock device: it gets another one");
+                // The guest may only be slow, or have no driver at all.
+                missed_after = missed_after.saturating_mul(2);
+                Device::Dead
+            }
+            Port::Silent => {
                 tracing::info!(instance = %id, "the guest's vsock does not answer: it gets another one");
                 Device::Dead
             }
         };
+    }
+}
+
+/// Delay between two looks at a guest, if the search for contact has `begun` then.
+fn delay(begun: Instant) -> Duration {
+    if begun.elapsed() < BOOTING_FOR { BOOTING } else { PERIOD }
+}
+
+/// Waits until the agent writes to its serial port, for at most `limit`. Returns whether it has.
+async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Duration) -> bool {
+    let end = Instant::now() + limit;
+    while Instant::now() < end {
+        tokio::time::sleep(delay(begun)).await;
+        if matches!(agent_status::has_written(&host.folder(id)).await, Ok(true)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Connects to the agent's port, unless the guest is paused.
+async fn probe(host: &Host, id: InstanceId, patience: Duration) -> Option<Port> {
+    let _call = host.calls.begin(id).await;
+    match runs(host, id).await {
+        true => Some(probe_port(&vsock::guest(host.folder(id).path()), patience).await),
+        false => None,
     }
 }
 
@@ -178,110 +228,4 @@ async fn start_program(host: &Host, id: InstanceId) -> Result<(), BoxError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use basalt_driver::Error;
-    use basalt_driver::host::cgroup::Layout;
-    use basalt_runtime::ScriptedRunner;
-    use serde_json::Value;
-    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-    use tokio::net::UnixListener;
-
-    use super::*;
-
-    /// Nobody waits for that long.
-    const LONG: Duration = Duration::from_secs(60);
-
-    /// Stands in for QEMU, and counts the devices that are plugged in.
-    async fn engine(listener: UnixListener, added: &Cell<u32>) {
-        while let Ok((stream, _)) = listener.accept().await {
-            let mut stream = BufReader::new(stream);
-            stream.write_all(b"{\"QMP\": {}}\r\n").await.unwrap();
-            let mut line = String::new();
-            while stream.read_line(&mut line).await.is_ok_and(|read| read > 0) {
-                let message: Value = serde_json::from_str(&line).unwrap();
-                let answer = match message["execute"].as_str() {
-                    Some("query-status") => json!({ "return": { "status": "running" } }),
-                    Some("device_add") => {
-                        added.set(added.get() + 1);
-                        json!({ "return": {} })
-                    }
-                    _ => json!({ "return": {} }),
-                };
-                stream.write_all(format!("{answer}\r\n").as_bytes()).await.unwrap();
-                line.clear();
-            }
-        }
-    }
-
-    /// Looks for contact while connections find the port as `answer` says, for the number of those before and of devices that
-    /// were plugged in. Returns the last of these numbers.
-    async fn found(device: Device, patience: Duration, answer: impl Fn(u32, u32) -> Port) -> u32 {
-        let root = tempfile::tempdir().unwrap();
-        let host = Host {
-            root: root.path().to_owned(),
-            prefix: "test".into(),
-            runner: Arc::new(ScriptedRunner::new()),
-            layout: Layout::default(),
-            sought: Sought::default(),
-        };
-        let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        let folder = host.folder(id);
-        std::fs::create_dir_all(folder.file("vsock")).unwrap();
-        let qmp = UnixListener::bind(folder.file("qmp.sock")).unwrap();
-        let guest = UnixListener::bind(vsock::guest(folder.path())).unwrap();
-        let is_reserved = || matches!(host.agent(id), Err(Error::NoAgent { .. }));
-        let added = Cell::new(0);
-        let program = async {
-            let (mut before, mut unanswered) = (0, Vec::new());
-            while let Ok((mut stream, _)) = guest.accept().await {
-                assert_eq!(is_reserved(), device != Device::Unknown || added.get() > 0);
-                match answer(before, added.get()) {
-                    Port::Open => {
-                        // On a busy host, the caller may have given up.
-                        let _ = stream.read_exact(&mut [0; 13]).await;
-                        let _ = stream.write_all(b"OK 1\n").await;
-                    }
-                    Port::Closed => {}
-                    Port::Silent => unanswered.push(stream),
-                }
-                before += 1;
-            }
-        };
-        tokio::select! {
-            () = seek(&host, id, device, patience) => {}
-            () = engine(qmp, &added) => panic!("QEMU has ended"),
-            () = program => panic!("the program has ended"),
-        }
-        assert!(!is_reserved());
-        added.get()
-    }
-
-    #[test]
-    fn a_guest_is_reserved_for_the_latest_task() {
-        let (sought, id) = (Sought::default(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        let (first, second) = (sought.add(id), sought.add(id));
-        drop(first);
-        assert!(sought.contains(id));
-        drop(second);
-        assert!(!sought.contains(id));
-    }
-
-    #[tokio::test]
-    async fn a_guest_keeps_its_device_while_it_boots() {
-        let boots = |before: u32, _: u32| if before < 2 { Port::Closed } else { Port::Open };
-        assert_eq!(found(Device::New, LONG, boots).await, 0);
-        assert_eq!(found(Device::Unknown, LONG, |_, _| Port::Open).await, 0);
-    }
-
-    #[tokio::test]
-    async fn a_dead_device_is_replaced() {
-        assert_eq!(found(Device::Dead, LONG, |_, _| Port::Open).await, 1);
-        let lacks = |_: u32, added: u32| if added == 0 { Port::Closed } else { Port::Open };
-        assert_eq!(found(Device::Unknown, LONG, lacks).await, 1);
-        // On a busy host, the next one may seem dead, too.
-        let died = |_: u32, added: u32| if added == 0 { Port::Silent } else { Port::Open };
-        assert!(found(Device::New, Duration::from_millis(200), died).await > 0);
-    }
-}
+mod tests;

@@ -24,9 +24,9 @@ use tokio::sync::mpsc;
 
 use super::contact::Device;
 use super::limits::use_memory;
-use super::{CONNECT_TIMEOUT, Host, contact, crash};
+use super::{CONNECT_TIMEOUT, Host, agent_status, contact, crash};
 use crate::hardware::Plugged;
-use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock, RingbufRead};
+use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock};
 
 /// Delay between attempts to connect.
 const RETRY: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpErr
 async fn update_share(host: &Host, id: InstanceId) {
     let Ok(record) = host.machine_record(id) else { return };
     let share = record.state.join("config");
-    let began = agent_began(host, id).await.unwrap_or(true);
+    let began = agent_status::end(&host.folder(id)).await;
     let written = spawn_blocking("qemu share", move || mark_templates_written(&share, began)).await;
     if let Ok(Err(error)) = written {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files once more");
@@ -178,17 +178,6 @@ async fn update_share(host: &Host, id: InstanceId) {
     {
         tracing::warn!(instance = %id, error = chain(&*error), "cannot renew the CD with the guest's agent");
     }
-}
-
-/// Whether the agent in the guest has begun its work since the last call. It reports that once it has written its
-/// files.
-async fn agent_began(host: &Host, id: InstanceId) -> Result<bool, QmpError> {
-    let mut qmp = Qmp::connect(&host.folder(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
-    let mut began = false;
-    for device in ["incus", "lxd"] {
-        began |= !qmp.run(&RingbufRead { device, size: 16 }).await?.is_empty();
-    }
-    Ok(began)
 }
 
 #[cfg(test)]

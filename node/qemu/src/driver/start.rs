@@ -31,7 +31,7 @@ use super::limits::processor_limits;
 use super::plug::disks::limit;
 use super::plug::usb_filters;
 use super::recorded::{Hardware, READ};
-use super::{QemuDriver, merge, qmp_error};
+use super::{QemuDriver, agent_status, merge, qmp_error};
 use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};
 use crate::passthrough;
@@ -294,7 +294,7 @@ impl QemuDriver {
         }
         record.write(&folder).map_err(step(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
-        for name in ["vsock.log", "tpm.log", "pid", "status", "crash"].into_iter().chain(sockets) {
+        for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::FILE].into_iter().chain(sockets) {
             ignore_missing(std::fs::remove_file(folder.file(name)))
                 .map_err(step(id, "remove the files of the last start"))?;
         }

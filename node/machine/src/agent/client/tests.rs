@@ -1,6 +1,7 @@
 use rustls::ServerConfig;
 use rustls::server::WebPkiClientVerifier;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -92,4 +93,36 @@ async fn a_missing_agent_is_reported_at_once() {
     assert!(tokio::join!(absent(), close).0, "no agent listens in the guest");
     drop(listener);
     assert!(absent().await, "the program has ended");
+}
+
+/// Gives up a call before the guest has accepted it. Returns whether the guest's answer can still be delivered.
+async fn takes_a_late_answer(transport: fn(PathBuf) -> Transport) -> bool {
+    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
+    let path = folder.path().join("guest");
+    let listener = UnixListener::bind(&path).unwrap();
+    let client = Client::new(transport(path), &keys).unwrap();
+    let asked = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_exact(&mut [0; 13]).await.unwrap();
+        stream
+    };
+    let mut stream = tokio::select! {
+        got = client.get::<Value>("/1.0", DEADLINE) => panic!("{got:?}"),
+        stream = asked => stream,
+    };
+    // A task that was aborted drops its socket only now.
+    tokio::task::yield_now().await;
+    let is_delivered = stream.write_all(b"OK 1\n").await.is_ok();
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "the connection ends in any case");
+    is_delivered
+}
+
+#[tokio::test]
+async fn vhost_device_vsock_can_deliver_a_late_answer() {
+    assert!(takes_a_late_answer(Transport::Program).await);
+}
+
+#[tokio::test]
+async fn no_connection_to_a_microvm_outlives_its_caller() {
+    assert!(!takes_a_late_answer(Transport::Socket).await);
 }

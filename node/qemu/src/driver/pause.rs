@@ -1,0 +1,57 @@
+//! Pausing VMs.
+//!
+//! vhost-device-vsock stops serving its guest if a connection is opened, written to or closed during a pause. This driver calls
+//! the agent of each guest every few seconds, so a pause waits for those calls to end. After traffic of a user during a pause,
+//! `contact` gives the guest another device.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use basalt_driver::Error;
+use basalt_model::InstanceId;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+
+use super::{QemuDriver, qmp_error};
+use crate::qmp::Stop;
+use crate::vsock;
+
+/// How long a pause waits for calls: longer than a report may take.
+const CALLS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the program and the guest to close the last connection. Nothing shows when they have.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// The periodic calls to the agents of guests that are under way.
+#[derive(Debug, Default)]
+pub(super) struct Calls(Mutex<BTreeMap<InstanceId, Weak<RwLock<()>>>>);
+
+impl Calls {
+    /// Delays pauses of a guest, until what is returned is dropped. The guest may be paused already.
+    pub(super) async fn begin(&self, id: InstanceId) -> OwnedRwLockReadGuard<()> {
+        self.of(id).read_owned().await
+    }
+
+    fn of(&self, id: InstanceId) -> Arc<RwLock<()>> {
+        let mut guests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        guests.retain(|_, calls| calls.strong_count() > 0);
+        let calls = guests.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        guests.insert(id, Arc::downgrade(&calls));
+        calls
+    }
+}
+
+impl QemuDriver {
+    pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await?;
+        let _no_calls = match vsock::has_program(self.folder(id).path()) {
+            true => {
+                let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.of(id).write_owned()).await;
+                tokio::time::sleep(SETTLE).await;
+                held.ok()
+            }
+            false => None,
+        };
+        let paused = async { self.qmp(id).await?.run(&Stop {}).await };
+        paused.await.map(drop).map_err(qmp_error(id, "pause"))
+    }
+}
