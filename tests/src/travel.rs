@@ -10,9 +10,9 @@ use crate::api::{Answer, Api};
 use crate::testbed::{Node, Options, Testbed};
 use crate::{census, image, machines, wait};
 
+pub use crate::machines::BOOT;
+
 const SECOND: Duration = Duration::from_secs(1);
-/// Firmware, kernel and agent, on an emulated processor.
-pub const BOOT: Duration = Duration::from_secs(180);
 
 /// Options of `launch` for a machine that takes little time. Most of what a move costs is its memory and the questions to its
 /// agent, and half of what a boot costs is UEFI.
@@ -50,9 +50,8 @@ pub fn launch_machine(bed: &Testbed, name: &str, home: &Node, options: &[&str]) 
 pub fn wait_for_agent(node: &Node, name: &str) -> Result<()> {
     // Not with the client: starting that program again and again would slow down the guest.
     let (api, body) = (node.api(), json!({"command": ["true"], "wait-for-websocket": false}));
-    let responds = || api.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| true);
-    wait::until_true(&format!("the agent of {name} responds"), BOOT, responds)
-        .inspect_err(|_| eprintln!("{}", machines::describe(node)))
+    let responds = || api.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| Some(()));
+    machines::until(node, name, &format!("the agent of {name} responds"), responds)
 }
 
 /// Asks for a move while the instance runs, for which the last changes may take `budget` milliseconds.

@@ -13,20 +13,30 @@ const LONG_PAUSE: Duration = if cfg!(debug_assertions) { Duration::from_secs(1) 
 ///
 /// # Errors
 /// If `within` has passed.
-pub fn until<T>(what: &str, within: Duration, mut look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+pub fn until<T>(what: &str, within: Duration, look: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    until_late(what, |waited| (waited > within).then(|| format!("{within:?}")), look)
+}
+
+/// Like [`until`], with a deadline that is not only one of the clock. `missed` gets the time since the start, and names the
+/// limit once that is exceeded.
+pub(crate) fn until_late<T>(
+    what: &str,
+    missed: impl Fn(Duration) -> Option<String>,
+    mut look: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
     let begun = Instant::now();
     let mut pause = Duration::from_millis(2);
     loop {
         // Measured before the check: a slow check, or a machine that was suspended, must not hide that the condition is
         // met.
-        let late = begun.elapsed() > within;
+        let late = missed(begun.elapsed());
         let last = match look() {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => "not yet".to_owned(),
             Err(error) => format!("{error:#}"),
         };
-        if late {
-            bail!("{what}: not within {within:?} ({last})");
+        if let Some(limit) = late {
+            bail!("{what}: not within {limit} ({last})");
         }
         std::thread::sleep(pause);
         // A check may start a client, and would take a core from what it waits for, such as the boot of an emulated machine.

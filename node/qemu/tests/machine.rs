@@ -1,5 +1,4 @@
-//! The driver on the real host: a small image, emulated where the host has no KVM. Skipped, with a message, where the
-//! host cannot run it.
+//! The driver on the real host. A boot is costly, so one VM goes through all steps.
 
 #![allow(
     clippy::unwrap_used,
@@ -7,207 +6,17 @@
 )]
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use basalt_driver::host::instances;
-use basalt_driver::{
-    Attachment, Disk, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, GuestStatus, InstanceDriver, Limits,
-    Links, Machine, Nic, State, testing,
-};
-use basalt_machine::Options;
-use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, NicBus};
-use basalt_model::hardware::Nodes;
-use basalt_model::instance::StopMode;
-use basalt_model::{Epoch, Generation, InstanceId};
+use basalt_driver::{Disk, Error, FirmwareKind, GuestSpec, GuestStatus, InstanceDriver, Links, State, testing};
+use basalt_model::InstanceId;
+use basalt_model::device::{DiskBus, DiskCache, DiskIo};
 use basalt_qemu::QemuDriver;
-use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
-use nix::sched::{CloneFlags, unshare};
-use uuid::Uuid;
 
-/// An emulated guest on a busy host takes minutes.
-const BOOT: Duration = Duration::from_secs(400);
-/// The image's template for its host name.
-const METADATA: &str = "templates:\n  /etc/hostname:\n    when: [create]\n    template: hostname.tpl\n";
-/// QEMU must accept them; they slow nothing down.
-const LIMITS: DiskLimits =
-    DiskLimits { read_bytes: Some(1 << 40), reads: None, written_bytes: None, writes: Some(1_000_000) };
-/// The least with which a machine can get more while it runs.
-const MEMORY: u64 = 1 << 30;
-const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(200) };
-const FORCE: StopMode = StopMode { force: true, timeout_secs: None };
-
-async fn run(program: &str, arguments: &[&str]) -> String {
-    let invocation = Invocation::new(program).args(arguments.iter().copied()).deadline(BOOT);
-    HostRunner.run(invocation).await.unwrap().text()
-}
-
-/// A state folder and a network namespace for machines. Kills the machines that a failed test leaves.
-struct TestBed {
-    folder: tempfile::TempDir,
-    prefix: String,
-}
-
-impl TestBed {
-    /// `None`, after reporting why, where machines cannot run.
-    async fn new() -> Option<Self> {
-        let skip = |why: &str| {
-            println!("skipped: {why}");
-            None
-        };
-        if !nix::unistd::geteuid().is_root() {
-            return skip("not root");
-        }
-        // Built beside this test.
-        let image_builder = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("basalt-image");
-        let needed = ["/usr/bin/qemu-system-x86_64", "/usr/bin/qemu-img", "/usr/share/OVMF/OVMF_CODE_4M.fd"];
-        if let Some(missing) = needed.iter().map(Path::new).chain([&*image_builder]).find(|path| !path.exists()) {
-            return skip(&format!("{} is missing", missing.display()));
-        }
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o711)).unwrap();
-        let [image, packed, disk] =
-            ["image.tar.gz", "rootfs.img", "disk"].map(|name| folder.path().join(name).to_string_lossy().into_owned());
-        run(&image_builder.to_string_lossy(), &["--vm", &image]).await;
-        run("tar", &["-C", &folder.path().to_string_lossy(), "-xzf", &image, "rootfs.img"]).await;
-        run("qemu-img", &["convert", "-O", "raw", &packed, &disk]).await;
-        // Keeps the test's taps and bridges out of the host's network.
-        if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
-            return skip(&format!("no network namespace: {error}"));
-        }
-        run("ip", &["link", "add", "br0", "type", "bridge"]).await;
-        Some(TestBed { folder, prefix: format!("basalt-test/{}", std::process::id()) })
-    }
-
-    /// A new driver, as a restarted agent would create it.
-    fn driver(&self) -> QemuDriver {
-        new_driver(self.folder.path(), &self.prefix)
-    }
-
-    fn guest(&self) -> GuestSpec {
-        let state = self.folder.path().join("volume");
-        std::fs::create_dir_all(state.join("files")).unwrap();
-        std::fs::write(state.join("files/metadata.yaml"), METADATA).unwrap();
-        std::fs::write(state.join("files/hostname.tpl"), "v1\n").unwrap();
-        let machine = Machine {
-            uuid: Uuid::new_v4(),
-            generation_id: Uuid::new_v4(),
-            disk: self.folder.path().join("disk"),
-            files: state.join("files"),
-            state,
-            firmware: FirmwareKind::Uefi,
-            processors: 1,
-            vsock_id: 4242,
-            disk_limits: [("root".to_owned(), LIMITS)].into(),
-            nic_buses: [("eth1".to_owned(), NicBus::E1000e), ("eth2".to_owned(), NicBus::Usb)].into(),
-            agent_cd: Some("agent".to_owned()),
-            iommu: true,
-            nodes: Some(Nodes::Balanced),
-            ..Machine::default()
-        };
-        GuestSpec {
-            id: InstanceId(Uuid::new_v4()),
-            epoch: Epoch(1),
-            generation: Generation(1),
-            start: 1,
-            hostname: "v1".into(),
-            project: "default".into(),
-            architecture: std::env::consts::ARCH.into(),
-            has_api: false,
-            limits: Limits { memory: Some(MEMORY), ..Limits::default() },
-            nics: vec![nic(0)],
-            disks: Vec::new(),
-            device_files: Vec::new(),
-            proxies: Vec::new(),
-            lacking: Default::default(),
-            guest: Guest::Machine(machine),
-        }
-    }
-
-    fn log(&self, id: InstanceId, name: &str) -> PathBuf {
-        self.folder.path().join("state/qemu").join(id.to_string()).join(name)
-    }
-}
-
-impl Drop for TestBed {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        let (root, prefix) = (self.folder.path().to_owned(), self.prefix.clone());
-        // A runtime of its own, as the test's is unwinding.
-        let kill = move || {
-            tokio::runtime::Runtime::new().unwrap().block_on(async move {
-                let driver = new_driver(&root, &prefix);
-                for id in instances(&root.join("state/qemu")).unwrap() {
-                    driver.destroy(id).await.unwrap();
-                }
-            });
-        };
-        let _ = std::thread::spawn(kill).join();
-    }
-}
-
-fn new_driver(root: &Path, cgroup_prefix: &str) -> QemuDriver {
-    let options = Options {
-        state_dir: root.join("state"),
-        cgroup_prefix: cgroup_prefix.to_owned(),
-        runner: Arc::new(HostRunner),
-        supervisor: Supervisor::new(Shutdown::new()),
-    };
-    QemuDriver::new(options).unwrap()
-}
-
-fn nic(n: u8) -> Nic {
-    Nic {
-        device: format!("eth{n}"),
-        name: format!("eth{n}"),
-        host_name: format!("tapbasalt{n}"),
-        attachment: Attachment::Bridge("br0".into()),
-        mac: format!("00:16:3e:00:00:0{n}").parse().unwrap(),
-        mtu: Some(1400),
-    }
-}
-
-fn machine(guest: &mut GuestSpec) -> &mut Machine {
-    match &mut guest.guest {
-        Guest::Machine(machine) => machine,
-        Guest::Container(_) => panic!("it is a machine"),
-    }
-}
-
-fn access(driver: &QemuDriver) -> &dyn GuestAccess {
-    driver.access().unwrap()
-}
-
-/// Types `line` at the guest's console until `mark` appears. `line` must not contain `mark` itself.
-async fn type_until(driver: &QemuDriver, id: InstanceId, line: &'static str, mark: &'static str) {
-    let (GuestIo::Terminal(console), _process) = access(driver).console(id).await.unwrap() else {
-        panic!("a console is a terminal")
-    };
-    let talk = move || {
-        let console = std::os::unix::net::UnixStream::from(console);
-        console.set_nonblocking(false).unwrap();
-        console.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-        let mut console = File::from(std::os::fd::OwnedFd::from(console));
-        let deadline = Instant::now() + BOOT;
-        let mut seen = String::new();
-        while !seen.contains(mark) {
-            assert!(Instant::now() < deadline, "no {mark} in {seen:?}");
-            let mut buffer = [0; 4096];
-            match console.read(&mut buffer) {
-                Ok(0) => panic!("the console closed after {seen:?}"),
-                Ok(n) => seen.push_str(&String::from_utf8_lossy(&buffer[..n])),
-                // No output: the guest may be at its prompt.
-                Err(_) => console.write_all(line.as_bytes()).unwrap(),
-            }
-        }
-    };
-    tokio::task::spawn_blocking(talk).await.unwrap();
-}
+use crate::agent;
+use crate::bed::{
+    CLEAN, Deadline, FORCE, LIMITS, MEMORY, TestBed, access, agent_answers, machine, nic, run, type_until,
+};
 
 async fn status(driver: &QemuDriver, id: InstanceId) -> GuestStatus {
     testing::status(driver, id).await
@@ -238,15 +47,6 @@ async fn refusals(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     }
 }
 
-/// Waits for the agent, which answers some time after the shell.
-async fn agent_answers(driver: &QemuDriver, id: InstanceId) {
-    let deadline = Instant::now() + BOOT;
-    while let Err(error) = access(driver).exec(id, testing::request(&["true"])).await {
-        assert!(matches!(error, Error::NoAgent { .. }) && Instant::now() < deadline, "{error}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-}
-
 /// Checks that the agent has come from its CD with the guest's name, and that the guest has an IOMMU.
 async fn has_its_fixtures(driver: &QemuDriver, id: InstanceId) {
     let script = "hostname; cat /run/agent.cd; cd /sys/firmware/acpi/tables; ls DMAR";
@@ -257,17 +57,17 @@ async fn has_its_fixtures(driver: &QemuDriver, id: InstanceId) {
 /// Gives a running guest its new devices, and waits until a script in it prints `expected`.
 async fn follows(driver: &QemuDriver, guest: &GuestSpec, expected: &str) {
     const SEEN: &str = "ls /sys/class/net | grep -c enp; cat /sys/block/sdb/size 2>/dev/null || echo none";
-    let deadline = Instant::now() + BOOT;
+    let deadline = Deadline::of(driver, guest.id).await;
     // On a busy host, the guest may release a device too late. Agents try again, too.
     while let Err(error) = driver.prepare(guest).await {
-        assert!(Instant::now() < deadline, "{error}");
+        deadline.check(error);
     }
     loop {
         let seen = testing::run(access(driver), guest.id, testing::request(&["sh", "-c", SEEN]), Vec::new()).await;
         if seen.stdout == expected.as_bytes() {
             return;
         }
-        assert!(Instant::now() < deadline, "{seen:?}, not {expected:?}");
+        deadline.check(format_args!("{seen:?}, not {expected:?}"));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -299,13 +99,14 @@ async fn limits_change(driver: &QemuDriver, guest: &mut GuestSpec) {
     machine(guest).processors = processors;
     let model = testing::run(access(driver), guest.id, testing::request(&["cat", "/proc/cpuinfo"]), Vec::new()).await;
     let is_emulated = String::from_utf8_lossy(&model.stdout).contains("QEMU TCG");
-    let deadline = Instant::now() + BOOT;
+    let deadline = Deadline::of(driver, guest.id).await;
     for (memory, has_more) in [(MEMORY + (512 << 20), u8::from(!is_emulated)), (MEMORY, 0)] {
         guest.limits.memory = Some(memory);
         // On a busy host, the guest may need longer. Agents try again, too.
         while let Err(error) = driver.prepare(guest).await {
             let why = error.to_string();
-            assert!(why.contains("at its next start") && Instant::now() < deadline, "{why}");
+            assert!(why.contains("at its next start"), "{why}");
+            deadline.check(&why);
             if is_emulated && memory > MEMORY && !why.contains("limits.cpu") {
                 break;
             }
@@ -323,11 +124,11 @@ async fn folders_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let mut more = guest.clone();
     let (within, path) = ("sub".into(), Some("/srv/files".into()));
     more.disks.push(Disk { device: "files".into(), source, within, path, ..Disk::default() });
-    let deadline = Instant::now() + BOOT;
+    let deadline = Deadline::of(driver, guest.id).await;
     let script = "cat /srv/files/file 2>/dev/null; echo > /srv/files/new && rm /srv/files/new && echo ' written'";
     for (guest, expected) in [(&more, "of the host written\n"), (guest, "")] {
         while let Err(error) = driver.prepare(guest).await {
-            assert!(Instant::now() < deadline, "{error}");
+            deadline.check(error);
         }
         let seen = testing::run(access(driver), guest.id, testing::request(&["sh", "-c", script]), Vec::new()).await;
         assert!(seen.stdout.starts_with(expected.as_bytes()), "{seen:?}");
@@ -392,6 +193,7 @@ async fn a_machine_from_start_to_end() {
     let id = guest.id;
     driver.prepare(&guest).await.unwrap();
     refusals(&bed, &driver, &guest).await;
+    agent::is_absent(&bed, &guest).await;
 
     guest.start = 5;
     driver.start(&guest).await.unwrap();
@@ -414,6 +216,8 @@ async fn a_machine_from_start_to_end() {
     assert!(processes > 1);
     assert!(measured.is_some_and(|measured| measured.cpu_ns.contains_key(&(0, "steal"))));
     assert!(links.iter().any(|link| link.mac == Some(guest.nics[0].mac) && link.mtu == 1400), "{links:?}");
+    agent::serves(&bed, &driver, &guest).await;
+    agent::keeps_its_connections(&bed, &driver, &guest).await;
 
     limits_change(&driver, &mut guest).await;
     devices_change(&bed, &driver, &guest).await;
@@ -451,11 +255,11 @@ async fn a_machine_from_start_to_end() {
     machine(&mut guest).firmware = FirmwareKind::Bios;
     machine(&mut guest).watchdog = true;
     machine(&mut guest).smbios.insert("greeting".to_owned(), "hello, world".to_owned());
-    machine(&mut guest).tpm = Path::new("/usr/bin/swtpm").exists().then(|| "tpm0".to_owned());
+    machine(&mut guest).tpm = Some("tpm0".to_owned());
     driver.start(&guest).await.unwrap();
     has_its_hardware(&status(&driver, id).await);
     let secrets = bed.folder.path().join("volume/tpm/tpm2-00.permall");
-    assert_eq!(secrets.exists(), machine(&mut guest).tpm.is_some());
+    assert!(secrets.exists());
 
     // QEMU is killed, and the driver sends an event.
     guest.nics.push(nic(2));

@@ -1,4 +1,5 @@
 //! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
 
 mod agent;
+mod bed;
 mod machine;

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::travel::{BOOT, SMALL, launch_machine, wait_for_agent};
-use basalt_tests::{facility, require, wait};
+use basalt_tests::travel::{SMALL, launch_machine, wait_for_agent};
+use basalt_tests::{facility, machines, require};
 
 /// The machine type as the firmware tells it, and the place of an interface.
 const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
@@ -15,11 +15,12 @@ const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
 fn hardware(node: &Node) -> String {
     wait_for_agent(node, "v1").unwrap();
     let look = || Ok(node.basalt(&["exec", "v1", "--", "sh", "-c", HARDWARE]).ok());
-    wait::until("the machine shows its hardware", BOOT, look).unwrap()
+    machines::until(node, "v1", "the machine shows its hardware", look).unwrap()
 }
 
 #[test]
-fn a_machine_keeps_its_hardware() {
+#[ignore = "make deep"]
+fn a_vm_keeps_its_hardware() {
     require!(facility::machines());
     let bed = Testbed::cluster(&Options { slow_raft: true, ..Options::real(2) }).unwrap();
     let [first, second] = &bed.nodes[..] else { panic!("two nodes") };

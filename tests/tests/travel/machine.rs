@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::travel::{BOOT, SMALL, home, launch_machine, relocate, wait_for_agent};
-use basalt_tests::{facility, image, require, wait};
+use basalt_tests::{facility, image, machines, require, wait};
 use serde_json::json;
 
 use crate::travel::SECOND;
@@ -20,7 +20,8 @@ const INSTALL: &str = "printf %s \"$0\" > /root/counter; printf %s \"$1\" >> /et
 
 /// Everything that the counter has written. The guest's agent answers again some time after a move.
 pub(super) fn counted(node: &Node) -> Result<String> {
-    wait::until("the agent of v1 responds", BOOT, || node.basalt(&["exec", "v1", "--", "cat", "/root/count"]).map(Some))
+    let read = || node.basalt(&["exec", "v1", "--", "cat", "/root/count"]).map(Some);
+    machines::until(node, "v1", "the agent of v1 responds", read)
 }
 
 /// Three nodes, with a virtual machine `v1` that counts. If it `carries` storage volumes, these are a disk and a CD.
@@ -69,7 +70,7 @@ fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
 }
 
 #[test]
-fn a_machine_keeps_its_memory() {
+fn a_vm_keeps_its_memory() {
     require!(facility::moving_machines());
     let bed = counting(true).unwrap();
     let (first, second) = (&bed.nodes[0], &bed.nodes[1]);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel::{BOOT, home};
-use basalt_tests::{census, wait};
+use basalt_tests::travel::home;
+use basalt_tests::{census, machines, wait};
 
 use crate::travel::{carried, live, machine};
 
@@ -101,13 +101,13 @@ impl<'a> Subject<'a> {
     /// Waits until it counts on at its `home`. If it has ended, its user starts it again.
     pub(super) fn runs_on(&self, home: &Node, through: &Node, has_ended: bool) -> Result<()> {
         let (api, mut before) = (through.api(), None);
-        wait::until_true("it runs on", BOOT, || {
+        machines::until(home, self.name(), "it runs on", || {
             if has_ended && api.status(self.name())? != "Running" {
                 api.act(self.name(), "start", false)?;
             }
             // Not by asking the guest: each call takes a second of an emulated processor.
             let now = self.saved(home).context("it has saved nothing there")?;
-            Ok(now != *before.get_or_insert_with(|| now.clone()))
+            Ok((now != *before.get_or_insert_with(|| now.clone())).then_some(()))
         })
     }
 

@@ -1,0 +1,255 @@
+//! VMs on this host, from a small image, and waiting for them. They are emulated where the host has no KVM.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basalt_driver::host::{find_program, instances};
+use basalt_driver::{
+    Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Machine, Nic,
+    testing,
+};
+use basalt_machine::{Options, agent};
+use basalt_model::device::{DiskLimits, NicBus};
+use basalt_model::hardware::Nodes;
+use basalt_model::instance::StopMode;
+use basalt_model::{Epoch, Generation, InstanceId};
+use basalt_qemu::QemuDriver;
+use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
+use nix::sched::{CloneFlags, unshare};
+use nix::time::ClockId;
+use nix::unistd::Pid;
+use uuid::Uuid;
+
+/// CPU time of QEMU for firmware, kernel and agent, on an emulated processor.
+const BOOT: Duration = Duration::from_secs(180);
+/// The limit by the clock, for a QEMU that is idle.
+const IDLE: Duration = Duration::from_secs(540);
+/// The image's template for its host name.
+const METADATA: &str = "templates:\n  /etc/hostname:\n    when: [create]\n    template: hostname.tpl\n";
+/// QEMU must accept them; they slow nothing down.
+pub(crate) const LIMITS: DiskLimits =
+    DiskLimits { read_bytes: Some(1 << 40), reads: None, written_bytes: None, writes: Some(1_000_000) };
+/// The least with which a machine can get more while it runs.
+pub(crate) const MEMORY: u64 = 1 << 30;
+pub(crate) const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(200) };
+pub(crate) const FORCE: StopMode = StopMode { force: true, timeout_secs: None };
+
+pub(crate) async fn run(program: &str, arguments: &[&str]) -> String {
+    let invocation = Invocation::new(program).args(arguments.iter().copied()).deadline(IDLE);
+    HostRunner.run(invocation).await.unwrap().text()
+}
+
+/// The first requirement that is missing here, if any.
+fn missing_requirement(image_builder: &Path) -> Option<String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Some("not root".into());
+    }
+    let programs = ["qemu-system-x86_64", "qemu-img", "sfdisk", "mcopy", "depmod", "genisoimage", "swtpm"];
+    let vsock = (!Path::new("/dev/vhost-vsock").exists()).then_some("vhost-device-vsock");
+    if let Some(missing) = programs.into_iter().chain(vsock).find(|name| find_program(name).is_none()) {
+        return Some(format!("{missing} is not installed"));
+    }
+    let firmware = ["/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_CODE_4M.ms.fd"].map(Path::new);
+    let file = firmware.into_iter().chain([image_builder]).find(|path| !path.exists());
+    file.map(|path| format!("{} is missing", path.display())).or_else(|| agent::program().err().map(|e| e.to_string()))
+}
+
+/// A state folder and a network namespace for machines. Kills the machines that a failed test leaves.
+pub(crate) struct TestBed {
+    pub(crate) folder: tempfile::TempDir,
+    prefix: String,
+}
+
+impl TestBed {
+    /// `None`, after reporting why, where machines cannot run.
+    pub(crate) async fn new() -> Option<Self> {
+        let skip = |why: &str| {
+            basalt_facility::skip(module_path!(), why);
+            None
+        };
+        // Built beside this test.
+        let image_builder = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("basalt-image");
+        if let Some(why) = missing_requirement(&image_builder) {
+            return skip(&why);
+        }
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o711)).unwrap();
+        let [image, packed, disk] =
+            ["image.tar.gz", "rootfs.img", "disk"].map(|name| folder.path().join(name).to_string_lossy().into_owned());
+        run(&image_builder.to_string_lossy(), &["--vm", &image]).await;
+        run("tar", &["-C", &folder.path().to_string_lossy(), "-xzf", &image, "rootfs.img"]).await;
+        run("qemu-img", &["convert", "-O", "raw", &packed, &disk]).await;
+        // Keeps the test's taps and bridges out of the host's network.
+        if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
+            return skip(&format!("no network namespace: {error}"));
+        }
+        run("ip", &["link", "add", "br0", "type", "bridge"]).await;
+        Some(TestBed { folder, prefix: format!("basalt-test/{}", std::process::id()) })
+    }
+
+    /// A new driver, as a restarted agent would create it.
+    pub(crate) fn driver(&self) -> QemuDriver {
+        new_driver(self.folder.path(), &self.prefix)
+    }
+
+    pub(crate) fn guest(&self) -> GuestSpec {
+        let state = self.folder.path().join("volume");
+        std::fs::create_dir_all(state.join("files")).unwrap();
+        std::fs::write(state.join("files/metadata.yaml"), METADATA).unwrap();
+        std::fs::write(state.join("files/hostname.tpl"), "v1\n").unwrap();
+        let machine = Machine {
+            uuid: Uuid::new_v4(),
+            generation_id: Uuid::new_v4(),
+            disk: self.folder.path().join("disk"),
+            files: state.join("files"),
+            state,
+            firmware: FirmwareKind::Uefi,
+            processors: 1,
+            vsock_id: 4242,
+            disk_limits: [("root".to_owned(), LIMITS)].into(),
+            nic_buses: [("eth1".to_owned(), NicBus::E1000e), ("eth2".to_owned(), NicBus::Usb)].into(),
+            agent_cd: Some("agent".to_owned()),
+            iommu: true,
+            nodes: Some(Nodes::Balanced),
+            ..Machine::default()
+        };
+        GuestSpec {
+            id: InstanceId(Uuid::new_v4()),
+            epoch: Epoch(1),
+            generation: Generation(1),
+            start: 1,
+            hostname: "v1".into(),
+            project: "default".into(),
+            architecture: std::env::consts::ARCH.into(),
+            has_api: false,
+            limits: Limits { memory: Some(MEMORY), ..Limits::default() },
+            nics: vec![nic(0)],
+            disks: Vec::new(),
+            device_files: Vec::new(),
+            proxies: Vec::new(),
+            lacking: Default::default(),
+            guest: Guest::Machine(machine),
+        }
+    }
+
+    pub(crate) fn log(&self, id: InstanceId, name: &str) -> PathBuf {
+        self.folder.path().join("state/qemu").join(id.to_string()).join(name)
+    }
+}
+
+impl Drop for TestBed {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        let (root, prefix) = (self.folder.path().to_owned(), self.prefix.clone());
+        // A runtime of its own, as the test's is unwinding.
+        let kill = move || {
+            tokio::runtime::Runtime::new().unwrap().block_on(async move {
+                let driver = new_driver(&root, &prefix);
+                for id in instances(&root.join("state/qemu")).unwrap() {
+                    driver.destroy(id).await.unwrap();
+                }
+            });
+        };
+        let _ = std::thread::spawn(kill).join();
+    }
+}
+
+fn new_driver(root: &Path, cgroup_prefix: &str) -> QemuDriver {
+    let options = Options {
+        state_dir: root.join("state"),
+        cgroup_prefix: cgroup_prefix.to_owned(),
+        runner: Arc::new(HostRunner),
+        supervisor: Supervisor::new(Shutdown::new()),
+    };
+    QemuDriver::new(options).unwrap()
+}
+
+pub(crate) fn nic(n: u8) -> Nic {
+    Nic {
+        device: format!("eth{n}"),
+        name: format!("eth{n}"),
+        host_name: format!("tapbasalt{n}"),
+        attachment: Attachment::Bridge("br0".into()),
+        mac: format!("00:16:3e:00:00:0{n}").parse().unwrap(),
+        mtu: Some(1400),
+    }
+}
+
+pub(crate) fn machine(guest: &mut GuestSpec) -> &mut Machine {
+    match &mut guest.guest {
+        Guest::Machine(machine) => machine,
+        Guest::Container(_) => panic!("it is a machine"),
+    }
+}
+
+pub(crate) fn access(driver: &QemuDriver) -> &dyn GuestAccess {
+    driver.access().unwrap()
+}
+
+/// Types `line` at the guest's console until `mark` appears. `line` must not contain `mark` itself.
+pub(crate) async fn type_until(driver: &QemuDriver, id: InstanceId, line: &'static str, mark: &'static str) {
+    let (GuestIo::Terminal(console), _process) = access(driver).console(id).await.unwrap() else {
+        panic!("a console is a terminal")
+    };
+    let deadline = Deadline::of(driver, id).await;
+    let talk = move || {
+        let console = std::os::unix::net::UnixStream::from(console);
+        console.set_nonblocking(false).unwrap();
+        console.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        let mut console = File::from(std::os::fd::OwnedFd::from(console));
+        let mut seen = String::new();
+        while !seen.contains(mark) {
+            deadline.check(format_args!("no {mark} in {seen:?}"));
+            let mut buffer = [0; 4096];
+            match console.read(&mut buffer) {
+                Ok(0) => panic!("the console closed after {seen:?}"),
+                Ok(n) => seen.push_str(&String::from_utf8_lossy(&buffer[..n])),
+                // No output: the guest may be at its prompt.
+                Err(_) => console.write_all(line.as_bytes()).unwrap(),
+            }
+        }
+    };
+    tokio::task::spawn_blocking(talk).await.unwrap();
+}
+
+/// The end of a wait for a guest. It counts the CPU time of QEMU: by the clock, a boot takes ten times as long on a busy host.
+pub(crate) struct Deadline {
+    begun: Instant,
+    qemu: ClockId,
+    used: Duration,
+}
+
+impl Deadline {
+    pub(crate) async fn of(driver: &QemuDriver, id: InstanceId) -> Self {
+        let pid = testing::status(driver, id).await.pid.expect("QEMU runs");
+        let qemu = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into().unwrap())).unwrap();
+        Deadline { begun: Instant::now(), qemu, used: qemu.now().unwrap().into() }
+    }
+
+    /// Panics once it has passed. `seen` says what is still wrong.
+    #[track_caller]
+    pub(crate) fn check(&self, seen: impl Display) {
+        let Ok(now) = self.qemu.now() else { panic!("QEMU has ended: {seen}") };
+        let (waited, used) = (self.begun.elapsed(), Duration::from(now).saturating_sub(self.used));
+        assert!(used < BOOT && waited < IDLE, "after {waited:.0?}, in which QEMU used {used:.1?} of CPU time: {seen}");
+    }
+}
+
+/// Waits for the agent, which answers some time after the shell.
+pub(crate) async fn agent_answers(driver: &QemuDriver, id: InstanceId) {
+    let deadline = Deadline::of(driver, id).await;
+    while let Err(error) = access(driver).exec(id, testing::request(&["true"])).await {
+        assert!(matches!(error, Error::NoAgent { .. }), "{error}");
+        deadline.check(error);
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
