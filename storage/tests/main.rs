@@ -4,3 +4,4 @@ mod backup_files;
 mod conformance;
 mod disks;
 mod images;
+mod programs;

@@ -27,16 +27,16 @@ mod recovery;
 #[cfg(target_arch = "x86_64")]
 #[path = "host/syscalls.rs"]
 mod syscalls;
+#[path = "host/systemd.rs"]
+mod systemd;
 
-use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::path::Path;
 
 use basalt_driver::{Error, GuestSpec, InstanceDriver, Limits, State, testing};
+use basalt_model::Generation;
 use basalt_model::instance::StopMode;
-use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 
-use bed::{CLEAN, FORCE, RootKind, TestBed, control, cpu_weight, driver_file, guest, launch, run_file, sh, text};
+use bed::{FORCE, RootKind, TestBed, control, cpu_weight, driver_file, launch, sh, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conforms_privileged() {
@@ -221,67 +221,4 @@ async fn the_probe_reports_the_host() {
     println!("{probe:#?}");
     assert!(probe.version.is_some_and(|version| version.chars().next().is_some_and(|c| c.is_ascii_digit())));
     assert_eq!(probe.features.get("freezer"), Some(&true));
-}
-
-/// A full distribution: `BASALT_TEST_DEBIAN_ROOT` names a folder that holds a Debian root with systemd.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs BASALT_TEST_DEBIAN_ROOT"]
-async fn systemd_boots_and_shuts_down() {
-    let Some(bed) = TestBed::new() else { return };
-    let root = std::env::var("BASALT_TEST_DEBIAN_ROOT").unwrap();
-    let driver = bed.driver();
-    for (sort, nesting) in [(RootKind::Mapped, false), (RootKind::Mapped, true), (RootKind::Privileged, false)] {
-        let mut guest = guest(InstanceId(uuid::Uuid::new_v4()), PathBuf::from(&root), sort);
-        testing::container(&mut guest).nesting = nesting;
-        launch(&driver, &guest).await;
-        let wait = "until systemctl is-system-running --wait 2>/dev/null; do s=$(systemctl is-system-running); \
-                    case $s in degraded) systemctl --failed; break;; esac; sleep 0.1; done";
-        let output = sh(&driver, guest.id, wait).await;
-        println!("{sort:?} nesting {nesting}: {}", text(&output));
-        assert!(text(&sh(&driver, guest.id, "cat /proc/1/comm").await).contains("systemd"));
-        let before = Instant::now();
-        driver.stop(guest.id, CLEAN).await.unwrap();
-        println!("clean stop {:?}", before.elapsed());
-        // At once: systemd may not handle signals yet.
-        guest.start = 2;
-        driver.start(&guest).await.unwrap();
-        driver.stop(guest.id, CLEAN).await.unwrap();
-        driver.destroy(guest.id).await.unwrap();
-    }
-}
-
-/// Prints, without asserting it, what the driver adds to LXC's own start time.
-#[tokio::test(flavor = "multi_thread")]
-async fn start_costs_little_more_than_the_engine() {
-    let Some(bed) = TestBed::new() else { return };
-    let driver = bed.driver();
-    let mut guest = bed.guest(RootKind::Mapped);
-    driver.prepare(&guest).await.unwrap();
-    let lxc = std::fs::canonicalize(bed.folder.path().join("state/lxc")).unwrap();
-    let config = lxc.join(guest.id.to_string()).join("config").to_string_lossy().into_owned();
-    let (mut bare, mut ours) = (Vec::new(), Vec::new());
-    for n in 0..7 {
-        let start = Invocation::new("/usr/bin/lxc-start")
-            .args(["-P".to_owned(), lxc.to_string_lossy().into_owned(), "-n".to_owned(), guest.id.to_string()])
-            .args(["-f".to_owned(), config.clone(), "-d".to_owned()])
-            .env("PATH", "/usr/sbin:/sbin");
-        let run = run_file(&bed, &guest);
-        let _ = std::fs::remove_file(&run);
-        let before = Instant::now();
-        HostRunner.run(start).await.unwrap();
-        bare.push(before.elapsed());
-        std::fs::write(&run, "").unwrap();
-        driver.stop(guest.id, FORCE).await.unwrap();
-        guest.start = n + 10;
-        let before = Instant::now();
-        driver.start(&guest).await.unwrap();
-        ours.push(before.elapsed());
-        let before = Instant::now();
-        driver.stop(guest.id, FORCE).await.unwrap();
-        println!("forced stop {:?}", before.elapsed());
-    }
-    bare.sort();
-    ours.sort();
-    println!("start: bare {:?}, driver {:?} (medians of 7)", bare[3], ours[3]);
-    driver.destroy(guest.id).await.unwrap();
 }

@@ -122,8 +122,7 @@ mod tests {
     #[tokio::test]
     async fn the_kvm_test_guest_works() {
         let Some(qemu) = find_program("qemu-system-x86_64") else {
-            println!("skipped: qemu-system-x86 is not installed");
-            return;
+            return basalt_facility::skip(module_path!(), "qemu-system-x86 is not installed");
         };
         let folder = tempfile::tempdir().unwrap();
         assert!(test_guest_works(&HostRunner, &qemu, folder.path(), ["tcg", "max"]).await);

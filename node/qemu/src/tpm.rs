@@ -95,15 +95,26 @@ fn make_folder(path: &Path, user: u32) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use basalt_driver::host::process::Process;
+    use basalt_facility::require;
+    use basalt_runtime::HostRunner;
+    use tokio::net::UnixStream;
+
     use super::*;
+
+    fn not_root() -> Option<String> {
+        (!nix::unistd::geteuid().is_root()).then(|| "only root can act for another user".to_owned())
+    }
 
     #[test]
     fn the_state_belongs_to_the_guest() {
+        require!(not_root());
         let volume = tempfile::tempdir().unwrap();
         let (folder, elsewhere) = (volume.path().join(MACHINE_TPM), volume.path().join("hardware.json"));
         let own = elsewhere.parent().unwrap().metadata().unwrap().uid();
-        // Only root may give files away: without it, the test does not show that links stay as they are.
-        let user = if nix::unistd::geteuid().is_root() { own + 7 } else { own };
+        let user = own + 7;
         std::fs::write(&elsewhere, "").unwrap();
         own_state(&folder, user).unwrap();
         std::fs::write(folder.join("tpm2-00.permall"), "secret").unwrap();
@@ -115,12 +126,34 @@ mod tests {
         assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
     }
 
-    #[test]
-    fn the_program_has_no_rights_of_its_own() {
-        let [program, state, control] = ["/bin/swtpm", "/pool/v1/state/tpm", "/s/1/tpm/control"].map(Path::new);
-        let line = command(program, state, control, 77).join(" ");
-        let rights = "setpriv --reuid=77 --regid=77 --clear-groups --no-new-privs";
-        let served = "/bin/swtpm socket --tpm2 --tpmstate dir=. --terminate --ctrl type=unixio,path=/s/1/tpm/control";
-        assert!(line.ends_with(&format!("sh /pool/v1/state/tpm {rights} {served}")), "{line}");
+    #[tokio::test]
+    async fn the_program_has_no_rights_of_its_own() {
+        const USER: u32 = 0x7000_0077;
+        require!(not_root().or_else(|| program().err()));
+        let (folder, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::set_permissions(folder.path(), Permissions::from_mode(0o711)).unwrap();
+        std::fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
+        let tpm = Tpm { folder: folder.path(), state: volume.path(), groups: &[], user: USER };
+        tpm.start(&HostRunner).await.unwrap();
+        // The socket exists a moment before the program listens.
+        let connected = async {
+            loop {
+                match UnixStream::connect(control(folder.path())).await {
+                    Ok(stream) => break stream,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+                }
+            }
+        };
+        let stream = tokio::time::timeout(Duration::from_secs(30), connected).await.unwrap();
+        let pid = u32::try_from(stream.peer_cred().unwrap().pid().unwrap()).unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
+        Process::find(pid).unwrap().kill().unwrap();
+
+        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
+        let ids = [USER; 4].map(|id| id.to_string()).join("\t");
+        assert_eq!([field("Uid:"), field("Gid:"), field("Groups:"), field("NoNewPrivs:")], [&*ids, &*ids, "", "1"]);
+        assert_eq!([field("CapPrm:"), field("CapEff:")], ["0000000000000000"; 2]);
+        assert_eq!(directory, volume.path().canonicalize().unwrap().join(MACHINE_TPM));
     }
 }

@@ -52,10 +52,17 @@ async fn a_disk_is_remembered_while_its_pool_cannot_be_read() {
     // The file system of the pool is not mounted any more.
     let (pool, away) = (node.dir.path().join("storage-pools/default"), node.dir.path().join("away"));
     std::fs::rename(&pool, &away).unwrap();
+    // The task of the instance ends once it has looked for the disk, and has told the cluster whatever it had to.
+    let has_task = || node.shutdown.gate().names().contains(&"instance");
+    assert!(has_task());
     node.fence(true);
     node.run(id, Intent::Deleted);
-    // The agent looks for the disk at once.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    let looked = async {
+        while has_task() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), looked).await.expect("the agent looks for the disk");
     assert!(node.cluster.view().leftovers.contains_key(&id));
     node.kill_agent();
     std::fs::rename(&away, &pool).unwrap();

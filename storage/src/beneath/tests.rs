@@ -51,6 +51,8 @@ fn links_are_not_followed() {
         node.set_xattr("trusted.test", b"v").unwrap();
         assert_eq!(node.xattr("trusted.test").unwrap().unwrap(), b"v");
         assert_eq!(xattr::get(&outside, "trusted.test").unwrap(), None);
+    } else {
+        basalt_facility::skip(module_path!(), "owners can only be set by root");
     }
     assert_eq!(tree.readlink("link").unwrap(), outside);
 }

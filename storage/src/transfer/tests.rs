@@ -230,7 +230,7 @@ proptest! {
 
     #[test]
     fn every_flipped_bit_is_detected(at in any::<prop::sample::Index>(), bit in 0..8u8) {
-        if nix::unistd::geteuid().is_root() {
+        if is_root() {
             run(async {
                 let dir = tempfile::tempdir().unwrap();
                 let from = dir.path().join("from");

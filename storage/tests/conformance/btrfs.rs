@@ -24,12 +24,11 @@ async fn run(args: &[&str]) -> String {
 fn is_skipped() -> bool {
     let missing = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
     let why = match missing {
-        Some(device) => format!("there is no {device}"),
-        None if is_root() => return false,
-        None => "only root can mount a btrfs".to_owned(),
+        Some(device) => Some(format!("there is no {device}")),
+        None if is_root() => crate::programs::missing_btrfs(),
+        None => Some("only root can mount a btrfs".to_owned()),
     };
-    basalt_facility::skip(module_path!(), &why);
-    true
+    why.inspect(|why| basalt_facility::skip(module_path!(), why)).is_some()
 }
 
 /// Unmounts the pool of a failed test.

@@ -84,7 +84,7 @@ fn a_user_of_the_host_is_one_of_the_container() {
     if let Err(error) = api.act("c1", "start", false) {
         // Old kernels, and some file systems.
         assert!(format!("{error:#}").contains("has no id-mapped mounts"), "{error:#}");
-        return;
+        return facility::skip(module_path!(), "the file system of the testbed has no id-mapped mounts");
     }
     runs(&api, "c1");
     assert_eq!(exec(node, "c1", "stat -c %u:%g /shared/file"), "1234:1234");

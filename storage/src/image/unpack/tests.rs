@@ -344,7 +344,7 @@ proptest! {
         noise in prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
-        if !nix::unistd::geteuid().is_root() {
+        if !is_root() {
             return Ok(());
         }
         let mut tar = Raw::default();

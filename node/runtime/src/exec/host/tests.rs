@@ -44,20 +44,29 @@ async fn a_missing_program_is_named() {
 #[tokio::test]
 async fn the_deadline_ends_the_whole_group() {
     let before = Instant::now();
-    let script = sh("sleep 611 & echo $!; wait").deadline(Duration::from_millis(300));
-    let error = HostRunner.run(script).await.unwrap_err();
+    let (script, file) = with_grandchild("deadline");
+    let error = HostRunner.run(script.deadline(Duration::from_secs(2))).await.unwrap_err();
     assert!(matches!(error, ExecError::Deadline { .. }), "{error:?}");
-    assert!(before.elapsed() < Duration::from_secs(5));
+    assert!(before.elapsed() < Duration::from_secs(7));
+    grandchild_dies(&file).await;
 }
 
 #[tokio::test]
 async fn dropping_the_future_ends_the_grandchildren() {
-    let dir = std::env::temp_dir().join(format!("basalt-exec-{}", std::process::id()));
-    let script = format!("sleep 612 & echo $! > {}; wait", dir.display());
-    let run = timeout(Duration::from_millis(500), HostRunner.run(sh(&script))).await;
-    assert!(run.is_err());
-    let pid: i32 = std::fs::read_to_string(&dir).unwrap().trim().parse().unwrap();
-    std::fs::remove_file(&dir).unwrap();
+    let (script, file) = with_grandchild("drop");
+    assert!(timeout(Duration::from_secs(2), HostRunner.run(script)).await.is_err());
+    grandchild_dies(&file).await;
+}
+
+/// A script that waits for a child of its own, and the file to which it writes that child's pid.
+fn with_grandchild(name: &str) -> (Invocation, std::path::PathBuf) {
+    let file = std::env::temp_dir().join(format!("basalt-exec-{name}-{}", std::process::id()));
+    (sh(&format!("sleep 611 & echo $! > {}; wait", file.display())), file)
+}
+
+async fn grandchild_dies(file: &std::path::Path) {
+    let pid: i32 = std::fs::read_to_string(file).unwrap().trim().parse().unwrap();
+    std::fs::remove_file(file).unwrap();
     let gone = async {
         while alive(pid) {
             tokio::time::sleep(Duration::from_millis(10)).await;
