@@ -140,8 +140,10 @@ async fn run(
 ) -> Result<()> {
     let mut source = Source::read(&args.file, &pairs::plain(&args.disks)?)?;
     let mut disks = Vec::new();
-    for disk in source.disks {
-        disks.push(Reader::open(Image::new(disk)?).await?);
+    for (disk, file) in source.machine.disks.iter().zip(&source.disks) {
+        let reader = Reader::open(Image::new(file.clone())?).await?;
+        source::check_size(disk, &file.path, reader.size)?;
+        disks.push(reader);
     }
     let firmware = look(&mut source.machine, args.firmware, &mut disks).await?;
     let profiles = if args.profiles.is_empty() { vec!["default".to_owned()] } else { args.profiles };

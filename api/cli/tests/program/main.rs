@@ -5,6 +5,7 @@
 mod cluster;
 mod completion;
 mod edit;
+mod import_vm;
 mod instances;
 mod manpage;
 mod output;

@@ -38,6 +38,8 @@ pub(super) struct Disk {
     pub(super) id: String,
     /// Its file or volume, in the words of the description.
     pub(super) source: String,
+    /// The size in bytes that its file has to have, if that is known.
+    pub(super) size: Option<u64>,
     /// Its bus, if there is the same one here.
     pub(super) bus: Option<Bus>,
     /// More keys for its device.

@@ -117,14 +117,16 @@ fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item:
     let id = resource.rsplit('/').next().unwrap_or_default();
     let disks = envelope.find("DiskSection");
     let disk = disks.and_then(|disks| disks.all("Disk").find(|disk| disk.attribute("diskId") == id));
+    let size = disk.and_then(|disk| {
+        let capacity = disk.attribute("capacity").parse::<u64>().ok()?;
+        Some(capacity.saturating_mul(unit(disk.attribute("capacityAllocationUnits"), 1)))
+    });
     let file = match disk {
         Some(disk) if !disk.attribute("parentRef").is_empty() => {
             bail!("has only the changes of disk {id}: export the machine without snapshots")
         }
         Some(disk) if disk.attribute("fileRef").is_empty() => {
-            let capacity = disk.attribute("capacity").parse::<u64>().unwrap_or(0);
-            let size = capacity.saturating_mul(unit(disk.attribute("capacityAllocationUnits"), 1));
-            machine.leave_out(format!("an empty disk of {}", output::bytes(size)));
+            machine.leave_out(format!("an empty disk of {}", output::bytes(size.unwrap_or(0))));
             return Ok(());
         }
         Some(disk) => disk.attribute("fileRef"),
@@ -137,7 +139,8 @@ fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item:
     let is_plain = ["", "identity"].contains(&known.attribute("compression"));
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
     ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} in pieces: export it in one");
-    machine.disks.push(Disk { id: id.to_owned(), source: href.to_owned(), bus: bus(items, item), ..Disk::default() });
+    let (id, source) = (id.to_owned(), href.to_owned());
+    machine.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
     Ok(())
 }
 

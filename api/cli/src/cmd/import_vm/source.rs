@@ -16,11 +16,14 @@ use super::machine::{Disk, Machine};
 use super::manifest::{self, Sum};
 use super::stored::{Stored, members};
 use super::{ovf, proxmox};
+use crate::output;
 
 /// Endings of the files that Proxmox keeps disks in; LVM and others have none.
 const ENDINGS: &[&str] = &["", ".qcow2", ".raw", ".vmdk"];
 /// Endings of descriptions that only the programs of their makers read. They would pass for disks.
 const FOREIGN: &[&str] = &["vmx", "vbox", "vmcx"];
+/// By how many bytes storages and formats round the size of a disk: to extents of LVM, or to cylinders.
+const ROUNDING: u64 = 8 << 20;
 
 /// A machine that can be imported.
 #[derive(Debug)]
@@ -81,6 +84,10 @@ impl Source {
             let known: Vec<&str> = source.machine.disks.iter().map(|disk| disk.id.as_str()).collect();
             bail!("the machine has no disk {unknown:?}: it has {known:?}");
         }
+        for (disk, file) in source.machine.disks.iter_mut().zip(&source.disks) {
+            // There is no doubt about a file that the user has chosen, or that came in one archive with its description.
+            disk.size = disk.size.filter(|_| !given.contains_key(&disk.id) && file.part.is_none());
+        }
         if source.machine.name.is_empty() {
             source.machine.name = stem;
         }
@@ -123,7 +130,31 @@ fn locate(machine: &Machine, given: &Map, find: impl Fn(&Disk) -> Option<Stored>
             format!("needs the disk {source:?}, which is not there: say where it is with --disk {id}=FILE")
         }),
     };
-    machine.disks.iter().map(one).collect()
+    let files = machine.disks.iter().map(one).collect::<Result<Vec<_>>>()?;
+    let all = || machine.disks.iter().zip(&files);
+    // Volumes on different storages may have the same name.
+    for (disk, file) in all().rev().filter(|(disk, _)| !given.contains_key(&disk.id)) {
+        if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is(file)) {
+            let Disk { id, source, .. } = disk;
+            bail!(
+                "needs the disk {source:?}, but the file with its name is also that of {} ({:?}): say where it is with \
+                 --disk {id}=FILE",
+                other.id,
+                other.source
+            );
+        }
+    }
+    Ok(files)
+}
+
+/// Checks that the file which was found for a disk holds one of the described size.
+pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
+    let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= ROUNDING) else { return Ok(()) };
+    let (id, file, [size, described]) = (&disk.id, file.display(), [size, described].map(output::bytes));
+    bail!(
+        "{file} holds a disk of {size}, but {id} has {described}: name the right file, or this one, with \
+         --disk {id}=FILE"
+    )
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -38,6 +39,12 @@ impl Stored {
         let is_name = Path::new(name).file_name() == Some(OsStr::new(name));
         let is_file = is_name && path.symlink_metadata().is_ok_and(|facts| facts.is_file());
         is_file.then_some(Self { path, part: None })
+    }
+
+    /// Whether both are one file, under whichever names.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        let inode = |file: &Self| file.path.metadata().ok().map(|facts| (facts.dev(), facts.ino()));
+        self.part == other.part && inode(self).is_some_and(|own| inode(other) == Some(own))
     }
 
     /// Opens it at its beginning.

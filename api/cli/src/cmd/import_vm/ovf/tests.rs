@@ -3,8 +3,8 @@ use super::*;
 const VMWARE: &str = include_str!("vmware.ovf");
 const VIRTUALBOX: &str = include_str!("virtualbox.ovf");
 
-fn disk(id: &str, source: &str, bus: Option<Bus>) -> Disk {
-    Disk { id: id.into(), source: source.into(), bus, ..Disk::default() }
+fn disk(id: &str, source: &str, gib: Option<u64>, bus: Option<Bus>) -> Disk {
+    Disk { id: id.into(), source: source.into(), size: gib.map(|gib| gib << 30), bus, ..Disk::default() }
 }
 
 fn nic(mac: Option<&str>, network: &str) -> Nic {
@@ -21,8 +21,8 @@ fn exports_of_vmware() {
         secure_boot: true,
         is_windows: true,
         disks: vec![
-            disk("vmdisk1", "Mail & News-1.vmdk", None),
-            disk("vmdisk2", "Mail & News-2.vmdk", Some(Bus::Nvme)),
+            disk("vmdisk1", "Mail & News-1.vmdk", Some(40), None),
+            disk("vmdisk2", "Mail & News-2.vmdk", Some(100), Some(Bus::Nvme)),
         ],
         nics: vec![nic(Some("00:50:56:9a:00:01"), "VM Network"), nic(None, "Storage")],
         left_out: vec!["an empty disk of 8.00GiB".into()],
@@ -46,7 +46,7 @@ fn exports_of_virtualbox() {
         cpus: Some(1),
         memory: Some(2 << 30),
         firmware: Some(Firmware::Uefi),
-        disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(Bus::Sata))],
+        disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(10), Some(Bus::Sata))],
         nics: vec![nic(Some("08:00:27:00:00:0a"), "NAT")],
         left_out: vec!["a USB controller".into(), "a sound card".into(), "the shared folder src".into()],
         ..Machine::default()
@@ -65,7 +65,7 @@ fn an_appliance_has_its_usual_size() {
         name: "router".into(),
         cpus: Some(8),
         memory: Some(16 << 30),
-        disks: vec![disk("file1", "router-disk1.vmdk", None)],
+        disks: vec![disk("file1", "router-disk1.vmdk", None, None)],
         ..Machine::default()
     };
     assert_eq!(read(include_str!("appliance.ovf")).unwrap(), wanted);

@@ -44,8 +44,9 @@ pub(super) fn drive(machine: &mut Machine, (key, line): (&str, &str), bus: Optio
     if is_cd || volume == "cdrom" || volume.to_lowercase().ends_with(".iso") {
         return machine.leave_out(format!("the CD in {key} ({volume})"));
     }
-    // The disk itself tells these.
-    let _ = (options.take("size"), options.take("format"));
+    let size = options.take("size").and_then(bytes);
+    // The disk itself tells it.
+    let _ = options.take("format");
     options.skip(USUAL_DISK);
     let mut keys = limits(&mut options);
     if options.is_on("ro") {
@@ -54,7 +55,16 @@ pub(super) fn drive(machine: &mut Machine, (key, line): (&str, &str), bus: Optio
     let cache = options.take_as("cache", |cache| matches!(cache, "writeback" | "unsafe").then(|| cache.to_owned()));
     keys.extend(cache.map(|cache| ("io.cache".to_owned(), cache)));
     options.leave_out(machine, key);
-    machine.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), bus, keys });
+    machine.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, keys });
+}
+
+/// Reads a size, such as `32G`, `4.5T` or a number of bytes.
+fn bytes(size: &str) -> Option<u64> {
+    let with_unit = |(unit, shift): (char, u32)| Some((size.strip_suffix(unit)?, shift));
+    match [('K', 0), ('M', 10), ('G', 20), ('T', 30)].into_iter().find_map(with_unit) {
+        Some((number, shift)) => times(number, 1 << shift)?.checked_mul(1 << 10),
+        None => size.parse().ok(),
+    }
 }
 
 /// Takes the limits of a disk. Here, each direction has only one: in bytes or in requests.

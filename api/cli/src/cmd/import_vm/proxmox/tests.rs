@@ -52,7 +52,13 @@ fn disks(machine: &Machine) -> Vec<&str> {
 
 #[test]
 fn a_configuration_file_describes_a_machine() {
-    let disk = |id: &str, source: &str, bus, keys| Disk { id: id.into(), source: source.into(), bus: Some(bus), keys };
+    let disk = |id: &str, source: &str, gib: u64, bus, keys| Disk {
+        id: id.into(),
+        source: source.into(),
+        size: Some(gib << 30),
+        bus: Some(bus),
+        keys,
+    };
     let nic = |mac: &str, network: &str| Nic { mac: Some(mac.into()), network: network.into(), ..Nic::default() };
     let left_out = [
         "the CD in ide2 (local:iso/debian-12.iso)",
@@ -78,8 +84,8 @@ fn a_configuration_file_describes_a_machine() {
         has_tpm: true,
         config: map(&[("volatile.uuid", "00000000-0000-4000-8000-000000000003")]),
         disks: vec![
-            disk("virtio1", "local:100/vm-100-disk-2.qcow2", Bus::VirtioBlk, map(&[])),
-            disk("scsi0", "local-lvm:vm-100-disk-1", Bus::VirtioScsi, map(&[("readonly", "true")])),
+            disk("virtio1", "local:100/vm-100-disk-2.qcow2", 8, Bus::VirtioBlk, map(&[])),
+            disk("scsi0", "local-lvm:vm-100-disk-1", 32, Bus::VirtioScsi, map(&[("readonly", "true")])),
         ],
         nics: vec![
             Nic { keys: map(&[("io.bus", "virtio")]), ..nic("bc:24:11:00:00:01", "vmbr0") },
