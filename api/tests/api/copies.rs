@@ -428,3 +428,40 @@ async fn that_the_guest_runs_is_the_last_thing_to_be_refused() {
     assert!(client.delete("/1.0/instances/a").await.error(400).contains("protected"));
     assert_eq!(client.get("/1.0/instances/a").await.ok()["status"], "Running");
 }
+
+#[tokio::test]
+async fn nothing_replaces_the_content_of_a_protected_instance() {
+    let world = World::of(1).await;
+    let client = world.client();
+    for name in ["source", "plain", "saved"] {
+        world.create(name, false).await;
+    }
+    snapshot(&world, "saved", "s0").await;
+    let refresh = |source: Value| (Method::POST, "/1.0/instances", json!({"name": "plain", "source": source}));
+    let requests = [
+        (Method::POST, "/1.0/instances/plain/rebuild", json!({"source": {"type": "none"}})),
+        (Method::PUT, "/1.0/instances/saved", json!({"restore": "s0"})),
+        refresh(json!({"type": "copy", "source": "source", "refresh": true})),
+        refresh(json!({"type": "migration", "mode": "push", "refresh": true})),
+    ];
+    let protect = |value: &str| json!({"config": {"security.protection.delete": value}});
+    for owners in [&["instances/plain", "instances/saved"][..], &["profiles/default"]] {
+        for owner in owners {
+            client.patch(&format!("/1.0/{owner}"), protect("true")).await.ok();
+        }
+        let before = world.state();
+        for (method, path, body) in requests.clone() {
+            let why = client.call(method, path, body).await.error(400);
+            assert!(why.contains("security.protection.delete=false"), "{path}: {why}");
+        }
+        assert!(world.state().instances.values().eq(before.instances.values()));
+        // It can still be the source of a copy.
+        copy(&world, &format!("copy{}", owners.len()), json!({"source": "plain", "refresh": true}), "").await;
+        for owner in owners {
+            client.patch(&format!("/1.0/{owner}"), protect("")).await.ok();
+        }
+    }
+    for (method, path, body) in requests.into_iter().take(3) {
+        client.done(client.call(method, path, body).await).await;
+    }
+}

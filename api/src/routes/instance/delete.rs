@@ -22,6 +22,18 @@ pub(in crate::routes) fn may_be_deleted(call: &Call, instance: &Instance) -> Res
     }
 }
 
+/// Refuses to replace the content of such an instance, which would lose it just the same.
+pub(super) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Error> {
+    match call.view.protected(instance) {
+        true => Err(Error::Refused(format!(
+            "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
+             first",
+            instance.name
+        ))),
+        false => Ok(()),
+    }
+}
+
 pub(super) async fn delete(call: Call, Segment(name): Segment<String>) -> Reply {
     let instance = call.instance(&name)?;
     may_be_deleted(&call, &instance)?;

@@ -14,7 +14,7 @@ use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::instance::{create, stopped, volatile};
+use crate::routes::instance::{create, delete, stopped, volatile};
 use basalt_types::instance::{Rebuild, Source, running};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -33,6 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Handles `POST …/rebuild`: replaces the root file system with an empty one or with that of an image.
 async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Rebuild>) -> Reply {
     let instance = call.instance(&name)?;
+    delete::may_be_replaced(&call, &instance)?;
     reachable(&call, &instance)?;
     let mut source = body.source;
     if !matches!(source.kind.as_str(), "image" | "none") {
@@ -59,6 +60,7 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
         handle.commit();
         call.view = call.api.view();
         let instance = call.instance(&name)?;
+        delete::may_be_replaced(&call, &instance)?;
         let spec = rebuilt(&call, &instance, &create::local(&fingerprint))?;
         let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
         done(&call, &instance, epoch, &handle).await

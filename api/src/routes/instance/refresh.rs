@@ -15,7 +15,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::routes::instance::rebuild::{begin, finish, reachable};
-use crate::routes::instance::{copy, stopped};
+use crate::routes::instance::{copy, delete, stopped};
 use basalt_types::instance::Post;
 
 /// Refusal for a guest that runs.
@@ -30,6 +30,7 @@ pub(super) fn target(call: &Call, body: &Post) -> Result<Option<Instance>, Error
 
 /// Gives `target` the content of its source, and the same snapshots if snapshots are copied at all.
 pub(super) async fn refresh(call: Call, target: Instance, body: Post) -> Reply {
+    delete::may_be_replaced(&call, &target)?;
     reachable(&call, &target)?;
     let project: ProjectName = call.project()?;
     let (source, point, from) = copy::source(&call, &project, &body)?;

@@ -17,7 +17,7 @@ use serde_json::{Map, json};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::instance::{snapshot, volatile};
+use crate::routes::instance::{delete, snapshot, volatile};
 
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const KILL: StopMode = StopMode { force: true, timeout_secs: None };
@@ -26,6 +26,7 @@ const KILL: StopMode = StopMode { force: true, timeout_secs: None };
 pub(super) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Reply {
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
     let wanted = snapshot::find(call, instance, short)?;
+    delete::may_be_replaced(call, instance)?;
     if let Some(lost) = wait::lost_home(&call.view, instance) {
         return Err(lost.into());
     }

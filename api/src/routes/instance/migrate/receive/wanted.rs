@@ -18,7 +18,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::port::migration::{Cargo, Incoming, Offered};
 use crate::routes::instance::migrate::send;
-use crate::routes::instance::{create, import, refresh, size, stopped};
+use crate::routes::instance::{create, delete, import, refresh, size, stopped};
 use crate::routes::migration::is_same;
 use crate::routes::migration::receive::{self, Begun, Delivery};
 use crate::spec;
@@ -128,6 +128,7 @@ impl Wanted {
         let old = self.old.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
         let (id, refresh, command) = match old {
             Some(old) => {
+                delete::may_be_replaced(call, old)?;
                 let (id, request) = (old.id, old.run.request + 1);
                 for snapshot in &mut snapshots {
                     snapshot.instance = id;
