@@ -12,6 +12,7 @@ mod memory;
 mod moves;
 mod owners;
 mod pools;
+mod replaced;
 mod restart;
 mod servers;
 mod shutdown;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::extract::State;
 use axum::{Json, Router, routing::get};
-use basalt_model::{Cluster, InstanceId, NodeId};
+use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
 use futures_util::future::join_all;
 
 use super::client::PeerClient;
@@ -23,15 +23,15 @@ const DEADLINE: Duration = Duration::from_millis(500);
 type Told = Vec<(InstanceId, u64)>;
 
 /// Serves the ages of this member's copies.
-pub fn routes(pools: Arc<Pools>, clock: Clock) -> Router {
-    async fn all(State((pools, clock)): State<(Arc<Pools>, Clock)>) -> Json<Told> {
-        Json(told(&pools, &clock))
+pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Router {
+    async fn all(State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>) -> Json<Told> {
+        Json(told(&cluster.view(), &pools, &clock))
     }
-    Router::new().route(super::STANDBYS, get(all)).with_state((pools, clock))
+    Router::new().route(super::STANDBYS, get(all)).with_state((cluster, pools, clock))
 }
 
-fn told(pools: &Pools, clock: &Clock) -> Told {
-    pools.copies.ages(Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
+fn told(view: &ClusterState, pools: &Pools, clock: &Clock) -> Told {
+    pools.copies.ages(view, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
 }
 
 #[async_trait]
@@ -66,7 +66,7 @@ impl PeerStandbys {
             .map(|node| async move { (node, self.peers.get_json::<Told>(node, super::STANDBYS, DEADLINE).await) });
         let told = join_all(asked).await.into_iter().filter_map(|(node, told)| Some((node, told.ok()?)));
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (node, told) in told.chain([(me, self::told(&self.pools, &self.clock))]) {
+        for (node, told) in told.chain([(me, self::told(&view, &self.pools, &self.clock))]) {
             for (id, age) in told {
                 copies.entry(id).or_default().push((node, age));
             }

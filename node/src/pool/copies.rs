@@ -1,4 +1,7 @@
 //! As of when the standby copies on this host are. Each moment is also in a file, so that a restart does not forget it.
+//!
+//! A copy counts only while its instance has the [`Disk`] that it was made of. The state tells that at any later time, so a
+//! member need not have been online when the disk was replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,9 +10,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::host::boot_id;
-use basalt_model::{InstanceId, SnapshotId, Timestamp};
+use basalt_model::instance::Instance;
+use basalt_model::keys::instance::{VOLATILE_UUID, VOLATILE_UUID_GENERATION};
+use basalt_model::snapshot::Snapshot;
+use basalt_model::{ClusterState, InstanceId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use uuid::Uuid;
 
 use crate::fact::{self, Clock};
 
@@ -36,6 +43,26 @@ impl Moment {
     }
 }
 
+/// Names the root disk of an instance from one rebuild, refresh or restore to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Disk(Uuid);
+
+impl Disk {
+    /// Returns the present one. An instance keeps it until a restore has succeeded.
+    pub(crate) fn of(instance: &Instance) -> Self {
+        let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
+        Disk(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
+    }
+
+    /// Returns the one that a snapshot of the instance was taken of.
+    pub(crate) fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
+        let (present, config) = (Disk::of(instance), &instance.spec.config);
+        // Both begin with the same value. Snapshots that came with a copy have that of their source.
+        let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
+        if is_first { present } else { Disk(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default()) }
+    }
+}
+
 /// The last time that streams of the pool's file system did not fit to a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unfit {
@@ -58,10 +85,19 @@ impl Unfit {
 struct Note {
     /// Everything that the guest had written to the disk by then is in the copy.
     moment: Moment,
+    /// What was copied. Earlier releases did not note it.
+    #[serde(default)]
+    disk: Option<Disk>,
     /// The boot of the host in which this was noted.
     boot: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unfit: Option<Unfit>,
+}
+
+impl Note {
+    fn is_replaced(&self, instance: &Instance) -> bool {
+        self.disk.is_some_and(|disk| disk != Disk::of(instance))
+    }
 }
 
 /// What is known of the copies, by instance.
@@ -92,9 +128,14 @@ impl Copies {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns as of when the copy of an instance is.
-    pub(crate) fn at(&self, id: InstanceId) -> Option<Timestamp> {
-        self.notes().get(&id).map(|note| note.moment.at)
+    /// Returns as of when the copy of an instance is, if it is known to be of its present disk.
+    pub(crate) fn at(&self, instance: &Instance) -> Option<Timestamp> {
+        self.notes().get(&instance.id).filter(|note| note.disk == Some(Disk::of(instance))).map(|note| note.moment.at)
+    }
+
+    /// Whether the copy of an instance is of a disk that was replaced since.
+    pub(crate) fn is_replaced(&self, instance: &Instance) -> bool {
+        self.notes().get(&instance.id).is_some_and(|note| note.is_replaced(instance))
     }
 
     /// Returns when streams did not fit to the copy.
@@ -102,9 +143,14 @@ impl Copies {
         self.notes().get(&id)?.unfit.clone()
     }
 
-    /// Returns the age of each copy.
-    pub(crate) fn ages(&self, now: Moment) -> BTreeMap<InstanceId, Duration> {
-        self.notes().iter().map(|(id, note)| (*id, self.age(note, now))).collect()
+    /// Returns the age of each copy, except for those of disks that were replaced.
+    pub(crate) fn ages(&self, view: &ClusterState, now: Moment) -> BTreeMap<InstanceId, Duration> {
+        let is_replaced = |id: &InstanceId, note: &Note| view.instances.get(id).is_some_and(|i| note.is_replaced(i));
+        self.notes()
+            .iter()
+            .filter(|(id, note)| !is_replaced(id, note))
+            .map(|(id, note)| (*id, self.age(note, now)))
+            .collect()
     }
 
     fn age(&self, note: &Note, now: Moment) -> Duration {
@@ -124,9 +170,9 @@ impl Copies {
         self.late.send_if_modified(|held| held.replace(late.clone()) != Some(late));
     }
 
-    /// Notes that the copy of an instance is complete as of this moment, and when streams did not fit to it.
-    pub(crate) async fn set(&self, id: InstanceId, moment: Moment, unfit: Option<Unfit>) {
-        let note = Note { moment, boot: self.boot.clone(), unfit };
+    /// Notes that the copy of an instance is complete as of this moment of a disk, and when streams did not fit to it.
+    pub(crate) async fn set(&self, id: InstanceId, (disk, moment): (Disk, Moment), unfit: Option<Unfit>) {
+        let note = Note { moment, disk: Some(disk), boot: self.boot.clone(), unfit };
         let noted = self.write(id, &note).await;
         self.notes().insert(id, note);
         if let Err(error) = noted {
@@ -170,10 +216,10 @@ mod tests {
     async fn the_age_of_a_copy_survives_restarts_and_wrong_clocks() {
         let dir = tempfile::tempdir().unwrap();
         let folder = || dir.path().join("copies");
-        let [web, gone] = [1, 2].map(|id| InstanceId(uuid::Uuid::from_u128(id)));
+        let [web, gone] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
         let copies = Copies::read(folder());
-        copies.set(web, moment(1000, 50), None).await;
-        copies.set(gone, moment(1, 50), None).await;
+        copies.set(web, (Disk::default(), moment(1000, 50)), None).await;
+        copies.set(gone, (Disk::default(), moment(1, 50)), None).await;
         copies.retain(|id| id == web);
         let restarted = Copies::read(folder());
         let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(folder()) };
@@ -185,8 +231,18 @@ mod tests {
             (&rebooted, moment(1070, 10), 70),
             (&rebooted, moment(700, 10), 0),
         ] {
-            assert_eq!(copies.ages(now), [(web, Duration::from_secs(age))].into(), "{now:?}");
+            assert_eq!(copies.ages(&ClusterState::default(), now), [(web, Duration::from_secs(age))].into(), "{now:?}");
         }
+    }
+
+    #[test]
+    fn a_note_without_its_disk_counts_but_is_not_known_to_be_current() {
+        let (dir, web) = (tempfile::tempdir().unwrap(), basalt_model::testing::instance("web"));
+        std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();
+        let (copies, mut state) = (Copies::read(dir.path().to_owned()), ClusterState::default());
+        state.instances.insert(web.id, web.clone());
+        assert!(copies.ages(&state, moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
+        assert_eq!(copies.at(&web), None);
     }
 
     #[test]
@@ -196,7 +252,7 @@ mod tests {
 
     #[test]
     fn streams_are_tried_again_once_the_snapshots_have_gone_that_may_prevent_them() {
-        let [a, b] = [1, 2].map(|id| SnapshotId(uuid::Uuid::from_u128(id)));
+        let [a, b] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let unfit = Unfit { since: Timestamp::default(), is_compared: true, snapshots: [a].into() };
         let lasts = |at, snapshots: &[SnapshotId]| {
             unfit.lasts(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())

@@ -138,7 +138,7 @@ fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) 
         .merge(volumes::routes(services.volume_sender.clone()))
         .merge(streams::routes(services.volume_sender.sessions(), services.supervisor.clone()))
         .merge(transfers::routes(services.pools.clone()))
-        .merge(standbys::routes(services.pools.clone(), services.clock.clone()))
+        .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
         .merge(vaults::routes(services.cluster.clone()))
         .merge(serve::member_routes(services.recovery.clone()))
         .layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));

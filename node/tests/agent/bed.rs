@@ -46,8 +46,9 @@ impl Fetch for Hangs {
     }
 }
 
-#[derive(Debug)]
-struct NoCarry;
+/// Reaches no other member, except for the volumes that a test lends.
+#[derive(Debug, Default)]
+struct NoCarry(Option<Arc<basalt_migration::Sessions>>);
 
 #[async_trait::async_trait]
 impl VolumeTransport for NoCarry {
@@ -61,7 +62,7 @@ impl VolumeTransport for NoCarry {
     }
 
     fn link(&self, _: NodeId) -> Box<dyn basalt_migration::Link> {
-        panic!("this test has no other member")
+        Box::new(basalt_migration::Here(self.0.clone().expect("this test has no other member")))
     }
 }
 
@@ -97,6 +98,8 @@ pub(crate) struct Node {
     pub(crate) shutdown: Shutdown,
     pub(crate) fetch: Arc<Hangs>,
     pub(crate) arrivals: Arc<Arrivals>,
+    /// Volumes of the other member, for the next agent.
+    pub(crate) lent: Option<Arc<basalt_migration::Sessions>>,
     /// Sends the volumes that the last agent has opened.
     sender: Mutex<Option<Arc<VolumeSender>>>,
 }
@@ -124,7 +127,7 @@ impl Node {
         let (host, machines) = (FakeHost::new(), FakeHost::new());
         let (fetch, arrivals) = (Arc::default(), Arc::new(Arrivals::new(cluster.clone())));
         let (stays, steps, sender) = Default::default();
-        Node { cluster, host, machines, stays, steps, dir, shutdown, fetch, arrivals, sender }
+        Node { cluster, host, machines, stays, steps, dir, shutdown, fetch, arrivals, lent: None, sender }
     }
 
     pub(crate) fn start_agent(&self) -> Arc<Agent> {
@@ -152,8 +155,8 @@ impl Node {
             me: ME,
             cluster: self.cluster.clone(),
             volume_sender,
-            transport: Arc::new(NoCarry),
-            machines: Arc::new(NoCarry),
+            transport: Arc::new(NoCarry(self.lent.clone())),
+            machines: Arc::new(NoCarry::default()),
             arrivals: self.arrivals.clone(),
             drivers,
             pools,

@@ -210,13 +210,11 @@ pub(super) async fn machine_disk(
     }
 }
 
-/// Clears the generation ID of a virtual machine whose disk was replaced, so that the guest gets a new one and notices
-/// that its disk does not match what it remembers.
-pub(super) async fn went_back(ctx: &Context, wanted: &Desired, instance: &Instance) -> Result<(), StepError> {
-    match instance.spec.kind {
-        Kind::Container => Ok(()),
-        Kind::VirtualMachine => record(ctx, wanted, BTreeMap::from([(GENERATION.to_owned(), None)])).await,
-    }
+/// Gives an instance whose disk was replaced a new generation ID. A virtual machine then notices that its disk does not
+/// match what it remembers, and other members that their standby copies are of another disk. The request for a rebuild
+/// brings its own.
+pub(super) async fn went_back(ctx: &Context, wanted: &Desired) -> Result<(), StepError> {
+    record(ctx, wanted, BTreeMap::from([(GENERATION.to_owned(), Some(Uuid::new_v4().to_string()))])).await
 }
 
 /// Records the machine type of a virtual machine that was just started, for the scheduler.

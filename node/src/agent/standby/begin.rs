@@ -23,11 +23,15 @@ pub(in crate::agent) async fn begin(
 ) -> Result<bool, StepError> {
     // A round that is still running ends with the beginning of the move.
     let _held = ctx.pools.lock(VolumeId::standby(instance.id, ctx.me)).read().await;
+    let is_lost = instance.placement.moving().and_then(|moving| moving.stage()) == Some(LiveStage::Lost);
+    if is_lost && ctx.pools.copies.is_replaced(instance) {
+        return Err("its disk was replaced after the standby copy on this member was made".into());
+    }
     let error = match copy(ctx, view, instance, place, to).await {
         Ok(has) => return Ok(has),
         Err(error) => error,
     };
-    if instance.placement.moving().and_then(|moving| moving.stage()) == Some(LiveStage::Lost) {
+    if is_lost {
         return Err(error.into());
     }
     let error = chain(&error);

@@ -75,7 +75,8 @@ impl Kept {
         Kept { since, begun, runs: false, is_there: false, free: 0, rest: Duration::ZERO, failed: None }
     }
 
-    /// Takes over whether there is a copy. One that has gone, as after a move to another pool, is made again at once.
+    /// Takes over whether there is a copy. One that has gone, as after a move to another pool or a rebuild, is made again at
+    /// once.
     fn look(&mut self, is_there: bool) {
         self.is_there = is_there;
         if !is_there && !self.runs && self.failed.is_none() {
@@ -118,10 +119,12 @@ struct Keeper(BTreeMap<InstanceId, Kept>);
 impl Keeper {
     /// Takes over which copies this member has to keep.
     fn follow(&mut self, ctx: &Context, view: &ClusterState) {
-        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(Moment::now(&ctx.clock)));
+        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(view, Moment::now(&ctx.clock)));
         let mut kept = std::mem::take(&mut self.0);
         for id in view.standbys_on(ctx.me) {
-            let new = || Kept::new(now, ages.get(&id).and_then(|age| now.checked_sub(*age)));
+            // A copy is due at once unless it is known to be of the present disk.
+            let is_known = || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.at(instance).is_some());
+            let new = || Kept::new(now, ages.get(&id).filter(|_| is_known()).and_then(|age| now.checked_sub(*age)));
             let mut copy = kept.remove(&id).unwrap_or_else(new);
             copy.look(ages.contains_key(&id));
             self.0.insert(id, copy);
@@ -172,7 +175,7 @@ impl Keeper {
 
     /// Publishes how old the copies are, and which are late.
     fn tell(&self, ctx: &Context, view: &ClusterState) {
-        let (ages, mut late) = (ctx.pools.copies.ages(Moment::now(&ctx.clock)), BTreeMap::new());
+        let (ages, mut late) = (ctx.pools.copies.ages(view, Moment::now(&ctx.clock)), BTreeMap::new());
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
             let Some(instance) = view.instances.get(id) else { continue };

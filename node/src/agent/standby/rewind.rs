@@ -14,7 +14,7 @@ use tokio::io::AsyncWrite;
 
 use crate::agent::Context;
 use crate::pool::Pools;
-use crate::pool::copies::Moment;
+use crate::pool::copies::{Disk, Moment};
 
 /// Streams for the copy of one instance. They note how old it is when it goes back.
 #[derive(Debug)]
@@ -22,14 +22,18 @@ struct Noted {
     native: Arc<dyn Native>,
     pools: Arc<Pools>,
     instance: InstanceId,
-    /// When the instance's snapshots were taken.
-    taken: BTreeMap<SnapshotId, Moment>,
+    /// Of which disk the instance's snapshots were taken, and when.
+    taken: BTreeMap<SnapshotId, (Disk, Moment)>,
 }
 
 /// Returns the same pool, with such streams.
 pub(super) fn noted(ctx: &Context, instance: InstanceId, store: &Store) -> Store {
     let (view, now, pools) = (ctx.cluster.view(), Moment::now(&ctx.clock), ctx.pools.clone());
-    let taken = view.snapshots_of(instance).map(|snapshot| (snapshot.id, now.earlier(snapshot.created_at))).collect();
+    let taken = view.snapshots_of(instance).filter_map(|snapshot| {
+        let disk = Disk::of_snapshot(view.instances.get(&instance)?, snapshot);
+        Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
+    });
+    let taken = taken.collect();
     let noted = |native| Arc::new(Noted { native, pools, instance, taken }) as Arc<dyn Native>;
     Store { native: store.native.clone().map(noted), ..store.clone() }
 }
@@ -104,15 +108,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (state_dir, member) = (dir.path().to_owned(), MemberName::new("node1").unwrap());
         let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member }));
-        let (instance, now) = (testing::instance("web").id, Moment::now(&Clock::default()));
+        let (web, now) = (testing::instance("web"), Moment::now(&Clock::default()));
+        let (instance, disk) = (web.id, Disk::of(&web));
         let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
         let taken = now.earlier(Timestamp(7));
-        pools.copies.set(instance, now, None).await;
-        let native = Noted { native: Arc::new(Broken), pools: pools.clone(), instance, taken: [(old, taken)].into() };
+        pools.copies.set(instance, (disk, now), None).await;
+        let native =
+            Noted { native: Arc::new(Broken), pools: pools.clone(), instance, taken: [(old, (disk, taken))].into() };
         let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
         for (base, at) in [(last, now.at), (old, taken.at)] {
             assert!(native.build(&to, Some(base)).await.is_err());
-            assert_eq!(pools.copies.at(instance), Some(at));
+            assert_eq!(pools.copies.at(&web), Some(at));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::agent::error::StepError;
 use crate::agent::instance::{incoming, spec};
 use crate::agent::volume::Source;
 use crate::agent::{Context, device};
-use crate::pool::copies::Moment;
+use crate::pool::copies::{Disk, Moment};
 
 /// Brings the copy of an instance up to date.
 pub(super) async fn run(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
@@ -54,7 +54,7 @@ async fn refresh(
     // Files can be compared with those of any earlier state.
     let found = found.filter(|found| !at_once || is_same_history(found.epoch, history));
     let (selection, moment) = selection(ctx, view, instance, at_once)?;
-    if found.is_some() && ctx.pools.copies.at(instance.id) == Some(moment.at) {
+    if found.is_some() && ctx.pools.copies.at(instance) == Some(moment.at) {
         return Ok(());
     }
     let kept: BTreeSet<SnapshotId> = selection.snapshots.iter().map(|(_, snapshot)| *snapshot).collect();
@@ -69,7 +69,7 @@ async fn refresh(
     let coming = Coming { source: &source, place: (&store, &pool), to: &to, found: found.as_ref(), snapshots: &kept };
     let unfit = ctx.pools.copies.unfit(instance.id).filter(|_| found.is_some());
     let unfit = coming.bring(ctx, unfit).await?;
-    ctx.pools.copies.set(instance.id, moment, unfit).await;
+    ctx.pools.copies.set(instance.id, (Disk::of(instance), moment), unfit).await;
     let last = last.filter(|_| lacks_any(&ctx.cluster.view(), instance.id, &kept));
     for snapshot in store.snapshots.list(id).await? {
         if !kept.contains(&snapshot) && last != Some(snapshot) {
@@ -107,7 +107,9 @@ fn selection(
     } else if instance.spec.kind == Kind::VirtualMachine {
         // Where a snapshot takes as long as a copy, the machine would have to wait for each.
         let newest = view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).last();
-        let newest = newest.ok_or("in this storage pool, only a machine's last snapshot is copied: take one")?;
+        let newest = newest.filter(|newest| Disk::of_snapshot(instance, newest) == Disk::of(instance));
+        let newest = newest
+            .ok_or("in this storage pool, only a machine's last snapshot of its present disk is copied: take one")?;
         let taken = Moment::now(&ctx.clock).earlier(newest.created_at);
         return Ok((Selection { point: Point::Snapshot(newest.id), snapshots }, taken));
     }

@@ -67,11 +67,11 @@ pub(super) async fn perform(
         HostStep::RemoveSnapshot(snapshot) => snapshot::remove(ctx, view, instance, snapshot).await,
         HostStep::RestoreSnapshot(snapshot) => {
             snapshot::restore(ctx, view, instance, snapshot).await?;
-            spec::went_back(ctx, wanted, instance).await
+            spec::went_back(ctx, wanted).await
         }
         HostStep::Refresh(_) => {
             copy::refresh(ctx, view, instance).await?;
-            spec::went_back(ctx, wanted, instance).await
+            spec::went_back(ctx, wanted).await
         }
         HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
     }
@@ -352,9 +352,6 @@ async fn ensure_volume(
     instance: &Instance,
     wanted: &Desired,
 ) -> Result<(), StepError> {
-    if wanted.rebuild {
-        spec::went_back(ctx, wanted, instance).await?;
-    }
     let root = device::root(view, instance)?;
     let store = ctx.pools.get(&root.pool)?;
     let origin = match &instance.spec.origin {

@@ -1,0 +1,250 @@
+//! Standby copies of instances whose disk is replaced. The node keeps the copy, and the test plays the home.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
+use basalt_model::command::{FailoverCommand, InstanceCommand, SnapshotCommand};
+use basalt_model::failover::Round;
+use basalt_model::instance::{CopyOf, Instance, Kind, Phase, Report, Spec, StopMode};
+use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::{Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, testing};
+use basalt_node::fact::Clock;
+use basalt_node::peer::client::PeerClient;
+use basalt_node::peer::standbys::PeerStandbys;
+use basalt_runtime::Supervisor;
+use basalt_storage::Store;
+use uuid::Uuid;
+
+use crate::agent::bed::{ME, Node};
+use crate::agent::images::OTHER;
+
+const GENERATION: &str = "volatile.uuid.generation";
+
+/// The pool of the home.
+#[derive(Debug)]
+struct Lender {
+    store: Store,
+    is_lost: AtomicBool,
+}
+
+#[async_trait]
+impl Library for Lender {
+    async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
+        if self.is_lost.load(Ordering::SeqCst) {
+            return Err(Refusal { why: "the home is lost".into(), passes: false });
+        }
+        Ok(Loan { store: self.store.clone(), freeze: Freeze::Never, rate: None, compress: false, held: Box::new(()) })
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Rebuild,
+    Refresh,
+    Restore,
+}
+
+const WAYS: [Way; 3] = [Way::Rebuild, Way::Refresh, Way::Restore];
+
+struct Pair {
+    keeper: Node,
+    /// Only has the volume.
+    home: Node,
+    lender: Arc<Lender>,
+    id: InstanceId,
+}
+
+impl Pair {
+    /// Returns once there is a copy, whose next round is due in an hour. A VM has a snapshot.
+    async fn begin(kind: Kind) -> Pair {
+        let (mut instance, first) = (testing::instance("c1"), Uuid::new_v4().to_string());
+        let (id, root) = (instance.id, [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "8MiB")]);
+        instance.spec.kind = kind;
+        instance.spec.devices.insert("root".into(), testing::map(&root));
+        instance.spec.config =
+            testing::map(&[("replication.interval", "1h"), ("volatile.uuid", &first), (GENERATION, &first)]);
+        let (mut home, mut keeper) = (Node::begin().await, Node::without_agent(FEATURE_LEVEL));
+        keeper.join();
+        for (node, place) in [(&home, ME), (&keeper, OTHER)] {
+            node.propose(InstanceCommand::Create(Box::new(instance.clone())));
+            node.propose(InstanceCommand::Place { id, node: place, epoch: Epoch(1) });
+        }
+        assert_eq!(home.settled(id).await, (Phase::Stopped, None));
+        let store = home.sender().pools.get(&testing::pool("default").name).unwrap();
+        home.kill_agent();
+        let lender = Arc::new(Lender { store, is_lost: AtomicBool::new(false) });
+        let (notes, supervisor) = (Scratch::new(home.dir.path().join("notes")), Supervisor::new(home.shutdown.clone()));
+        keeper.lent = Some(Sessions::new(lender.clone(), notes, supervisor));
+        let pair = Pair { keeper, home, lender, id };
+        pair.report();
+        match kind {
+            Kind::Container => pair.write("old"),
+            Kind::VirtualMachine => _ = pair.snapshot("first").await,
+        }
+        pair.keeper.propose(InstanceCommand::SetStandbys { id, nodes: [ME].into() });
+        pair.keeper.start_agent();
+        pair.until(async || pair.has_copy().await).await;
+        pair
+    }
+
+    fn instance(&self) -> Instance {
+        self.keeper.cluster.view().instances.get(&self.id).unwrap().clone()
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.instance().placement.home().unwrap().1
+    }
+
+    /// Settles the last request.
+    fn report(&self) {
+        let Instance { id, generation, run, .. } = self.instance();
+        let (epoch, phase, at) = (self.epoch(), Phase::Stopped, Timestamp(1));
+        let report = Report { epoch, generation, phase, made: true, request: run.request, reason: None, at };
+        self.keeper.propose(InstanceCommand::Report { id, report });
+    }
+
+    fn write(&self, text: &str) {
+        std::fs::write(self.home.root(self.id).join("diary"), text).unwrap();
+    }
+
+    fn copied(&self) -> Option<String> {
+        let volume = VolumeId::standby(self.id, ME);
+        let file = format!("storage-pools/default/instances/{volume}/rootfs/diary");
+        std::fs::read_to_string(self.keeper.dir.path().join(file)).ok()
+    }
+
+    async fn snapshot(&self, name: &str) -> SnapshotId {
+        let (instance, id, name) = (self.id, SnapshotId(Uuid::now_v7()), SnapshotName::new(name).unwrap());
+        self.lender.store.snapshots.take(instance.into(), id).await.unwrap();
+        let (at, expires_at) = (Clock::default().now(), Timestamp::NEVER);
+        self.keeper.ask(SnapshotCommand::Create { instance, id, name, at, expires_at });
+        self.keeper.ask(SnapshotCommand::Taken { instance, id, epoch: self.epoch(), size: 0 });
+        id
+    }
+
+    /// Does all that the API and the home do to replace the disk, except for the last report.
+    async fn replace(&self, way: Way) {
+        let Instance { id, spec, run, .. } = self.instance();
+        let (mut spec, next): (Box<Spec>, _) = (Box::new(spec), Uuid::new_v4().to_string());
+        spec.config.insert(GENERATION.into(), next.clone());
+        match way {
+            Way::Rebuild => {
+                let (at, expect) = (Timestamp(1), None);
+                self.keeper.propose(InstanceCommand::Rebuild { id, spec, snapshots_too: false, at, expect });
+            }
+            Way::Refresh => {
+                let (request, snapshots, obsolete) = (run.request + 1, Vec::new(), Vec::new());
+                self.keeper.propose(InstanceCommand::Receive { id, request, snapshots, obsolete });
+                let set = [(GENERATION.into(), Some(next))].into();
+                self.keeper.propose(InstanceCommand::SetVolatile { id, epoch: self.epoch(), set });
+            }
+            Way::Restore => {
+                let snapshot = self.snapshot("restored").await;
+                self.keeper.propose(InstanceCommand::Restore { id, snapshot, spec, stop: StopMode::default() });
+            }
+        }
+    }
+
+    /// Whether the leader and users are told of a copy.
+    async fn has_copy(&self) -> bool {
+        let (cluster, pools) = (self.keeper.cluster.clone(), self.keeper.sender().pools.clone());
+        let peers = Arc::new(PeerClient::new(cluster.clone(), Supervisor::new(self.keeper.shutdown.clone())));
+        PeerStandbys { cluster, pools, peers, clock: Clock::default() }.ages().await.contains_key(&self.id)
+    }
+
+    /// Has the node take over, as a leader would that was told of the copy a moment ago. Returns why it does not.
+    async fn take_over(&self) -> Result<(), String> {
+        let (id, epoch) = (self.id, self.epoch());
+        let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: Round::default() };
+        for command in [FailoverCommand::Guard { id, epoch, on: true }, take_over] {
+            self.keeper.cluster.apply(&Command::Failover(command)).unwrap();
+        }
+        self.until(async || self.instance().placement.moving().is_none()).await;
+        self.instance().pending.move_failed.map_or(Ok(()), Err)
+    }
+
+    async fn until(&self, is_so: impl AsyncFn() -> bool) {
+        let waiting = async {
+            while !is_so().await {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), waiting).await.expect("it came true in time");
+    }
+}
+
+#[tokio::test]
+async fn a_replaced_disk_is_copied_at_once() {
+    let check = async |way| {
+        let pair = Pair::begin(Kind::Container).await;
+        assert_eq!(pair.copied().as_deref(), Some("old"));
+        pair.replace(way).await;
+        pair.write("replaced");
+        pair.report();
+        pair.until(async || pair.has_copy().await && pair.copied().as_deref() == Some("replaced")).await;
+        pair.take_over().await.unwrap();
+        assert_eq!(std::fs::read_to_string(pair.keeper.root(pair.id).join("diary")).unwrap(), "replaced", "{way:?}");
+    };
+    futures_util::future::join_all(WAYS.map(check)).await;
+}
+
+#[tokio::test]
+async fn nobody_takes_over_with_the_copy_of_a_replaced_disk() {
+    let check = async |way| {
+        let mut pair = Pair::begin(Kind::Container).await;
+        pair.lender.is_lost.store(true, Ordering::SeqCst);
+        // The node sees nothing but the result.
+        pair.keeper.kill_agent();
+        pair.replace(way).await;
+        pair.report();
+        pair.keeper.start_agent();
+        let has_copy = pair.has_copy().await;
+        let why = pair.take_over().await.unwrap_err();
+        assert!(why.contains("replaced") && !has_copy, "{way:?}: {why}");
+    };
+    futures_util::future::join_all(WAYS.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_copy_counts_until_a_restore_has_ended() {
+    let pair = Pair::begin(Kind::Container).await;
+    pair.replace(Way::Restore).await;
+    assert!(pair.has_copy().await);
+    pair.take_over().await.unwrap();
+    assert_eq!(std::fs::read_to_string(pair.keeper.root(pair.id).join("diary")).unwrap(), "old");
+}
+
+/// In a `dir` pool, the copy of a VM is its last snapshot, which may be of the disk that was replaced.
+#[tokio::test]
+async fn a_snapshot_of_a_replaced_disk_is_no_copy() {
+    let pair = Pair::begin(Kind::VirtualMachine).await;
+    pair.replace(Way::Refresh).await;
+    pair.report();
+    // Long enough for a round.
+    tokio::time::sleep(Duration::from_millis(2500)).await;
+    assert!(!pair.has_copy().await);
+    pair.snapshot("second").await;
+    pair.until(async || pair.has_copy().await).await;
+}
+
+/// That is how those who keep copies know.
+#[tokio::test]
+async fn the_home_names_each_new_disk() {
+    let node = Node::begin().await;
+    let [source, id] = ["c1", "c2"].map(|name| node.create(name));
+    let mut names = BTreeSet::new();
+    node.settled(source).await;
+    for refreshes in 0..3 {
+        if refreshes > 0 {
+            let source = Box::new(CopyOf { source, point: None, snapshots: Vec::new() });
+            node.propose(InstanceCommand::Refresh { id, source, obsolete: Vec::new(), expect: None });
+        }
+        assert_eq!(node.settled(id).await, (Phase::Stopped, None));
+        let name = node.cluster.view().instances.get(&id).unwrap().spec.config.get(GENERATION).cloned();
+        assert!(names.insert(name), "after {refreshes} refreshes");
+    }
+}
