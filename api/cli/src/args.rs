@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use crate::cmd::Command;
 use crate::context::Selection;
@@ -44,7 +45,12 @@ const ELSEWHERE: &[(&str, &str)] = &[
 impl Cli {
     /// Parses the command line. Prints the help or an error instead if that was asked for or necessary.
     pub(crate) fn read(words: &[OsString]) -> Result<Self, ExitCode> {
-        Self::try_parse_from(words).map_err(|mut error| {
+        let parsed = Self::command().try_get_matches_from(words).and_then(|matches| {
+            let mut cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
+            cli.selection.names_project = matches.value_source("project") == Some(ValueSource::CommandLine);
+            Ok(cli)
+        });
+        parsed.map_err(|mut error| {
             let wrong = [ErrorKind::InvalidSubcommand, ErrorKind::UnknownArgument].contains(&error.kind());
             let hint = elsewhere(words).filter(|_| wrong);
             if hint.is_some() {
@@ -69,8 +75,6 @@ fn elsewhere(words: &[OsString]) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -20,6 +20,9 @@ pub(crate) struct Selection {
     /// Use this project
     #[arg(long, global = true, env = "BASALT_PROJECT", value_name = "NAME")]
     pub(crate) project: Option<String>,
+    /// Whether the project is from the command line, not from the environment.
+    #[arg(skip)]
+    pub(crate) names_project: bool,
     /// Print only errors and requested data
     #[arg(short, long, global = true)]
     quiet: bool,
@@ -62,6 +65,11 @@ impl Context {
     pub(crate) fn in_project(&self, project: Option<&str>) -> Self {
         let project = project.map(str::to_owned).or_else(|| self.selection.project.clone());
         Self { selection: Selection { project, ..self.selection.clone() }, ..self.clone() }
+    }
+
+    /// The value of `--project`, if the command line has that option.
+    pub(crate) fn named_project(&self) -> Option<&str> {
+        self.selection.project.as_deref().filter(|_| self.selection.names_project)
     }
 
     /// Name of the chosen or default remote.

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use basalt_types::operation::{Class, Operation};
 
@@ -22,6 +22,25 @@ struct Token {
     expires_at: String,
     /// Id of its operation.
     id: String,
+    /// Tokens for members have none.
+    #[serde(flatten)]
+    scope: Option<Scope>,
+}
+
+/// What the client of a token may use.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Scope {
+    #[serde(rename = "type")]
+    kind: String,
+    restricted: bool,
+    /// Other servers send null for none.
+    projects: Option<Vec<String>>,
+}
+
+/// The projects of a client, as a cell of a table.
+pub(super) fn projects(restricted: bool, projects: &[String]) -> String {
+    if restricted { projects.join("\n") } else { "(all)".to_owned() }
 }
 
 impl Token {
@@ -33,7 +52,8 @@ impl Token {
             For::Client => metadata.get("request")?.get("name"),
         };
         let expires_at = metadata.get("expiresAt").and_then(|time| time.as_str()).unwrap_or_default().to_owned();
-        Some(Self { name: name?.as_str()?.to_owned(), expires_at, id: operation.id.clone() })
+        let scope = metadata.get("request").and_then(|request| Scope::deserialize(request).ok());
+        Some(Self { name: name?.as_str()?.to_owned(), expires_at, id: operation.id.clone(), scope })
     }
 }
 
@@ -45,9 +65,17 @@ async fn all(client: &Client, whose: For) -> Result<Vec<Token>> {
 pub(super) async fn list(client: &Client, whose: For, output: Output) -> Result<()> {
     let tokens = all(client, whose).await?;
     output.list(&tokens, || {
-        let mut table = Table::new(["NAME", "EXPIRES AT"]);
+        let mut table = match whose {
+            For::Member => Table::new(["NAME", "EXPIRES AT"]),
+            For::Client => Table::new(["NAME", "EXPIRES AT", "TYPE", "PROJECTS"]),
+        };
         for token in &tokens {
-            table.row([&token.name, &output::time(&token.expires_at)]);
+            let expiry = Some(output::time(&token.expires_at)).filter(|time| !time.is_empty());
+            let mut row = vec![token.name.clone(), expiry.unwrap_or_else(|| "never".to_owned())];
+            if let Some(Scope { kind, restricted, projects: names }) = &token.scope {
+                row.extend([kind.clone(), projects(*restricted, names.as_deref().unwrap_or_default())]);
+            }
+            table.row(row);
         }
         table
     })

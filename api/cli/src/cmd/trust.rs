@@ -78,10 +78,14 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::Token { name, projects } => {
+            let scope = scope(context, "client", &projects)?;
             let token = client.trust_token(&name, &projects).await?;
-            if !context.is_quiet() {
-                output::note(format!("Token for {name}, valid once:"));
-            }
+            let expiry = match output::time(&token.expires_at).as_str() {
+                "" => "never expires".to_owned(),
+                time => format!("expires at {time}"),
+            };
+            // Even with --quiet: nobody should pass on a token without knowing this.
+            output::note(format!("Token for {name}, with {scope}; it is valid once, and {expiry}:"));
             output::line(token.encode())
         }
         Command::ListTokens { output } => token::list(&client, token::For::Client, output).await,
@@ -91,6 +95,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::List { output } => list(&client, output).await,
         Command::AddCertificate { file, name, projects, kind } => {
+            let scope = scope(context, &kind, &projects)?;
             let pem = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
             let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or("client").to_owned();
             let wanted = Post {
@@ -102,7 +107,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
                 ..Post::default()
             };
             client.add_certificate(&wanted).await?;
-            context.say(format!("Added trusted client {}", wanted.name))
+            context.say(format!("Added trusted client {}", wanted.name))?;
+            output::note(format!("{} has {scope}", wanted.name));
+            Ok(())
         }
         Command::Show { client: wanted } => output::print(&output::yaml(&find(&client, &wanted).await?)?),
         Command::Edit { client: wanted } => {
@@ -119,12 +126,32 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     }
 }
 
+/// Says what a new client of this type may use.
+///
+/// # Errors
+/// The user has written `--project` in place of `--projects`, which would restrict nothing.
+fn scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
+    if let Some(project) = context.named_project().filter(|_| projects.is_empty()) {
+        bail!(
+            "--project does not restrict a client: use `--projects {project}`, or leave it out to give access to all \
+             projects"
+        );
+    }
+    let projects = match projects {
+        [] if kind == "client" => return Ok("full access to the cluster".to_owned()),
+        [] => "all projects".to_owned(),
+        [one] => format!("project {one}"),
+        many => format!("projects {}", many.join(", ")),
+    };
+    Ok(format!("access only to {}{projects}", if kind == "client" { "" } else { "the metrics of " }))
+}
+
 async fn list(client: &Client, output: Output) -> Result<()> {
     let certificates = client.certificates().await?;
     output.list(&certificates, || {
         let mut table = Table::new(["NAME", "TYPE", "FINGERPRINT", "DESCRIPTION", "PROJECTS"]);
         for c in &certificates {
-            let projects = if c.restricted { c.projects.join("\n") } else { "(all)".to_owned() };
+            let projects = token::projects(c.restricted, &c.projects);
             let short = c.fingerprint.get(..12).unwrap_or(&c.fingerprint);
             table.row([&c.name, &c.kind, short, &c.description, &projects]);
         }

@@ -13,3 +13,4 @@ mod remotes;
 mod server;
 mod storage;
 mod streams;
+mod trust;

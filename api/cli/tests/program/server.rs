@@ -229,6 +229,7 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
         }
         ("POST", "/1.0/instances/v1/console") => started(json!({"fds": {"0": "tty", "control": "control"}})),
         ("GET", "/1.0/instances/v1/console") => "a picture".into_response(),
+        ("POST", "/1.0/certificates") if body["token"] == true => started(trust_token(&body)),
         ("POST", "/1.0/instances") => started(json!({})),
         ("GET", path) if path.ends_with("/backups/backup0/export") => backup(path),
         ("POST" | "DELETE", path) if path.contains("/backups") => started(json!({})),
@@ -248,6 +249,22 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
         | ("POST" | "PUT" | "PATCH", _) => sync(json!(null)),
         _ => failed(404, "Instance not found"),
     }
+}
+
+/// The metadata of the token for a request. Restricted ones expire.
+fn trust_token(request: &Value) -> Value {
+    let expiry = if request["restricted"] == true { "2030-01-02T03:04:05Z" } else { "0001-01-01T00:00:00Z" };
+    json!({"request": request, "secret": "1:ff", "fingerprint": "ab", "addresses": ["a:8443"], "expiresAt": expiry})
+}
+
+/// Trust tokens that nobody has used yet. Projects mean nothing without `restricted`.
+fn tokens() -> Value {
+    let token = |(name, restricted): (&str, bool)| {
+        let request = json!({"name": name, "type": "client", "restricted": restricted, "projects": ["lab"]});
+        json!({"id": name, "class": "token", "metadata": trust_token(&request)})
+    };
+    let running = [("acme", true), ("admin", false)].map(token);
+    json!({"running": running})
 }
 
 /// A pool that is broken on one of its members.
@@ -324,6 +341,7 @@ fn object(path: &str) -> Option<Value> {
         "/1.0/instances/calm-otter" => json!({"name": "calm-otter", "status_code": 102, "ephemeral": true}),
         "/1.0/instances/c1/metadata" => json!({"architecture": "x86_64", "properties": {"release": "22.04"}}),
         "/1.0/networks/lan" => json!({"name": "lan", "managed": true}),
+        "/1.0/operations" => tokens(),
         "/1.0/storage-pools" => json!([]),
         "/1.0/warnings" => json!([{"uuid": "u1", "status": "new", "last_message": "lab: \u{1b}[2Jno such device"}]),
         "/1.0/profiles/default" => json!({"name": "default", "config": {"user.a": "b"}, "devices": {}}),
