@@ -179,9 +179,9 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
     out.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
     if host.seccomp {
         out.set("lxc.seccomp.profile", &context.folder.join("seccomp").to_string_lossy())?;
-        if container.nesting {
-            out.set("lxc.seccomp.allow_nesting", "1")?;
-        }
+        // Without it, LXC silently skips the profile if it has inherited a filter, such as that of the agent's unit. The
+        // key allows the guest nothing: filters add up.
+        out.set("lxc.seccomp.allow_nesting", "1")?;
     } else if container.low_level.syscalls != Syscalls::default() || container.low_level.deny_compat {
         let why =
             "this host cannot filter system calls: remove the rules for them, or use a kernel with seccomp filters";

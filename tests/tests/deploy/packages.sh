@@ -32,6 +32,16 @@ echo "from init to a running container: $((SECONDS - begun)) s"
 eventually on m1 'basalt list -f csv -c 4 | grep -F .'
 same "no_new_privs of a guest" 0 "$(on m1 "awk '/^NoNewPrivs/ { print \$2 }' /proc/$(pid_of m1 db)/status")"
 
+step "a container has its own seccomp profile besides the filter of the unit"
+on m1 'basalt -q launch busybox confined -c security.privileged=true -c "security.syscalls.deny=mknodat errno 38"'
+has "$(on m1 'basalt exec confined -- busybox mkfifo /dev/fifo 2>&1 || true')" 'Function not implemented'
+filters_of() { on m1 "awk '/^Seccomp_filters/ { print \$2 }' /proc/$1/status"; }
+agent=$(on m1 'systemctl show --property=MainPID --value basaltd')
+for name in db confined; do
+    [ "$(filters_of "$(pid_of m1 $name)")" -gt "$(filters_of "$agent")" ] || fail "the init of $name has no profile"
+done
+on m1 'basalt -q delete --force confined'
+
 step "the group basalt may use the socket, and others may not"
 on m1 'useradd -m -G basalt alice; useradd -m bob'
 same "list" db "$(on m1 'su alice -c "basalt list -f csv -c n"')"

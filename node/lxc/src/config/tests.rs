@@ -80,6 +80,7 @@ lxc.idmap = g 0 1000000 65536
 lxc.mount.auto = proc:rw sys:rw cgroup:mixed
 lxc.cap.drop = mac_admin mac_override sys_time sys_module sys_rawio
 lxc.seccomp.profile = /s/lxc/1/seccomp
+lxc.seccomp.allow_nesting = 1
 lxc.cgroup.dir.monitor = basalt/n1/00000000-0000-4000-8000-000000000001/monitor
 lxc.cgroup.dir.container = basalt/n1/00000000-0000-4000-8000-000000000001/payload
 lxc.cgroup.dir.monitor.pivot = basalt/n1/00000000-0000-4000-8000-000000000001/pivot
@@ -308,7 +309,6 @@ fn privileged_nested_shifted() {
     let nested = [
         "lxc.mount.entry = proc dev/.lxc/proc proc create=dir,optional 0 0",
         "lxc.mount.entry = sys dev/.lxc/sys sysfs create=dir,optional 0 0",
-        "lxc.seccomp.allow_nesting = 1",
     ];
     assert_eq!(diff(&text(&guest, &host(unified()))), nested);
     container(&mut guest).nesting = false;

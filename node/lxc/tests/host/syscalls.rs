@@ -1,10 +1,11 @@
-//! System calls of another architecture than the guest's.
+//! System calls that a guest may not make.
 
 use std::os::unix::fs::PermissionsExt;
 
-use basalt_driver::{InstanceDriver, testing};
+use basalt_driver::{InstanceDriver, Syscalls, testing};
 use basalt_lxc::LxcDriver;
 use basalt_model::InstanceId;
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 
 use crate::bed::{FORCE, RootKind, TestBed, launch, sh, text};
 use crate::reboot::reboot;
@@ -21,7 +22,7 @@ async fn codes(driver: &LxcDriver, id: InstanceId) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn they_can_be_denied() {
+async fn those_of_other_architectures_can_be_denied() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
@@ -50,4 +51,33 @@ async fn they_can_be_denied() {
     driver.start(&guest).await.unwrap();
     assert_eq!(codes(&driver, guest.id).await, denied);
     driver.destroy(guest.id).await.unwrap();
+}
+
+/// Gives this thread, and all that it starts, a filter like `SystemCallFilter=` of the packaged unit.
+fn inherit_filter() {
+    let (rules, denied) = ([(nix::libc::SYS_kexec_load, Vec::new())].into(), SeccompAction::Errno(1));
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, denied, TargetArch::x86_64).unwrap();
+    seccompiler::apply_filter(&BpfProgram::try_from(filter).unwrap()).unwrap();
+}
+
+/// By default, LXC silently loads no profile into a process that has a filter.
+#[tokio::test]
+async fn the_profile_holds_if_the_agent_has_a_filter_of_its_own() {
+    inherit_filter();
+    let Some(bed) = TestBed::new() else { return };
+    let driver = bed.driver();
+    for kind in [RootKind::Privileged, RootKind::Mapped] {
+        let mut guest = bed.guest(kind);
+        let more = "mknod errno 38\nmknodat errno 38\n".to_owned();
+        testing::container(&mut guest).low_level.syscalls = Syscalls::Deny { default: true, more };
+        let attempt = "busybox mkfifo /dev/fifo-$$ 2>&1";
+        let boot = format!("::sysinit:/bin/sh -c '({attempt}; echo) > /dev/told'\n::once:/bin/sleep 100000\n");
+        std::fs::write(guest.container().unwrap().root.path.join("etc/inittab"), boot).unwrap();
+        launch(&driver, &guest).await;
+        // Once as a child of the guest's init, and once in a command that enters the guest.
+        let script = format!("until [ -s /dev/told ]; do sleep 0.1; done; cat /dev/told; {attempt}");
+        let told = text(&sh(&driver, guest.id, &script).await);
+        driver.destroy(guest.id).await.unwrap();
+        assert_eq!(told.matches("Function not implemented").count(), 2, "{kind:?}: {told}");
+    }
 }
