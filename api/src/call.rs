@@ -26,6 +26,10 @@ const CATCH_UP: Duration = Duration::from_millis(250);
 /// Enough to catch up after a restart.
 const TRUST_CHECK: Duration = Duration::from_secs(2);
 
+/// Paths that describe the server. Clients read them first, even if their project does not exist yet.
+const DESCRIPTIONS: [&str; 6] =
+    ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"];
+
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
 
@@ -182,7 +186,8 @@ impl Call {
         let named = self.query("project").is_some_and(|name| !default(name));
         // The operation that removes or renames a project outlives the name. Clients name their current project in
         // every request: after its removal, they must still be able to choose or create another one.
-        let exempt = ["/1.0/operations/", "/1.0/projects"].into_iter().any(|path| self.path.starts_with(path));
+        let exempt = ["/1.0/operations/", "/1.0/projects"].into_iter().any(|path| self.path.starts_with(path))
+            || self.method.is_safe() && DESCRIPTIONS.contains(&self.path.as_str());
         // Restricted callers see what is public in any project that they name, so that they cannot tell which exist.
         if !named || exempt || !self.who.full() || self.project().is_ok() {
             return Ok(());

@@ -141,7 +141,7 @@ async fn every_member_is_in_the_group_default() {
 async fn a_project_that_does_not_exist_is_an_error() {
     let world = World::of(1).await;
     let client = world.client();
-    for path in ["/1.0", "/1.0/storage-pools", "/1.0/certificates", "/1.0/cluster/members", "/1.0/instances"] {
+    for path in ["/1.0/storage-pools", "/1.0/certificates", "/1.0/cluster/members", "/1.0/instances"] {
         assert!(client.get(&format!("{path}?project=typo")).await.error(404).contains("typo"), "{path}");
         for known in ["", "default", "None"] {
             client.get(&format!("{path}?project={known}")).await.ok();
@@ -153,6 +153,18 @@ async fn a_project_that_does_not_exist_is_an_error() {
     // `incus project switch` names the old project too, which may have been deleted.
     assert_eq!(client.get("/1.0/projects/default?project=typo").await.ok()["name"], "default");
     assert_eq!(client.post("/1.0/projects?project=typo", json!({"name": "typo"})).await.code, 201);
+}
+
+/// Clients ask for it first, also those that are about to create their project.
+#[tokio::test]
+async fn the_description_of_the_server_needs_no_project() {
+    let world = World::of(1).await;
+    let client = world.client();
+    for path in ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"] {
+        let (named, plain) = (client.get(&format!("{path}?project=new")).await, client.get(path).await);
+        assert_eq!((named.code, named.code.as_u16()), (plain.code, 200), "{path}");
+    }
+    assert_eq!(client.get("/1.0?project=new").await.ok(), client.get("/1.0").await.ok());
 }
 
 #[tokio::test]
