@@ -79,32 +79,49 @@ impl Trust {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardedIdentity {
     pub access: Trust,
-    /// `unix`, `tls` or `cluster`.
-    pub protocol: String,
+    pub protocol: Protocol,
     /// User name or fingerprint.
     pub username: String,
     /// Address of the caller.
     pub address: String,
 }
 
-/// Protocols of [`ForwardedIdentity`].
-const UNIX: &str = "unix";
-const TLS: &str = "tls";
-const CLUSTER: &str = "cluster";
+/// How a caller was authenticated. A forwarded identity with any other protocol cannot be parsed, and is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Protocol {
+    Unix,
+    Tls,
+    /// Another member, for itself.
+    Cluster,
+}
+
+impl Protocol {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Protocol::Unix => "unix",
+            Protocol::Tls => "tls",
+            Protocol::Cluster => "cluster",
+        }
+    }
+}
 
 impl ForwardedIdentity {
     /// Returns the trusted certificate of a TLS caller.
     fn certificate<'a>(&self, view: &'a StateView) -> Option<&'a Certificate> {
-        let fingerprint = Fingerprint::new(self.username.as_str()).ok().filter(|_| self.protocol == TLS)?;
-        view.certificates.get(&fingerprint)
+        match self.protocol {
+            Protocol::Tls => view.certificates.get(&Fingerprint::new(self.username.as_str()).ok()?),
+            Protocol::Unix | Protocol::Cluster => None,
+        }
     }
 
     /// Returns the rights that the state grants the caller. Its certificate may have expired.
     fn granted(&self, view: &StateView) -> Trust {
-        match self.protocol.as_str() {
-            TLS => granted(self.certificate(view)),
-            CLUSTER if !view.members.values().any(|m| m.certificate.as_str() == self.username) => Trust::Untrusted,
-            _ => Trust::Full,
+        match self.protocol {
+            Protocol::Unix => Trust::Full,
+            Protocol::Tls => granted(self.certificate(view)),
+            Protocol::Cluster if view.members.values().any(|m| m.certificate.as_str() == self.username) => Trust::Full,
+            Protocol::Cluster => Trust::Untrusted,
         }
     }
 }
@@ -128,7 +145,7 @@ impl Identity {
         match origin {
             None => Err(Error::NotTrusted),
             Some(Origin::Unix { user }) => Ok(Identity {
-                seen: seen(Trust::Full, UNIX, user.to_string(), "@".into()),
+                seen: seen(Trust::Full, Protocol::Unix, user.to_string(), "@".into()),
                 from_member: false,
                 certificate: None,
             }),
@@ -139,7 +156,9 @@ impl Identity {
                     return Err(Error::NotTrusted);
                 }
                 let seen = match headers.get(FORWARDED) {
-                    None => seen(Trust::Full, CLUSTER, certificate.fingerprint.to_string(), remote.to_string()),
+                    None => {
+                        seen(Trust::Full, Protocol::Cluster, certificate.fingerprint.to_string(), remote.to_string())
+                    }
                     Some(value) => {
                         let text = value.to_str().map_err(|_| Error::NotTrusted)?;
                         token::decode(text).ok_or(Error::NotTrusted)?
@@ -153,7 +172,11 @@ impl Identity {
     /// Returns a caller with these rights and no other details.
     #[cfg(test)]
     pub(crate) fn with(trust: Trust) -> Self {
-        Identity { seen: seen(trust, TLS, String::new(), String::new()), from_member: false, certificate: None }
+        Identity {
+            seen: seen(trust, Protocol::Tls, String::new(), String::new()),
+            from_member: false,
+            certificate: None,
+        }
     }
 
     pub(crate) fn trusted(&self) -> bool {
@@ -166,7 +189,10 @@ impl Identity {
 
     /// Whether the caller's rights come from a certificate, which may be withdrawn without this member knowing yet.
     pub(crate) fn is_revocable(&self) -> bool {
-        self.seen.protocol == TLS && self.seen.access != Trust::Untrusted
+        match self.seen.protocol {
+            Protocol::Tls => self.seen.access != Trust::Untrusted,
+            Protocol::Unix | Protocol::Cluster => false,
+        }
     }
 
     /// Checks that a newer state still grants the rights that the caller was admitted with.
@@ -224,14 +250,16 @@ impl Identity {
         let host = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip());
         match self.seen.username.is_empty() {
             true => host(&self.seen.address).is_some_and(|here| host(&owner.address) == Some(here)),
-            false => self.trusted() && (&self.seen.protocol, &self.seen.username) == (&owner.protocol, &owner.username),
+            false => {
+                self.trusted() && self.seen.protocol.as_str() == owner.protocol && self.seen.username == owner.username
+            }
         }
     }
 
     pub(crate) fn requestor(&self) -> Requestor {
         Requestor {
             username: self.seen.username.clone(),
-            protocol: self.seen.protocol.clone(),
+            protocol: self.seen.protocol.as_str().into(),
             address: self.seen.address.clone(),
         }
     }
@@ -242,8 +270,8 @@ impl Identity {
     }
 }
 
-fn seen(access: Trust, protocol: &str, username: String, address: String) -> ForwardedIdentity {
-    ForwardedIdentity { access, protocol: protocol.into(), username, address }
+fn seen(access: Trust, protocol: Protocol, username: String, address: String) -> ForwardedIdentity {
+    ForwardedIdentity { access, protocol, username, address }
 }
 
 impl Origin {
@@ -261,7 +289,7 @@ fn tls(certificate: Option<&Arc<PeerCertificate>>, remote: SocketAddr, view: &St
     let access = granted(known.filter(|_| valid));
     let username = certificate.map(|c| c.fingerprint.to_string()).unwrap_or_default();
     Identity {
-        seen: seen(access, TLS, username, remote.to_string()),
+        seen: seen(access, Protocol::Tls, username, remote.to_string()),
         from_member: false,
         certificate: certificate.cloned(),
     }

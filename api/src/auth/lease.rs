@@ -7,7 +7,7 @@ use basalt_model::{Cluster, StateView};
 use tokio::time::{interval, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{ForwardedIdentity, Trust, UNIX};
+use super::{ForwardedIdentity, Protocol, Trust};
 
 /// Interval at which a stream checks whether its caller's certificate has expired.
 const EXPIRY: Duration = Duration::from_secs(60);
@@ -29,9 +29,10 @@ impl Lease {
     /// Waits until the caller no longer has all the rights that the request was checked with: its certificate was
     /// removed, has expired, or has lost a project.
     pub(crate) async fn ended(&self) {
-        if self.caller.protocol == UNIX {
+        match self.caller.protocol {
             // Callers on the machine itself have no certificate that could be withdrawn.
-            return std::future::pending().await;
+            Protocol::Unix => return std::future::pending().await,
+            Protocol::Tls | Protocol::Cluster => {}
         }
         let mut view = self.cluster.view();
         if !self.granted(&view) {

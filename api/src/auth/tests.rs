@@ -35,7 +35,7 @@ fn the_state_decides_about_the_rights_of_a_stream() {
     for (certificate, rights) in [(&good.cert, Trust::Full), (&old, Trust::Untrusted)] {
         let fingerprint = sha256(certificate.der());
         let mut state = basalt_model::ClusterState::default();
-        let caller = seen(Trust::Full, TLS, fingerprint.to_string(), String::new());
+        let caller = seen(Trust::Full, Protocol::Tls, fingerprint.to_string(), String::new());
         assert_eq!(caller.rights(&view(&state)), Trust::Untrusted);
         let trusted = Certificate {
             fingerprint: fingerprint.clone(),

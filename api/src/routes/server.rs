@@ -92,7 +92,7 @@ async fn get(call: Call, request: Request) -> Reply {
         config,
         auth: "trusted".into(),
         auth_user_name: call.who.seen.username.clone(),
-        auth_user_method: call.who.seen.protocol.clone(),
+        auth_user_method: call.who.seen.protocol.as_str().into(),
         environment: Some(environment(&call)),
         ..public()
     };

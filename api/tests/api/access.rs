@@ -6,8 +6,10 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::body::Body;
+use basalt_api::port::Peers;
 use basalt_api::serve::{Reception, tls};
 use basalt_api::{Limits, Origin, serve_tls, token};
+use basalt_model::NodeId;
 use basalt_tasks::secret;
 use basalt_types::certificate::AddToken;
 use http::{Method, Request};
@@ -396,4 +398,17 @@ async fn clients_renew_their_own_certificate() {
         (&kept["name"], &kept["restricted"], &kept["projects"]),
         (&json!("tenant"), &json!(true), &json!(["p1"]))
     );
+}
+
+/// A member of a later release may know more protocols. This one could not tell when such a caller loses its rights.
+#[tokio::test]
+async fn a_forwarded_caller_with_an_unknown_protocol_is_not_trusted() {
+    let world = World::of(2).await;
+    let peers = world.peers.of(NodeId(1));
+    for (protocol, code) in [("unix", 200), ("tls", 200), ("cluster", 200), ("oidc", 403), ("", 403)] {
+        let caller = token::encode(&json!({"access": "full", "protocol": protocol, "username": "a", "address": ""}));
+        let request = Request::get("/1.0/profiles").header("host", "x").header("x-basalt-forwarded", caller);
+        let answer = peers.forward(NodeId(2), request.body(Body::empty()).unwrap()).await.unwrap();
+        assert_eq!(answer.status().as_u16(), code, "{protocol:?}");
+    }
 }
