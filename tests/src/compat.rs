@@ -5,18 +5,19 @@
 //!          ... asserts ...                                       // a panic makes it "no", otherwise it is "yes"
 //!             |
 //!             v
-//!   target/compat/lxc/exec-pty.stock.json  --- bin/compat -->  api/docs/clients.md, between its two comments
+//!   target/compat/lxc/exec-pty.TEST.json  --- bin/compat -->  api/docs/clients.md, between its two comments
 //! ```
 //!
 //! **Usage.** A feature is a short text, `topic: details` (`"snapshot: restore"`); the same text in another test or for
-//! another client is the same row. A test of one feature takes a [`row`] guard. A test of many features on one cluster
-//! uses [`Rows`]: a failed row neither hides nor breaks the next ones, and `BASALT_ROWS=exec` runs only the rows whose
-//! feature contains that text. [`Cli::connect`] gives a client that is set up and trusted. A test that cannot run
-//! must leave its rows alone: take the guard after `require!`, or call [`Row::skip`].
+//! another client is the same row. It must be a string literal in `tests/tests`: that is how rows without a test are
+//! found. A test of one feature takes a [`row`] guard. A test of many features on one cluster uses [`Rows`]: a failed
+//! row neither hides nor breaks the next ones, and `BASALT_ROWS=exec` runs only the rows whose feature contains that
+//! text. [`Cli::connect`] gives a client that is set up and trusted. A test that cannot run must leave its rows alone:
+//! take the guard after `require!`, or call [`Row::skip`].
 //!
-//! After the suites, `make compat` writes the table into that page. `compat check` (at the end of `make suites`)
-//! reports where the page differs from the results, and features that no test declares. Cells whose test did not run
-//! keep their value, and are listed.
+//! After the suites, `make compat` writes the results into that page. `compat check`, at the end of `make test`, fails if
+//! the page differs from them, or has a feature that no test declares. Both leave cells without a result alone, so they
+//! work after either tier of tests.
 
 mod cli;
 mod inventory;
@@ -102,15 +103,13 @@ pub struct Record {
     pub feature: String,
     pub client: Client,
     pub outcome: Outcome,
-    /// Process id of the test program: if two tests of one program decide the same cell, both must pass.
-    pub run: u32,
 }
 
 /// Declares that this test decides whether `feature` works with `client`: it does not if the guard is dropped by a
 /// panic.
 #[must_use = "the result is recorded when the guard is dropped"]
 pub fn row(feature: &str, client: Client) -> Row {
-    Row { record: Record { feature: feature.into(), client, outcome: Outcome::Works, run: std::process::id() } }
+    Row { record: Record { feature: feature.into(), client, outcome: Outcome::Works } }
 }
 
 /// See [`row`].
@@ -132,8 +131,12 @@ impl Drop for Row {
         if std::thread::panicking() {
             self.record.outcome = Outcome::Fails;
         }
-        if let Err(error) = folder().and_then(|folder| write(&folder, &self.record)) {
-            eprintln!("compat: {}: {error:#}", self.record.feature);
+        // The test runner names each thread after its test.
+        let thread = std::thread::current();
+        let written = folder().and_then(|folder| write(&folder, thread.name().unwrap_or_default(), &self.record));
+        if let Err(error) = written {
+            // A cell without a result is not compared, so a lost result must not go unnoticed.
+            assert!(std::thread::panicking(), "record the result of {}: {error:#}", self.record.feature);
         }
     }
 }
@@ -197,19 +200,15 @@ pub fn folder() -> Result<PathBuf> {
     Ok(host::target()?.join("compat"))
 }
 
-fn write(folder: &Path, record: &Record) -> Result<()> {
-    let folder = folder.join(record.client.program());
-    std::fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
-    let exe = std::env::current_exe().context("path of this program")?;
-    // `stock` of `stock-0123456789abcdef`.
-    let test = exe.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-    let test = test.rsplit_once('-').map_or(test, |(name, _)| name);
-    let file = folder.join(format!("{}.{test}.json", slug(&record.feature)));
-    let before = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-    if before.is_some_and(|b| b.run == record.run && b.outcome == Outcome::Fails) {
-        return Ok(());
-    }
-    std::fs::write(&file, serde_json::to_vec(record)?).with_context(|| format!("write {}", file.display()))
+/// Each test has a file of its own for a cell: all of them must pass, and a test that runs again replaces its result.
+fn write(results: &Path, test: &str, record: &Record) -> Result<()> {
+    let directory = results.join(record.client.program());
+    std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let file = directory.join(format!("{}.{}.json", slug(&record.feature), slug(test)));
+    // Outside the directories that are read, as the test may be killed before the file is complete.
+    let mut new = tempfile::NamedTempFile::new_in(results).context("create a file for the result")?;
+    serde_json::to_writer(&mut new, record)?;
+    new.persist(&file).map(drop).with_context(|| format!("write {}", file.display()))
 }
 
 fn slug(feature: &str) -> String {
@@ -239,18 +238,16 @@ pub fn records(folder: &Path) -> Result<Vec<Record>> {
 mod tests {
     use super::*;
 
-    fn record(feature: &str, outcome: Outcome, run: u32) -> Record {
-        Record { feature: feature.into(), client: Client::Lxc, outcome, run }
-    }
-
     #[test]
-    fn a_pass_does_not_replace_a_failure_of_the_same_run() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &record("exec: pty", Outcome::Fails, 1)).unwrap();
-        write(folder.path(), &record("exec: pty", Outcome::Works, 1)).unwrap();
-        assert_eq!(records(folder.path()).unwrap(), [record("exec: pty", Outcome::Fails, 1)]);
-        write(folder.path(), &record("exec: pty", Outcome::Works, 2)).unwrap();
-        assert_eq!(records(folder.path()).unwrap(), [record("exec: pty", Outcome::Works, 2)]);
+    fn a_failure_is_replaced_only_by_the_same_test() {
+        let results = tempfile::tempdir().unwrap();
+        let outcomes_after = |test, outcome| {
+            write(results.path(), test, &Record { feature: "exec: pty".into(), client: Client::Lxc, outcome }).unwrap();
+            records(results.path()).unwrap().iter().map(|record| record.outcome).collect::<Vec<_>>()
+        };
+        assert_eq!(outcomes_after("stock::one", Outcome::Fails), [Outcome::Fails]);
+        assert!(outcomes_after("stock::two", Outcome::Works).contains(&Outcome::Fails));
+        assert_eq!(outcomes_after("stock::one", Outcome::Works), [Outcome::Works; 2]);
     }
 
     #[test]

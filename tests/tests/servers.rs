@@ -12,7 +12,29 @@ use basalt_tests::{host, image, require};
 use serde_json::{Value, json};
 
 const LETTER: &str = "root/letter";
-const MODES: [&str; 3] = ["pull", "push", "relay"];
+
+/// A mode of transfer, and its rows in the table of clients.
+struct Mode {
+    name: &'static str,
+    instances: &'static str,
+    volumes: &'static str,
+}
+
+const PULL: Mode = Mode {
+    name: "pull",
+    instances: "copy: from and to another server (pull)",
+    volumes: "storage volume: copy from and to another server (pull)",
+};
+const PUSH: Mode = Mode {
+    name: "push",
+    instances: "copy: from and to another server (push)",
+    volumes: "storage volume: copy from and to another server (push)",
+};
+const RELAY: Mode = Mode {
+    name: "relay",
+    instances: "copy: from and to another server (relay)",
+    volumes: "storage volume: copy from and to another server (relay)",
+};
 
 /// A node of ours, and another server beside it. The client has them as `basalt` and `other`.
 struct Pair {
@@ -147,7 +169,7 @@ fn volumes(pair: &Pair, mode: &str) {
     }
 }
 
-fn all(client: Client, program: &'static Program) {
+fn all(client: Client, program: &'static Program, modes: &[Mode]) {
     require!(Cli::missing(client));
     require!(program.missing().then(|| format!("{} is not installed", program.name)));
     require!(host::which("rsync").is_none().then(|| "rsync is not installed".to_owned()));
@@ -155,14 +177,14 @@ fn all(client: Client, program: &'static Program) {
     let own = connect(Client::Basalt, &pair.bed, &pair.other);
     lists_and_exports(&pair, &own);
     let mut rows = Rows::on(client, &pair.bed);
-    for mode in MODES {
-        rows.row(&format!("copy: from and to another server ({mode})"), || instances(&pair, mode));
-        rows.row(&format!("storage volume: copy from and to another server ({mode})"), || volumes(&pair, mode));
+    for mode in modes {
+        rows.row(mode.instances, || instances(&pair, mode.name));
+        rows.row(mode.volumes, || volumes(&pair, mode.name));
     }
     rows.done();
     let mut rows = Rows::on(Client::Basalt, &pair.bed);
-    for mode in MODES {
-        rows.row(&format!("copy: from and to another server ({mode})"), || with_own(&pair, &own, mode));
+    for mode in modes {
+        rows.row(mode.instances, || with_own(&pair, &own, mode.name));
     }
     rows.done();
 }
@@ -204,11 +226,23 @@ fn with_own(pair: &Pair, own: &Cli, mode: &str) {
 }
 
 #[test]
-fn incus() {
-    all(Client::Incus, &INCUS);
+fn incus_pulls_and_relays() {
+    all(Client::Incus, &INCUS, &[PULL, RELAY]);
 }
 
 #[test]
-fn lxd() {
-    all(Client::Lxc, &LXD);
+fn lxd_pushes() {
+    all(Client::Lxc, &LXD, &[PUSH]);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn incus_pushes() {
+    all(Client::Incus, &INCUS, &[PUSH]);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn lxd_pulls_and_relays() {
+    all(Client::Lxc, &LXD, &[PULL, RELAY]);
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use basalt_tests::compat::table::{self, Table};
 use basalt_tests::compat::{folder, records};
 
@@ -30,32 +30,43 @@ fn main() -> ExitCode {
 const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const PAGE: &str = "api/docs/clients.md";
 
-/// The page with the table, the results of the tests, and the test sources, in which every feature must be declared.
+/// Whether a feature is a string literal in the sources of the tests.
+fn declared(sources: &str) -> impl Fn(&str) -> bool {
+    move |feature| sources.contains(&format!("\"{feature}\""))
+}
+
+/// The page with the table, the results of the tests, and their sources.
 fn load() -> Result<(String, Table, String)> {
     let page = std::fs::read_to_string(Path::new(TREE).join(PAGE)).context(PAGE)?;
     let sources = table::sources(&Path::new(TREE).join("tests/tests"))?;
-    Ok((page, Table::of(&records(&folder()?)?), sources))
+    let results = folder()?;
+    let found = Table::of(&records(&results)?);
+    // The table could never have these: their rows would count as rows without a test.
+    let undeclared = found.undeclared(declared(&sources));
+    ensure!(
+        undeclared.is_empty(),
+        "{undeclared:?} have results, but are no string literals in tests/tests; write each one out in its test, or remove {} \
+         if the results are old",
+        results.display()
+    );
+    Ok((page, found, sources))
 }
 
 fn write() -> Result<bool> {
     let (page, found, sources) = load()?;
-    // A table that was broken by hand is rebuilt from the results.
-    let table = Table::parse(&page).unwrap_or_default();
-    let table = table.updated(&found, |feature| sources.contains(&format!("\"{feature}\"")));
+    // A damaged table is not rebuilt, as the results may cover only a part of it.
+    let table = Table::parse(&page).with_context(|| format!("restore the table in {PAGE} first"))?;
+    let table = table.updated(&found, declared(&sources));
     std::fs::write(Path::new(TREE).join(PAGE), table::replace(&page, &table)?).context(PAGE)?;
-    for cell in table.not_run(&found) {
-        println!("kept, not run: {cell}");
-    }
+    println!("compat: {} cells without a result were kept", table.not_run(&found));
     Ok(true)
 }
 
 fn check() -> Result<bool> {
     let (page, found, sources) = load()?;
-    let table = Table::parse(&page)?;
-    for cell in table.not_run(&found) {
-        println!("compat: not run here: {cell}");
-    }
-    let faults = table.faults(&found, |feature| sources.contains(&format!("\"{feature}\"")));
+    let table = Table::parse(&page).context(PAGE)?;
+    println!("compat: {} cells without a result were not compared", table.not_run(&found));
+    let faults = table.faults(&found, declared(&sources));
     for fault in &faults {
         eprintln!("compat: {fault}");
     }

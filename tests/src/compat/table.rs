@@ -94,15 +94,18 @@ impl Table {
                 ));
             }
         }
-        let features: BTreeSet<&String> = self.cells.keys().map(|(feature, _)| feature).collect();
-        faults.extend(features.iter().filter(|f| !declared(f)).map(|f| format!("{f}: no test declares it")));
+        faults.extend(self.undeclared(declared).iter().map(|feature| format!("{feature}: no test declares it")));
         faults
     }
 
-    /// Cells of this table that `found` has no result for.
-    pub fn not_run(&self, found: &Self) -> Vec<String> {
-        let open = self.cells.keys().filter(|key| !found.cells.contains_key(key));
-        open.map(|(feature, client)| format!("{feature} with {client}")).collect()
+    /// Features of this table that no test declares.
+    pub fn undeclared(&self, declared: impl Fn(&str) -> bool) -> BTreeSet<&str> {
+        self.cells.keys().map(|(feature, _)| feature.as_str()).filter(|feature| !declared(feature)).collect()
+    }
+
+    /// Number of cells of this table that `found` has no result for.
+    pub fn not_run(&self, found: &Self) -> usize {
+        self.cells.keys().filter(|key| !found.cells.contains_key(key)).count()
     }
 }
 
@@ -147,7 +150,6 @@ mod tests {
             feature: (*feature).into(),
             client: *client,
             outcome: *outcome,
-            run: 1,
         };
         Table::of(&cells.iter().map(record).collect::<Vec<_>>())
     }
@@ -177,7 +179,8 @@ mod tests {
         let page = found(&[("a", Client::Lxc, Outcome::Works), ("b", Client::Lxc, Outcome::Works)]);
         let ran = found(&[("a", Client::Lxc, Outcome::Works), ("b", Client::Lxc, Outcome::Skipped)]);
         assert_eq!(page.faults(&ran, |_| true), Vec::<String>::new());
-        assert_eq!(page.not_run(&ran), ["b with lxc"]);
+        assert_eq!(page.not_run(&ran), 1);
+        assert_eq!(page.clone().updated(&ran, |_| true), page, "a cell without a result is kept");
         let ran = found(&[("a", Client::Lxc, Outcome::Fails), ("c", Client::Incus, Outcome::Works)]);
         let faults = page.faults(&ran, |feature| feature != "b");
         assert_eq!(faults.len(), 3, "{faults:?}");

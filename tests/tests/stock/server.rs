@@ -24,7 +24,7 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("monitor: another member's work", || monitor(bed));
     rows.row("warning: list, show, acknowledge, delete", || warnings(bed));
     if !bed.lxc() {
-        rows.row("top", || top(bed));
+        rows.row("top: instances", || top(bed));
     }
 }
 
