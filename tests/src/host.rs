@@ -1,5 +1,6 @@
 //! Runs programs on the host, and reads its processes and mounts.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -56,6 +57,19 @@ pub fn target() -> Result<PathBuf> {
     let exe = std::env::current_exe().context("path of this program")?;
     let target = exe.ancestors().find(|folder| folder.join("CACHEDIR.TAG").is_file());
     target.map(Path::to_owned).context("this program does not lie in a target folder")
+}
+
+/// Waits for the lock with this name, which is held until the file is dropped. Each test is a process of its own, so
+/// tests take one for whatever they share in the [`target`] directory.
+///
+/// # Errors
+/// If the lock file cannot be created.
+pub fn lock(name: &str) -> Result<File> {
+    let directory = target()?.join("locks");
+    std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+    let file = File::create(directory.join(name)).with_context(|| format!("create the lock file {name}"))?;
+    file.lock().with_context(|| format!("lock {name}"))?;
+    Ok(file)
 }
 
 /// Whether this process is root, which namespaces need.

@@ -12,6 +12,7 @@ use crate::host;
 /// # Errors
 /// If it cannot be installed, e.g. without a network: a reason to skip.
 pub fn with(package: &str) -> Result<PathBuf> {
+    let _lock = host::lock(package)?;
     let folder = host::target()?.join(package.replace("==", "-"));
     let python = folder.join("bin/python");
     // Written last, so it is missing after an interrupted installation.

@@ -11,7 +11,6 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -23,9 +22,6 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
 const ENDED: &str = "== ended with ";
 /// Room on the disk of a job beside its files.
 const ROOM: u64 = 16 << 20;
-
-/// Held while a machine runs: each takes all processors, and they share a log.
-static TURN: Mutex<()> = Mutex::new(());
 
 /// What a machine is made for.
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +53,8 @@ pub struct Job<'a> {
 /// # Errors
 /// If the machine cannot be made, or the job fails or does not end in time. The error holds the end of the output.
 pub fn run(job: &Job<'_>) -> Result<String> {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    // Each machine takes all processors, and they share their images and a log.
+    let _turn = host::lock("emulated-host")?;
     let (name, board) = match job.kind {
         Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -smp 2 -m 3072"),
         // With all that QEMU can emulate (`max`), the guests of the machine hang.

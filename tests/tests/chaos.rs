@@ -50,10 +50,20 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
+fn ten_rounds() {
+    survives(10);
+}
+
+#[test]
+#[ignore = "make deep"]
 fn fifty_rounds() {
+    survives(50);
+}
+
+fn survives(rounds: u64) {
     require!(facility::containers());
     let seed = number("CHAOS_SEED").unwrap_or_else(|| StdRng::from_os_rng().random());
-    let rounds = number("CHAOS_ROUNDS").unwrap_or(50);
+    let rounds = number("CHAOS_ROUNDS").unwrap_or(rounds);
     println!("CHAOS_SEED={seed} CHAOS_ROUNDS={rounds} replays the choices of this run");
     let mut random = StdRng::seed_from_u64(seed);
     let bed = Testbed::cluster(&Options::real(3)).unwrap();

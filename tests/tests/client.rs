@@ -166,7 +166,7 @@ fn exit_codes(bed: &Testbed) {
 
 /// The pool comes first. Once the machine can have one, `init` makes it and the rest.
 #[test]
-fn init_tells_why_there_is_no_pool() {
+fn init_tells_why_there_is_no_zfs_pool() {
     require!(facility::testbed().or_else(facility::zfs));
     let bed = Testbed::start(&Options::fake(1)).unwrap();
     let node = &bed.nodes[0];

@@ -78,6 +78,7 @@ fn walk(client: Client) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn lxc_of_lxd_5() {
     require!(Cli::missing(Client::Lxc));
     walk(Client::Lxc);

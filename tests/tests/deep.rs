@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(3600);
 /// The suite that defines what a pool does, on ZFS in the kernel, where disks are zvols.
 #[test]
 #[ignore = "takes half an hour, and more the first time: make deep"]
-fn pools_conform_on_zfs_in_the_kernel() {
+fn pools_conform_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
     conforms(&["--exact", "conformance::zfs::conforms"]).unwrap();
 }
@@ -25,7 +25,7 @@ fn pools_conform_on_zfs_in_the_kernel() {
 /// Crashes, lack of space and changes by others there.
 #[test]
 #[ignore = "takes ten minutes: make deep"]
-fn pools_survive_on_zfs_in_the_kernel() {
+fn pools_survive_on_zfs_in_the_kernel_in_a_vm() {
     require!(facility::emulation());
     conforms(&["--exact", "conformance::zfs::pools_survive"]).unwrap();
 }
@@ -33,7 +33,7 @@ fn pools_survive_on_zfs_in_the_kernel() {
 /// The same on plain folders, where only the kernel can limit their space.
 #[test]
 #[ignore = "takes half an hour: make deep"]
-fn plain_folders_conform_with_quotas() {
+fn plain_folders_conform_with_quotas_in_a_vm() {
     require!(facility::emulation());
     conforms(&["--ignored", "--exact", "conformance::quotas::plain_folders_limit_files_by_projects"]).unwrap();
 }
@@ -41,7 +41,7 @@ fn plain_folders_conform_with_quotas() {
 /// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
 #[test]
 #[ignore = "takes a quarter of an hour: make deep"]
-fn machines_run_on_kvm_and_take_hardware() {
+fn machines_run_on_kvm_and_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     let folder = tempfile::tempdir().unwrap();
     let tiny = folder.path().join("tiny.tar.gz");
@@ -63,7 +63,7 @@ fn machines_run_on_kvm_and_take_hardware() {
 /// The tests of the module `monitor`, also where this host has no KVM.
 #[test]
 #[ignore = "takes minutes: make deep"]
-fn tiny_guests_run_on_kvm() {
+fn tiny_guests_run_on_kvm_in_a_vm() {
     require!(facility::emulation());
     let files = &[std::env::current_exe().unwrap(), programs().join("basalt-vmm")];
     let command = "sh -c 'modprobe kvm_amd npt=0 && BASALT_BIN_DIR=/job exec /job/suites-* --ignored --nocapture deep::monitor::'";
@@ -74,7 +74,7 @@ fn tiny_guests_run_on_kvm() {
 /// MicroVMs with Linux on two members, with the stock clients: see the script.
 #[test]
 #[ignore = "takes half an hour: make deep"]
-fn microvms_run_fork_and_move() {
+fn microvms_run_fork_and_move_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     microvms("cluster jail memory fork life join move faults").unwrap();
 }
@@ -82,7 +82,7 @@ fn microvms_run_fork_and_move() {
 /// The same with agents that are killed at their work.
 #[test]
 #[ignore = "takes half an hour: make deep"]
-fn microvms_survive_their_agents() {
+fn microvms_survive_their_agents_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     microvms("cluster crashes join broken_moves").unwrap();
 }

@@ -2,18 +2,16 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::{Mutex, OnceLock, PoisonError};
 
 use basalt_tests::{facility, host, python, release, require, testbed};
+use tempfile::TempDir;
 
 const TREE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// It brings the newest Ansible, and the scripts use Debian's.
 const LINTER: &str = "ansible-lint==26.11.0";
-
-/// Held while a script runs: they share the root that their machines start from.
-static TURN: Mutex<()> = Mutex::new(());
 
 fn missing() -> facility::Missing {
     let programs = ["ansible-playbook", "dh", "help2man", "mmdebstrap"];
@@ -27,29 +25,24 @@ fn succeeds(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn folder(name: &str) -> PathBuf {
-    host::target().unwrap().join("deploy").join(name)
-}
-
 /// Builds the packages from the programs under test. An empty version is that of the commit.
-fn build(name: &str, version: &str) -> PathBuf {
+fn build(version: &str) -> TempDir {
+    let debs = tempfile::tempdir_in(host::target().unwrap()).unwrap();
     let mut script = Command::new(format!("{TREE}/node/debian/build.sh"));
-    script.arg(testbed::basaltd().parent().unwrap()).arg(folder(name)).env("DEB_VERSION", version);
+    script.arg(testbed::programs()).arg(debs.path()).env("DEB_VERSION", version);
     // The usual compression takes minutes for programs that are not optimised.
     succeeds(script.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1"));
-    folder(name)
-}
-
-fn debs() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build("debs", ""))
+    debs
 }
 
 /// Runs a script. Those with the same `cache` need the same packages.
-fn run(script: &str, cache: &str, variables: &[(&str, &Path)]) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn run(script: &str, cache: &str, variables: &[(&str, &OsStr)]) {
+    let debs = build("");
+    // A script may replace the root that the machines of others start from.
+    let _turn = host::lock(&format!("deploy-{cache}")).unwrap();
+    let cache = host::target().unwrap().join("deploy").join(cache);
     let mut command = Command::new(format!("{TREE}/tests/tests/deploy/{script}"));
-    command.env("DEBS", debs()).env("CACHE", folder(cache)).envs(variables.iter().copied());
+    command.env("DEBS", debs.path()).env("CACHE", cache).envs(variables.iter().copied());
     // A short path, as those of sockets begin with it.
     let work = tempfile::tempdir_in("/var/tmp").unwrap();
     succeeds(command.env("WORK", work.path()));
@@ -66,21 +59,23 @@ fn lint(tool: &str) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn ansible_lint_finds_nothing() {
     lint("ansible-lint");
 }
 
 #[test]
-#[ignore = "takes five minutes: make deep"]
+#[ignore = "make deep"]
 fn ansible_test_finds_nothing() {
     lint("ansible-test");
 }
 
 #[test]
-#[ignore = "takes a minute: make deep"]
+#[ignore = "make deep"]
 fn lintian_finds_no_errors() {
     require!(missing());
-    let files = std::fs::read_dir(debs()).unwrap().map(|entry| entry.unwrap().path());
+    let debs = build("");
+    let files = std::fs::read_dir(debs.path()).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<PathBuf> = files.filter(|file| file.extension().is_some_and(|ending| ending == "deb")).collect();
     assert_eq!(files.len(), 2);
     succeeds(Command::new("lintian").args(["--allow-root", "--fail-on", "error"]).args(files));
@@ -93,7 +88,7 @@ fn packages_are_installed_upgraded_and_removed() {
 }
 
 #[test]
-#[ignore = "builds everything anew: make deep"]
+#[ignore = "make deep"]
 fn programs_from_a_git_url_run_a_container() {
     require!(missing());
     let programs = tempfile::tempdir_in(host::target().unwrap()).unwrap();
@@ -102,34 +97,57 @@ fn programs_from_a_git_url_run_a_container() {
     // Optimising would only take half an hour more. The folder is new, as cargo takes an earlier commit's crates for fresh.
     install.arg("--debug").arg("--target-dir").arg(programs.path().join("target"));
     succeeds(install.args(["basaltd", "basalt", "basalt-vmm", "basalt-image"]).current_dir("/"));
-    run("git.sh", "from-git", &[("PROGRAMS", &programs.path().join("bin"))]);
+    run("git.sh", "from-git", &[("PROGRAMS", programs.path().join("bin").as_os_str())]);
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour: make deep"]
-fn site_builds_a_cluster_and_members_are_replaced() {
+#[ignore = "make deep"]
+fn site_builds_a_cluster_on_zfs_and_members_are_replaced() {
     require!(missing());
     run("site.sh", "cluster", &[]);
 }
 
 #[test]
-#[ignore = "takes half an hour: make deep"]
-fn a_member_works_on_the_kernel_of_debian() {
+#[ignore = "make deep"]
+fn a_member_works_on_the_kernel_of_debian_in_a_vm() {
     require!(missing().or_else(facility::emulation));
     run("kernel.sh", "cluster", &[]);
 }
 
-#[test]
-#[ignore = "takes half an hour: make deep"]
-fn site_may_be_killed_after_any_change() {
+/// Kills the playbook after every fourth change, from the `first` on. Four tests together cover all changes.
+fn site_may_be_killed(first: &str) {
     require!(missing());
-    run("interrupted.sh", "cluster", &[]);
+    run("interrupted.sh", "cluster", &[("FIRST", first.as_ref()), ("STRIDE", "4".as_ref())]);
 }
 
 #[test]
-#[ignore = "takes ten minutes: make deep"]
+#[ignore = "make deep"]
+fn site_may_be_killed_from_change_1() {
+    site_may_be_killed("1");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn site_may_be_killed_from_change_2() {
+    site_may_be_killed("2");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn site_may_be_killed_from_change_3() {
+    site_may_be_killed("3");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn site_may_be_killed_from_change_4() {
+    site_may_be_killed("4");
+}
+
+#[test]
+#[ignore = "make deep"]
 fn upgrade_takes_the_first_release_to_the_packages() {
     require!(missing());
-    let (release, later) = (release::programs("5699558").unwrap(), build("later", "99"));
-    run("upgrade.sh", "cluster", &[("RELEASE", &release), ("LATER", &later)]);
+    let (release, later) = (release::programs("5699558").unwrap(), build("99"));
+    run("upgrade.sh", "cluster", &[("RELEASE", release.as_os_str()), ("LATER", later.path().as_os_str())]);
 }

@@ -296,6 +296,7 @@ fn killed_at_any_moment_on_dir() {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn killed_at_any_moment_on_zfs() {
     require!(facility::containers().or_else(facility::zfs));
     killed_at_any_moment("zfs", 4);

@@ -7,39 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use basalt_tests::testbed::{Options, Testbed};
-use basalt_tests::{facility, require};
+use basalt_tests::{facility, python, require};
 use serde_json::{Value, json};
 
 /// The version whose options and findings are known.
 const SCHEMATHESIS: &str = "schemathesis==4.32.5";
 /// The seed, unless `SCHEMATHESIS_SEED` gives one.
 const SEED: &str = "5";
-/// The duration in seconds, unless `SCHEMATHESIS_SECONDS` gives one.
-const SECONDS: &str = "120";
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
-}
-
-/// The program, which is installed in cargo's target folder if needed; or why it is not available.
-fn schemathesis() -> Result<PathBuf, String> {
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from);
-    let folder = target.join(SCHEMATHESIS.replace("==", "-"));
-    let program = folder.join("bin/st");
-    // Written last, so it is missing after an interrupted installation.
-    let complete = folder.join("installed");
-    if complete.exists() {
-        return Ok(program);
-    }
-    let check = |command: &str, result: std::io::Result<std::process::Output>| match result {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(format!("{command}: {}", String::from_utf8_lossy(&output.stderr).trim())),
-        Err(error) => Err(format!("{command}: {error}")),
-    };
-    check("python3 -m venv", Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder).output())?;
-    check("pip", Command::new(folder.join("bin/pip")).args(["install", "-q", SCHEMATHESIS]).output())?;
-    std::fs::write(complete, "").map_err(|e| e.to_string())?;
-    Ok(program)
 }
 
 fn missing() -> facility::Missing {
@@ -137,14 +114,21 @@ fn summary(output: &str) -> String {
 
 #[test]
 fn every_response_is_described_by_the_document() {
-    require!(facility::testbed());
-    require!(missing());
-    let program = match schemathesis() {
-        Ok(program) => program,
-        Err(why) => {
-            facility::skip("openapi", &format!("{SCHEMATHESIS} is not available: {why}"));
-            return;
-        }
+    fuzz("30");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn every_response_of_a_long_run_is_described() {
+    fuzz("120");
+}
+
+/// Sends requests for that many seconds, unless `SCHEMATHESIS_SECONDS` gives another duration.
+fn fuzz(seconds: &str) {
+    require!(facility::testbed().or_else(missing));
+    let program = match python::with(SCHEMATHESIS) {
+        Ok(python) => python.with_file_name("st"),
+        Err(error) => return facility::skip("openapi", &format!("{SCHEMATHESIS} is not available: {error:#}")),
     };
     let bed = Testbed::cluster(&Options::fake(1)).unwrap();
     let node = &bed.nodes[0];
@@ -170,7 +154,7 @@ fn every_response_is_described_by_the_document() {
     assert!(packed.len() < whole.len() / 8, "{} of {}", packed.len(), whole.len());
 
     let seed = std::env::var("SCHEMATHESIS_SEED").unwrap_or_else(|_| SEED.into());
-    let seconds = std::env::var("SCHEMATHESIS_SECONDS").unwrap_or_else(|_| SECONDS.into());
+    let seconds = std::env::var("SCHEMATHESIS_SECONDS").unwrap_or_else(|_| seconds.into());
     println!("SCHEMATHESIS_SEED={seed}");
     let report = bed.dir().join("report.json");
     let config = bed.dir().join("schemathesis.toml");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basalt_tests::compat::{Cli, Client, Rows};
 use basalt_tests::testbed::Testbed;
-use basalt_tests::{require, wait};
+use basalt_tests::{facility, require, wait};
 
 fn published(cli: &Cli, bed: &Testbed) {
     let (home, other) = (&bed.nodes[2].name, &bed.nodes[1].name);
@@ -72,29 +72,35 @@ fn compressed(cli: &Cli, bed: &Testbed) {
     cli.run(&["delete", "origin"]);
 }
 
-fn publish_with(client: Client) {
-    require!(Cli::missing(client));
+/// Runs the first row with a client, and the others too if it `has_all`.
+fn publish_with(client: Client, bed: &Testbed, has_all: bool) -> Rows {
+    let mut rows = Rows::on(client, bed);
+    if let Some(why) = Cli::missing(client) {
+        facility::skip(&format!("publish with {client}"), &why);
+        return rows;
+    }
+    let cli = Cli::connect(client, bed).unwrap();
+    rows.row("image: publish an instance", || published(&cli, bed));
+    if has_all {
+        rows.row("image: publish a snapshot", || of_a_snapshot(&cli, bed));
+        rows.row("image: publish an ephemeral instance by force", || of_an_ephemeral_instance(&cli, bed));
+        rows.row("image: publish, packed with zstd, xz or not at all", || compressed(&cli, bed));
+    }
+    rows
+}
+
+#[test]
+fn with_each_client() {
+    require!(facility::containers());
     let bed = Cli::cluster().unwrap();
-    let cli = Cli::connect(client, &bed).unwrap();
-    let mut rows = Rows::on(client, &bed);
-    rows.row("image: publish an instance", || published(&cli, &bed));
-    rows.row("image: publish a snapshot", || of_a_snapshot(&cli, &bed));
-    rows.row("image: publish an ephemeral instance by force", || of_an_ephemeral_instance(&cli, &bed));
-    rows.row("image: publish, packed with zstd, xz or not at all", || compressed(&cli, &bed));
-    rows.done();
+    let clients = [Client::Lxc, Client::Incus, Client::Basalt];
+    clients.map(|client| publish_with(client, &bed, client == Client::Basalt)).into_iter().for_each(Rows::done);
 }
 
 #[test]
-fn lxc() {
-    publish_with(Client::Lxc);
-}
-
-#[test]
-fn incus() {
-    publish_with(Client::Incus);
-}
-
-#[test]
-fn basalt() {
-    publish_with(Client::Basalt);
+#[ignore = "make deep"]
+fn in_every_way_with_the_stock_clients() {
+    require!(facility::containers());
+    let bed = Cli::cluster().unwrap();
+    [Client::Lxc, Client::Incus].map(|client| publish_with(client, &bed, true)).into_iter().for_each(Rows::done);
 }

@@ -1,5 +1,8 @@
 //! The unmodified clients of LXD and Incus, as packaged by Debian, and our own, on a cluster of three real nodes,
 //! through a follower. Each feature is a row of the table in `api/docs/clients.md`.
+//!
+//! In `make test`, each row runs with our own client and with one of the stock clients; `make deep` has the other one. Each
+//! test has a cluster of its own: forming one takes seconds, and the rows take minutes.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -21,7 +24,7 @@ use std::time::Duration;
 
 use basalt_tests::compat::{Cli, Client, Rows};
 use basalt_tests::testbed::Testbed;
-use basalt_tests::{require, wait};
+use basalt_tests::{facility, require, wait};
 
 /// Deadline for asynchronous changes on hosts, in guests and on other members; two suites may share two cores.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,11 +61,10 @@ impl std::ops::Deref for Bed {
     }
 }
 
-/// Starts the cluster, and lets the client join it.
+/// Starts the cluster, and connects the client to it.
 fn start(client: Client) -> (Rows, Bed) {
     let bed = Cli::cluster().unwrap();
-    let mut rows = Rows::on(client, &bed);
-    trust::join(&mut rows, client, &bed);
+    let rows = Rows::on(client, &bed);
     let cli = Cli::connect(client, &bed).unwrap();
     let (leader, follower) = (bed.leader().unwrap().name.clone(), bed.follower().unwrap().name.clone());
     let home = bed.nodes.iter().find(|n| n.name != leader && n.name != follower).unwrap().name.clone();
@@ -76,58 +78,85 @@ fn start(client: Client) -> (Rows, Bed) {
     (rows, bed)
 }
 
-fn walk(client: Client) {
+fn instances(rows: &mut Rows, bed: &Bed) {
+    list::rows(rows, bed);
+    lifecycle::rows(rows, bed);
+    exec::rows(rows, bed);
+    console::rows(rows, bed);
+    file::rows(rows, bed);
+    config::rows(rows, bed);
+}
+
+fn other_objects(rows: &mut Rows, bed: &Bed) {
+    trust::join(rows, bed.client, &bed.bed);
+    volume::rows(rows, bed);
+    project::rows(rows, bed);
+    image::rows(rows, bed);
+    server::rows(rows, bed);
+    trust::rows(rows, bed);
+    zone::rows(rows, bed);
+}
+
+fn walk(client: Client, test: fn(&mut Rows, &Bed)) {
     require!(Cli::missing(client));
     let (mut rows, bed) = start(client);
-    list::rows(&mut rows, &bed);
-    lifecycle::rows(&mut rows, &bed);
-    exec::rows(&mut rows, &bed);
-    console::rows(&mut rows, &bed);
-    file::rows(&mut rows, &bed);
-    config::rows(&mut rows, &bed);
-    volume::rows(&mut rows, &bed);
-    project::rows(&mut rows, &bed);
-    image::rows(&mut rows, &bed);
-    server::rows(&mut rows, &bed);
-    trust::rows(&mut rows, &bed);
-    zone::rows(&mut rows, &bed);
+    test(&mut rows, &bed);
     rows.done();
 }
 
-/// These rows take as long as all others together. As a test of their own, a failure repeats only one half.
-fn walk_machines(client: Client) {
-    require!(Cli::missing(client));
-    let (mut rows, bed) = start(client);
-    machine::rows(&mut rows, &bed);
-    rows.done();
+/// Runs `test` with each stock client in turn.
+fn with_stock_clients(bed: &mut Bed, test: fn(&mut Rows, &Bed)) -> Vec<Rows> {
+    let mut all = Vec::new();
+    for client in [Client::Lxc, Client::Incus] {
+        if let Some(why) = Cli::missing(client) {
+            facility::skip(&format!("stock with {client}"), &why);
+            continue;
+        }
+        bed.cli = Cli::connect(client, &bed.bed).unwrap();
+        let mut rows = Rows::on(client, &bed.bed);
+        test(&mut rows, bed);
+        all.push(rows);
+    }
+    all
 }
 
 #[test]
-fn lxc_of_lxd_5() {
-    walk(Client::Lxc);
+fn instances_with_basalt() {
+    walk(Client::Basalt, instances);
 }
 
 #[test]
-fn incus_6() {
-    walk(Client::Incus);
+fn instances_with_incus_6() {
+    walk(Client::Incus, instances);
 }
 
 #[test]
-fn basalt() {
-    walk(Client::Basalt);
+#[ignore = "make deep"]
+fn instances_with_lxc_of_lxd_5() {
+    walk(Client::Lxc, instances);
 }
 
 #[test]
-fn machines_with_lxc_of_lxd_5() {
-    walk_machines(Client::Lxc);
+fn other_objects_with_basalt() {
+    walk(Client::Basalt, other_objects);
 }
 
 #[test]
-fn machines_with_incus_6() {
-    walk_machines(Client::Incus);
+fn other_objects_with_lxc_of_lxd_5() {
+    walk(Client::Lxc, other_objects);
 }
 
 #[test]
-fn machines_with_basalt() {
-    walk_machines(Client::Basalt);
+#[ignore = "make deep"]
+fn other_objects_with_incus_6() {
+    walk(Client::Incus, other_objects);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_gigabyte_with_each_client() {
+    require!(facility::containers());
+    let (mut rows, mut bed) = start(Client::Basalt);
+    exec::large_input(&mut rows, &bed);
+    with_stock_clients(&mut bed, exec::large_input).into_iter().chain([rows]).for_each(Rows::done);
 }

@@ -228,11 +228,13 @@ fn refresh_and_rebuild(rows: &mut Rows, cli: &Cli, [here, there]: [&str; 2]) {
 }
 
 #[test]
+#[ignore = "make deep"]
 fn with_lxc_of_lxd_5() {
     all(Client::Lxc);
 }
 
 #[test]
+#[ignore = "make deep"]
 fn with_incus_6() {
     all(Client::Incus);
 }
@@ -443,10 +445,18 @@ fn complete(api: &Api, step: &Step<'_>) {
 #[test]
 fn killed_at_any_moment_on_dir() {
     require!(facility::containers());
-    killed_at_any_moment("dir", 4);
+    killed_at_any_moment("dir", 2);
 }
 
 #[test]
+#[ignore = "make deep"]
+fn killed_in_more_rounds_on_dir() {
+    require!(facility::containers());
+    killed_at_any_moment("dir", 6);
+}
+
+#[test]
+#[ignore = "make deep"]
 fn killed_at_any_moment_on_zfs() {
     require!(facility::containers().or_else(facility::zfs));
     killed_at_any_moment("zfs", 3);

@@ -27,7 +27,8 @@ pub fn folder() -> &'static Path {
         }
         let mut folder = std::env::current_exe().expect("a process has a program");
         folder.pop();
-        if folder.ends_with("deps") {
+        let is_test = folder.ends_with("deps");
+        if is_test {
             folder.pop();
         }
         let mut build = host::cargo();
@@ -40,6 +41,10 @@ pub fn folder() -> &'static Path {
             "--bin",
             "basalt",
         ]);
+        if is_test {
+            // With the features of the dev-dependencies, as the tests were built; otherwise all crates are built twice.
+            build.args(["--test", "suites"]);
+        }
         if folder.ends_with("release") {
             build.arg("--release");
         }

@@ -1,5 +1,6 @@
 #!/bin/bash
-# The playbook site is killed each time that a task has changed something, and run again. STRIDE=n lets it make n changes.
+# The playbook site is killed each time that a task has changed something, and run again. STRIDE=n lets it make n changes,
+# and FIRST=n does so for the first run.
 . "$(dirname "$0")/controller.sh"
 
 for name in m1 m2 m3; do create_host $name; done
@@ -9,17 +10,19 @@ member_storage_driver: dir
 member_settings: {election_min_ms: 1500, election_max_ms: 2000, ovn: {datapath: netdev}}
 END
 
+allowed=${FIRST:-1}
 while true; do
     : >"$WORK/out"
     # With job control, it has a process group of its own.
     set -m
     try site &
     set +m
-    while kill -0 $! 2>/dev/null && [ "$(changes | sed 's/ [^ ]*$//' | uniq | wc -l)" -lt "${STRIDE:-1}" ]; do sleep 0.2; done
+    while kill -0 $! 2>/dev/null && [ "$(changes | sed 's/ [^ ]*$//' | uniq | wc -l)" -lt "$allowed" ]; do sleep 0.2; done
     # The other hosts are somewhere in the same task.
     kill -KILL -- -$! 2>/dev/null || break
     wait $! 2>/dev/null || true
     step "killed after $(grep '^TASK' "$WORK/out" | tail -1 | tr -d '*')"
+    allowed=${STRIDE:-1}
 done
 wait $! || fail "$(tail -40 "$WORK/out")"
 

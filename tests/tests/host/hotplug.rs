@@ -168,7 +168,7 @@ fn a_proxy_leads_into_a_container_while_it_runs() {
 }
 
 #[test]
-fn the_size_of_a_running_container_changes() {
+fn the_size_of_a_running_container_changes_on_zfs() {
     require!(facility::containers().or_else(facility::zfs));
     let bed = cluster(1, "zfs");
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::endpoint::{Case, Endpoint, Expected, Kind};
@@ -112,23 +112,20 @@ fn endpoints(world: &World) -> Endpoints {
     Endpoints { a, b, c, d, outside: world.external(), v6 }
 }
 
-#[test]
-fn acls_decide_what_passes() {
-    require!(facility::ovn());
-    let world = World::new();
-    let endpoints = endpoints(&world);
+pub(super) fn acls_decide_what_passes(world: &World) {
+    let endpoints = endpoints(world);
     let ports: Vec<u16> = (7001..=7032).chain(7101..=7110).chain(7201..=7203).collect();
     let _served = [&endpoints.a, &endpoints.b, &endpoints.c, &endpoints.d, &endpoints.outside]
         .map(|endpoint| endpoint.serve(&ports));
-    check_ingress(&world, &endpoints);
-    check_egress(&world, &endpoints);
-    logged(&world, &["-ingress-10\"", "verdict=allow"]);
-    logged(&world, &["-ingress-11\"", "verdict=drop"]);
-    logged(&world, &["-egress-7\"", "verdict=allow"]);
-    logged(&world, &["-egress-9\"", "verdict=reject"]);
-    check_changes(&world, &endpoints);
-    check_network_acls(&world, &endpoints);
-    check_isolation(&world, &endpoints);
+    check_ingress(world, &endpoints);
+    check_egress(world, &endpoints);
+    logged(world, &["-ingress-10\"", "verdict=allow"]);
+    logged(world, &["-ingress-11\"", "verdict=drop"]);
+    logged(world, &["-egress-7\"", "verdict=allow"]);
+    logged(world, &["-egress-9\"", "verdict=reject"]);
+    check_changes(world, &endpoints);
+    check_network_acls(world, &endpoints);
+    check_isolation(world, &endpoints);
 }
 
 /// Isolated ports cannot reach each other, neither on the same node nor on different ones.

@@ -1,14 +1,11 @@
 //! Connections between containers on different nodes, and with the outside world.
 
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::json;
 
 use super::world::{TIMEOUT, World};
 
-#[test]
-fn containers_on_different_nodes_reach_each_other() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn containers_on_different_nodes_reach_each_other(world: &World) {
     world.inner();
     world.network("alone", "ovn", &json!({"network": "none", "ipv4.address": "10.200.2.1/24", "ipv6.address": "none"}));
     for (name, number, network) in
@@ -64,10 +61,7 @@ fn containers_on_different_nodes_reach_each_other() {
     wait::until_true("its logical port is removed", TIMEOUT, || Ok(world.ports().len() == 4)).unwrap();
 }
 
-#[test]
-fn the_uplink_translates_addresses() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn the_uplink_translates_addresses(world: &World) {
     world.inner();
     world.launch("c1", 1, "inner");
     world.launch("c2", 2, "inner");

@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use basalt_tests::testbed::Node;
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::world::{TIMEOUT, World};
@@ -41,10 +41,7 @@ fn gateway(world: &World) -> String {
     .unwrap()
 }
 
-#[test]
-fn operators_see_paths_and_problems() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn operators_see_paths_and_problems(world: &World) {
     world.inner();
     world.launch("c1", 1, "inner");
     world.launch("c2", 2, "inner");
@@ -56,7 +53,7 @@ fn operators_see_paths_and_problems() {
     world.reaches("c1", outside);
 
     // Any member knows the path, even one without an instance.
-    let active = gateway(&world);
+    let active = gateway(world);
     wait::until("the third member reports the path", TIMEOUT, || {
         let state = third.api().get("/1.0/networks/inner/state")?;
         anyhow::ensure!(state["ovn"]["chassis"] == json!(active), "{state}");

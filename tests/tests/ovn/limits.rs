@@ -1,6 +1,6 @@
 //! Rate limits of interfaces on OVN networks: meters of the switch, between members.
 
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::world::{TIMEOUT, World};
@@ -26,10 +26,7 @@ fn seconds(world: &World) -> f64 {
     ended.parse::<f64>().unwrap() - begun.parse::<f64>().unwrap()
 }
 
-#[test]
-fn interface_limits_are_enforced() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn interface_limits_are_enforced(world: &World) {
     world.inner();
     world.launch("c1", 1, "inner");
     world.launch("c2", 2, "inner");
@@ -41,15 +38,15 @@ fn interface_limits_are_enforced() {
     };
     // 10 MB take 8 s at 10 Mbit/s. Without a limit the time depends on the load of this machine, and must be less than
     // half of that to tell the difference.
-    let unlimited_time = || Ok(Some(seconds(&world)).filter(|took| *took < 4.0));
+    let unlimited_time = || Ok(Some(seconds(world)).filter(|took| *took < 4.0));
     let unlimited = wait::until("10 MB without a limit", 2 * TIMEOUT, unlimited_time).unwrap();
     println!("measured: 10 MB in {unlimited:.1} s");
     for (name, key) in [("c1", "limits.egress"), ("c2", "limits.ingress")] {
         set(name, &json!({key: "10Mbit"}));
-        let limited = || Ok(seconds(&world) > f64::max(4.0, unlimited + 2.0));
+        let limited = || Ok(seconds(world) > f64::max(4.0, unlimited + 2.0));
         wait::until_true(&format!("{key} is enforced"), 2 * TIMEOUT, limited).unwrap();
         set(name, &Value::Null);
-        wait::until_true(&format!("{key} is no longer enforced"), 2 * TIMEOUT, || Ok(seconds(&world) < 4.0)).unwrap();
+        wait::until_true(&format!("{key} is no longer enforced"), 2 * TIMEOUT, || Ok(seconds(world) < 4.0)).unwrap();
     }
     let response = world.first().api().call(
         "PATCH",

@@ -118,7 +118,7 @@ fn relocate(world: &World) -> Result<()> {
 }
 
 #[test]
-fn connections_survive_the_move_of_a_machine() {
+fn connections_survive_the_move_of_a_vm() {
     require!(facility::ovn().or_else(facility::machines));
     let world = World::new();
     world.inner();

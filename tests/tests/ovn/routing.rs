@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::json;
 
 use super::endpoint::{Case, Endpoint, Expected, Kind, expect_all};
@@ -36,10 +36,7 @@ fn proxied(world: &World) -> Vec<String> {
     all
 }
 
-#[test]
-fn internal_addresses_are_reachable_from_outside() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn internal_addresses_are_reachable_from_outside(world: &World) {
     world.inner();
     let open = json!({
         "network": "outside", "ipv4.address": "10.200.4.1/24", "ipv6.address": "fd42:200:4::1/64",
@@ -89,7 +86,7 @@ fn internal_addresses_are_reachable_from_outside() {
     let mut wanted =
         [EXTERNAL[0].to_owned(), "198.51.100.32".into(), EXTERNAL[1].into(), o4.to_string(), o6.to_string()];
     wanted.sort();
-    assert_eq!(proxied(&world), wanted);
+    assert_eq!(proxied(world), wanted);
     let case = |what, from, to: IpAddr, expected| Case { what, from, kind: Kind::Ping, to: at(to), expected };
     expect_all(&[
         case("hidden", &outside, b4, Silent),
@@ -100,7 +97,7 @@ fn internal_addresses_are_reachable_from_outside() {
 
     // If the next hop has routes, the router responds only for its own address.
     world.run("PATCH", "/1.0/networks/outside", &json!({"config": {"ovn.ingress_mode": "routed"}}));
-    wait::until_true("the router no longer responds for others", TIMEOUT, || Ok(proxied(&world).is_empty())).unwrap();
+    wait::until_true("the router no longer responds for others", TIMEOUT, || Ok(proxied(world).is_empty())).unwrap();
     let router = |name: &str, key: &str| {
         let network = world.first().api().get(&format!("/1.0/networks/{name}")).unwrap();
         network["config"][format!("volatile.network.{key}.address")].as_str().unwrap().to_owned()
@@ -119,10 +116,7 @@ fn internal_addresses_are_reachable_from_outside() {
 }
 
 /// Every member has the bridge. Packets of a network leave through that of the member that is its gateway.
-#[test]
-fn a_managed_bridge_can_be_the_uplink() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn a_managed_bridge_can_be_the_uplink(world: &World) {
     let bridge = json!({
         "ipv4.address": "10.201.0.1/24", "ipv4.nat": "true", "ipv4.dhcp.ranges": "10.201.0.100-10.201.0.200",
         "ipv4.ovn.ranges": "10.201.0.10-10.201.0.20", "ipv6.address": "fd42:201::1/64", "ipv6.nat": "true",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use basalt_tests::{facility, require, wait};
+use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::endpoint::{Case, Endpoint, Expected, Kind, Server, expect_all};
@@ -29,10 +29,7 @@ struct Endpoints {
     v6: [IpAddr; 2],
 }
 
-#[test]
-fn forwards_load_balancers_and_peerings() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn forwards_load_balancers_and_peerings(world: &World) {
     world.inner();
     for (name, number) in [("a", 1), ("b", 2)] {
         world.launch(name, number, "inner");
@@ -45,10 +42,10 @@ fn forwards_load_balancers_and_peerings() {
         v6: ["a", "b"].map(|name| world.address(name, true)),
     };
     let [on_a, on_b] = [&endpoints.a, &endpoints.b].map(|endpoint| endpoint.serve(&[7001, 7002, 7003, 8010, 8011]));
-    forwards(&world, &endpoints);
-    load_balancer(&world, &endpoints, on_a);
+    forwards(world, &endpoints);
+    load_balancer(world, &endpoints, on_a);
     drop(on_b);
-    peers(&world, &endpoints);
+    peers(world, &endpoints);
 }
 
 /// Waits until `by` responds, and returns the address that it saw.

@@ -1,15 +1,12 @@
 //! The switch of a host: its identity, the ports of guests, and the bridge to the uplink.
 
-use basalt_tests::{facility, host, require, wait};
+use basalt_tests::{host, wait};
 use serde_json::Value;
 
 use super::world::{TIMEOUT, World};
 
 /// A host's agent configures its switch, and keeps one port for each interface of a guest.
-#[test]
-fn each_guest_has_one_port() {
-    require!(facility::ovn());
-    let world = World::new();
+pub(super) fn each_guest_has_one_port(world: &World) {
     world.inner();
     let node = &world.bed.nodes[0];
     let switch = node.switch().unwrap();

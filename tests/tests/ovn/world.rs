@@ -1,8 +1,9 @@
 //! A cluster of three nodes with OVN, the image `busybox`, and the uplink `outside`.
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use basalt_tests::compat::Inventory;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{host, image, wait};
 use serde_json::{Value, json};
@@ -15,6 +16,9 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// Networks that the outside world routes to the uplink `outside`, besides its own subnet.
 pub(crate) const ROUTED: [&str; 2] = ["198.51.100.0/24", "2001:db8:51::/64"];
+
+/// A test that can share its cluster with others, and its name.
+pub(crate) type Check = (&'static str, fn(&World));
 
 pub(crate) struct World {
     pub(crate) bed: Testbed,
@@ -40,6 +44,33 @@ impl World {
             world.outside(&["ip", "route", "replace", net, "dev", "br2"]).unwrap();
         }
         world
+    }
+
+    /// Runs tests one after another, each without the objects of the one before. `BASALT_ROWS=ACLs` runs only those whose
+    /// names contain that text.
+    pub(crate) fn check(&self, tests: &[Check]) {
+        let only = std::env::var("BASALT_ROWS").unwrap_or_default();
+        let empty = Inventory::take(&[self.first().api()]).unwrap();
+        for (index, (name, test)) in tests.iter().filter(|(name, _)| name.contains(&only)).enumerate() {
+            let begun = Instant::now();
+            if index > 0 {
+                self.reset(&empty);
+            }
+            println!("{name} ...");
+            test(self);
+            println!("{name} ... ok ({:.1} s)", begun.elapsed().as_secs_f64());
+        }
+    }
+
+    fn reset(&self, empty: &Inventory) {
+        empty.restore();
+        wait::until_true("OVN has no routers and no ports of guests", TIMEOUT, || {
+            let routers = self.bed.central()?.nbctl(&["lr-list"])?;
+            Ok(routers.trim().is_empty() && self.ports().is_empty() && self.bound() == [0; 3])
+        })
+        .unwrap();
+        // The next router gets the same address on the uplink, with another MAC address.
+        self.outside(&["ip", "neighbour", "flush", "dev", "br2"]).unwrap();
     }
 
     pub(crate) fn first(&self) -> &Node {

@@ -57,11 +57,13 @@ pub(crate) fn detach(terminal: &mut Terminal) {
 }
 
 pub(crate) fn log(bed: &Bed, name: &str) {
-    bed.run(&["exec", name, "--", "sh", "-c", "echo for the record > /dev/console"]);
+    // Another client may have used the instance before.
+    let line = format!("for the record of {}", bed.client);
+    bed.run(&["exec", name, "--", "sh", "-c", &format!("echo {line} > /dev/console")]);
     // The engine writes the log with a delay.
     wait::until("the log has the line", TIMEOUT, || {
         let shown = bed.try_run(&["console", name, "--show-log"])?;
-        anyhow::ensure!(shown.contains("for the record"), "{shown}");
+        anyhow::ensure!(shown.contains(&line), "{shown}");
         Ok(Some(()))
     })
     .unwrap();

@@ -14,10 +14,14 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("exec: pipes", || pipes(bed));
     rows.row("exec: exit codes", || codes(bed));
     rows.row("exec: user, group, folder, environment", || identity(bed));
-    rows.row("exec: 1 GB through stdin", || gigabyte(bed));
     rows.row("exec: terminal, size, resize, Ctrl-C", || terminal(bed));
     rows.row("exec: modes by option", || modes(bed));
     rows.row("exec: signals", || signals(bed));
+}
+
+/// This row takes half a minute of CPU time in a debug build, so it runs in `make deep`.
+pub(crate) fn large_input(rows: &mut Rows, bed: &Bed) {
+    rows.row("exec: 1 GB through stdin", || gigabyte(bed));
 }
 
 fn pipes(bed: &Bed) {

@@ -1,5 +1,5 @@
-//! A virtual machine, from launch to deletion. Rows that need its system share one, as starting it takes long if it is
-//! emulated.
+//! Virtual machines, from launch to deletion. An emulated one takes long to boot, so rows share one. In `make test`, all
+//! clients have the rows of [`sessions`], and our own has the others; `make deep` has every row with the stock clients.
 
 mod empty;
 mod live;
@@ -10,23 +10,91 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use basalt_tests::compat::{Rows, Terminal};
-use basalt_tests::{facility, image, travel, wait};
+use basalt_tests::compat::{Cli, Client, Rows, Terminal};
+use basalt_tests::{facility, image, require, travel, wait};
 
-use super::{Bed, TIMEOUT, console};
+use super::{Bed, TIMEOUT, console, with_stock_clients};
 
 /// How a SPICE viewer begins: version 2.2, then 18 bytes that ask for the main channel.
 const SPICE: &[u8] = b"REDQ\x02\0\0\0\x02\0\0\0\x12\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\x12\0\0\0";
 /// A machine of another hypervisor.
 const OVF: &str = include_str!("machine/lab.ovf");
 const PACK: &str = include_str!("machine/pack.sh");
+const IMPORT: &str = "virtual machine: import from other hypervisors";
 
-pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
-    if let Some(why) = facility::machines() {
-        return facility::skip(&format!("virtual machines with {}", bed.cli.client), &why);
-    }
+/// It boots with the default settings: by UEFI, with secure boot.
+#[test]
+fn all_clients_use_one_vm() {
+    require!(facility::machines());
+    let (mut rows, mut bed) = start(Client::Basalt);
+    // Outside the rows, so that the clean-up after a failed one does not delete it.
+    ready(&bed);
+    sessions(&mut rows, &bed);
+    hardware(&mut rows, &bed);
+    with_stock_clients(&mut bed, sessions).into_iter().chain([rows]).for_each(Rows::done);
+}
+
+#[test]
+fn a_small_vm_is_saved_and_restarted() {
+    require!(facility::machines());
+    let (mut rows, bed) = start(Client::Basalt);
+    bed.run(&[&["launch", "tiny", "v1", "--vm", "--target", &bed.home][..], &travel::SMALL].concat());
+    lifecycle(&mut rows, &bed);
+    rows.done();
+}
+
+#[test]
+fn vms_are_created_empty_or_imported() {
+    require!(facility::machines());
+    let (mut rows, bed) = start(Client::Basalt);
+    without_system(&mut rows, &bed);
+    rows.row("virtual machine: create --iso, --windows", || empty::installation(&bed));
+    rows.row(IMPORT, || import(&bed));
+    rows.done();
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_vm_is_imported_with_old_hardware() {
+    require!(facility::machines());
+    let (mut rows, bed) = start(Client::Basalt);
+    rows.row(IMPORT, || import_disk(&bed));
+    rows.done();
+}
+
+#[test]
+#[ignore = "make deep"]
+fn vms_with_lxc_of_lxd_5() {
+    walk(Client::Lxc);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn vms_with_incus_6() {
+    walk(Client::Incus);
+}
+
+fn walk(client: Client) {
+    require!(Cli::missing(client).or_else(facility::machines));
+    let (mut rows, bed) = start(client);
+    sessions(&mut rows, &bed);
+    hardware(&mut rows, &bed);
+    lifecycle(&mut rows, &bed);
+    without_system(&mut rows, &bed);
+    bed.run(&["image", "delete", "tiny"]);
+    rows.done();
+}
+
+/// Starts the cluster, with the image `tiny`.
+fn start(client: Client) -> (Rows, Bed) {
+    let (rows, bed) = super::start(client);
     image::machine(&bed.home().join("tiny.tar.gz")).unwrap();
     bed.run(&["image", "import", "tiny.tar.gz", "--alias", "tiny"]);
+    (rows, bed)
+}
+
+/// Rows in which clients differ most. They leave the VM as it was.
+fn sessions(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: launch, list, info", || launch(bed));
     rows.row("virtual machine: exec", || exec(bed));
     rows.row("virtual machine: exec on a terminal", || terminal(bed));
@@ -41,22 +109,27 @@ pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
         rows.row("virtual machine: screenshot", || screenshot(bed));
         rows.row("virtual machine: VNC console", || vnc::screen(bed));
     }
+    rows.row("virtual machine: pause, resume", || pause(bed));
+}
+
+fn hardware(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: limits.memory, limits.cpu while it runs", || live::limits(bed));
     rows.row("virtual machine: attach, detach disks, CDs, interfaces while it runs", || live::devices(bed));
     rows.row("virtual machine: share a folder of the member while it runs", || live::folder(bed));
-    rows.row("virtual machine: pause, resume", || pause(bed));
+}
+
+/// Rows that boot the VM again or save its memory. The last one deletes it.
+fn lifecycle(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: snapshot, restore", || snapshot(bed));
     rows.row("virtual machine: snapshot --stateful, restore", || snapshot_of_memory(bed));
     rows.row("virtual machine: stop --stateful, start", || suspend(bed));
     rows.row("virtual machine: stop, start, restart", || restart(bed));
     rows.row("virtual machine: delete", || delete(bed));
+}
+
+fn without_system(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: create --empty, info without an agent", || empty::info(bed));
     rows.row("virtual machine: publish", || empty::publish(bed));
-    if bed.ours() {
-        rows.row("virtual machine: create --iso, --windows", || empty::installation(bed));
-        rows.row("virtual machine: import from other hypervisors", || import(bed));
-    }
-    bed.run(&["image", "delete", "tiny"]);
 }
 
 /// Makes sure that `v1` runs and its agent responds, so that each row can also run alone.
@@ -145,6 +218,7 @@ fn files(bed: &Bed) {
     assert_eq!(std::fs::read(bed.home().join("returned")).unwrap(), bytes);
     let error = bed.refused(&["file", "pull", "v1/no/such", "-"]);
     assert!(error.to_lowercase().contains("not found") || error.contains("not exist"), "{error}");
+    guest(bed, "rm /root/sent");
 }
 
 fn serial(bed: &Bed) {
@@ -281,18 +355,14 @@ fn delete(bed: &Bed) {
     assert_eq!(bed.line(&["list", "v1", "--format", "csv", "-c", "n"]), "");
 }
 
-fn import(bed: &Bed) {
-    let shell = |script: &str| {
-        let output = bed.tool(&["sh", "-c", script]).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    };
-    std::fs::write(bed.home().join("lab.ovf"), OVF).unwrap();
-    shell(PACK);
-    shell("head -c 2M rootfs.img >half.qcow2");
-    let error = bed.refused(&["import-vm", "half.qcow2", "--firmware", "bios"]);
-    assert!(error.contains("damaged or cut off"), "{error}");
+fn shell(bed: &Bed, script: &str) {
+    let output = bed.tool(&["sh", "-c", script]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
 
-    // With the hardware of an old system.
+/// Imports a plain disk, with the hardware of an old system.
+fn import_disk(bed: &Bed) {
+    shell(bed, "tar -xf tiny.tar.gz rootfs.img");
     let old = ["--firmware", "bios", "--bus", "sata"];
     bed.run(&[&["import-vm", "rootfs.img", "--name", "bare", "--target", &bed.home], &old[..]].concat());
     bed.run(&["config", "device", "override", "bare", "eth0", "io.bus=e1000"]);
@@ -303,6 +373,15 @@ fn import(bed: &Bed) {
     let shown = || Ok(bed.try_run(&["exec", "bare", "--", "sh", "-c", drivers])?.contains("global enp5s0"));
     wait::until_true("bare has its drivers and an address", TIMEOUT, shown).unwrap();
     bed.run(&["delete", "--force", "bare"]);
+}
+
+/// Imports a damaged disk, and an OVA.
+fn import(bed: &Bed) {
+    std::fs::write(bed.home().join("lab.ovf"), OVF).unwrap();
+    shell(bed, PACK);
+    shell(bed, "head -c 2M rootfs.img >half.qcow2");
+    let error = bed.refused(&["import-vm", "half.qcow2", "--firmware", "bios"]);
+    assert!(error.contains("damaged or cut off"), "{error}");
 
     bed.run(&["import-vm", "lab.ova", "--target", &bed.home]);
     bed.run(&["config", "set", "lab", "agent.nic_config=true"]);

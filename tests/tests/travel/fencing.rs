@@ -11,6 +11,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -28,7 +29,6 @@ use crate::travel::SECOND;
 use crate::travel::container::{Container, delete_disk};
 use crate::travel::subject::tail;
 
-const SEEDS: std::ops::RangeInclusive<u64> = 1..=50;
 const NAME: &str = "ticker";
 /// Seconds of silence after which a member counts as offline, and so the length of the leases. It cannot be shorter.
 const LEASE: i64 = 5;
@@ -233,13 +233,23 @@ fn an_overlap_is_noticed() {
     assert!(overlap(old, old).is_err());
 }
 
-/// `BASALT_ROWS="seed 07"` performs only the runs whose lines contain that text.
 #[test]
-#[ignore = "takes a quarter of an hour: make deep"]
-fn copies_never_overlap() {
+#[ignore = "make deep"]
+fn copies_never_overlap_with_seeds_1_to_25() {
+    copies_never_overlap(1..=25);
+}
+
+#[test]
+#[ignore = "make deep"]
+fn copies_never_overlap_with_seeds_26_to_50() {
+    copies_never_overlap(26..=50);
+}
+
+/// `BASALT_ROWS="seed 07"` performs only the runs whose lines contain that text.
+fn copies_never_overlap(seeds: RangeInclusive<u64>) {
     require!(facility::containers());
     let only = std::env::var("BASALT_ROWS").unwrap_or_default();
-    let runs: Vec<Run> = SEEDS.map(Run::drawn).filter(|run| run.to_string().contains(&only)).collect();
+    let runs: Vec<Run> = seeds.map(Run::drawn).filter(|run| run.to_string().contains(&only)).collect();
     if runs.is_empty() {
         return;
     }

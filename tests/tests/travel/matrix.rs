@@ -1,6 +1,7 @@
-//! The kill matrix: a fault of each victim, in each phase of a move, with ten seeds. Each test has a cluster of its own, so that
-//! several can run at a time.
+//! The kill matrix: a fault of each victim, in each phase of a move, with ten seeds. Each test has one victim and a part of the
+//! seeds, so that it takes minutes.
 
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use basalt_model::instance::Kind;
@@ -12,18 +13,17 @@ use crate::travel::phase::Phase;
 use crate::travel::subject::Subject;
 use crate::travel::{live, machine};
 
-const SEEDS: std::ops::RangeInclusive<u64> = 1..=10;
 /// Seconds of silence after which a member counts as offline. It cannot be shorter.
 const THRESHOLD: &str = "5";
 
-/// All runs with one victim. `BASALT_ROWS=Sent` performs only those whose lines contain that text.
-fn all(kind: Kind, victim: Victim) {
+/// All runs with one victim and these seeds. `BASALT_ROWS=Sent` performs only those whose lines contain that text.
+fn all(kind: Kind, victim: Victim, seeds: RangeInclusive<u64>) {
     require!(match kind {
         Kind::Container => facility::containers(),
         Kind::VirtualMachine => facility::moving_machines(),
     });
     let only = std::env::var("BASALT_ROWS").unwrap_or_default();
-    let runs = SEEDS.flat_map(|seed| Phase::of(kind).map(|phase| Run { kind, phase, victim, seed }));
+    let runs = seeds.flat_map(|seed| Phase::of(kind).map(|phase| Run { kind, phase, victim, seed }));
     let runs: Vec<Run> = runs.filter(|run| run.to_string().contains(&only)).collect();
     if runs.is_empty() {
         return;
@@ -40,70 +40,27 @@ fn all(kind: Kind, victim: Victim) {
     println!("{kind:?}, {victim:?}: {} runs took {:?}", runs.len(), begun.elapsed());
 }
 
-mod containers {
-    use super::*;
+/// A module for each range of seeds, with a test for each victim.
+macro_rules! tests {
+    ($kind:ident: $($name:ident = $seeds:expr),+) => {$(
+        mod $name {
+            use super::{Kind, Victim, all};
 
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_old_home_is_killed() {
-        all(Kind::Container, Victim::OldHome);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_new_home_is_killed() {
-        all(Kind::Container, Victim::NewHome);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_leader_is_killed() {
-        all(Kind::Container, Victim::Leader);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_homes_are_cut_off() {
-        all(Kind::Container, Victim::Link);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_engine_is_killed() {
-        all(Kind::Container, Victim::Engine);
-    }
+            tests!(@test $kind, $seeds, OldHome, the_source_is_killed);
+            tests!(@test $kind, $seeds, NewHome, the_target_is_killed);
+            tests!(@test $kind, $seeds, Leader, the_leader_is_killed);
+            tests!(@test $kind, $seeds, Link, the_link_is_cut);
+            tests!(@test $kind, $seeds, Engine, the_engine_is_killed);
+        }
+    )+};
+    (@test $kind:ident, $seeds:expr, $victim:ident, $name:ident) => {
+        #[test]
+        #[ignore = "make deep"]
+        fn $name() {
+            all(Kind::$kind, Victim::$victim, $seeds);
+        }
+    };
 }
 
-mod machines {
-    use super::*;
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_old_home_is_killed() {
-        all(Kind::VirtualMachine, Victim::OldHome);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_new_home_is_killed() {
-        all(Kind::VirtualMachine, Victim::NewHome);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_leader_is_killed() {
-        all(Kind::VirtualMachine, Victim::Leader);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_homes_are_cut_off() {
-        all(Kind::VirtualMachine, Victim::Link);
-    }
-
-    #[test]
-    #[ignore = "takes long: make deep"]
-    fn whenever_the_engine_is_killed() {
-        all(Kind::VirtualMachine, Victim::Engine);
-    }
-}
+tests!(Container: containers_1_to_5 = 1..=5, containers_6_to_10 = 6..=10);
+tests!(VirtualMachine: vms_1_to_2 = 1..=2, vms_3_to_4 = 3..=4, vms_5_to_6 = 5..=6, vms_7_to_8 = 7..=8, vms_9_to_10 = 9..=10);
