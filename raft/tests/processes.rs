@@ -1,4 +1,4 @@
-//! Members as processes of their own: killed, frozen, measured. Each child is this program again, running `member`.
+//! Members as processes of their own: killed and frozen. Each child is this program again, running `member`.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, unreachable_pub, dead_code)]
 
 use std::net::SocketAddr;
@@ -121,38 +121,8 @@ async fn answer(cluster: &Arc<basalt_raft::RaftCluster>, question: &str) -> Stri
             Err(error) => error.to_string(),
         },
         ("leads", _) => cluster.leadership().borrow().mine.to_string(),
-        ("bench", what) => {
-            let (tag, clients) = what.split_once(' ').unwrap();
-            bench(cluster, tag, clients.parse().unwrap()).await
-        }
         other => format!("what is {other:?}"),
     }
-}
-
-/// Writes of 256 bytes for three seconds.
-async fn bench(cluster: &Arc<basalt_raft::RaftCluster>, tag: &str, clients: usize) -> String {
-    let began = Instant::now();
-    let mut tasks = tokio::task::JoinSet::new();
-    for client in 0..clients {
-        let (cluster, tag) = (Arc::clone(cluster), tag.to_owned());
-        tasks.spawn(async move {
-            let mut times = Vec::new();
-            while began.elapsed() < Duration::from_secs(3) {
-                let put = basalt_model::command::ClusterCommand::SetConfig {
-                    set: [(format!("user.{tag}-{client}"), Some("x".repeat(256)))].into(),
-                    expect: None,
-                };
-                let before = Instant::now();
-                cluster.propose(basalt_model::Command::Cluster(put)).await.unwrap();
-                times.push(before.elapsed());
-            }
-            times
-        });
-    }
-    let mut times: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
-    times.sort_unstable();
-    let rate = times.len() as f64 / began.elapsed().as_secs_f64();
-    format!("{clients} clients: {rate:.0}/s, p50 {:?}, p99 {:?}", times[times.len() / 2], times[times.len() * 99 / 100])
 }
 
 /// Three voters, each a process.
@@ -230,19 +200,6 @@ async fn a_leader_that_is_killed_or_frozen_is_replaced_in_time() {
             for name in &written {
                 assert_eq!(process.ask_with_retry(&format!("has {name}")).await, "true", "{name} was acknowledged");
             }
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures; run with --ignored --nocapture"]
-async fn puts() {
-    let processes = three().await;
-    let lead = leading(&processes).await;
-    for (at, who) in [(lead, "leader"), ((lead + 1) % 3, "follower")] {
-        for clients in [1, 16] {
-            let question = format!("bench {who} {clients}");
-            println!("{who}, {}", processes[at].ask(&question, Duration::from_secs(30)).await.unwrap());
         }
     }
 }

@@ -4,11 +4,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::comparison::timed;
-use super::{Report, Sample, Target};
+use super::{Report, Sample, Target, repeats};
 use basalt_tests::host;
 use basalt_tests::testbed::{Options, Testbed};
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = repeats(5);
 /// At least 0.8 times as fast as `tar`.
 const TARGET: Target = Target::AtMost(1.25);
 /// 200 MiB in one file, and 2000 small ones.

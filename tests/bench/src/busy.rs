@@ -2,9 +2,9 @@
 //! The load average cannot tell, as the bench raises it itself.
 //!
 //! The bench's own processes are the descendants of one *keeper*. It adopts orphans, such as the monitors of
-//! containers, which would otherwise become children of init and look like strangers. Threads of the kernel count for
-//! nobody, as they mostly work for the bench. Processes outside our PID namespace cannot be seen. In a virtual
-//! machine, the time that its host gives to others counts too.
+//! containers, which would otherwise become children of init and look like strangers. Threads of the kernel and
+//! zfs-fuse count for nobody, as they mostly work for the bench. Processes outside our PID namespace cannot be seen. In a
+//! VM, the time that its host gives to others counts too.
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode};
@@ -127,14 +127,15 @@ struct Process {
 }
 
 impl Process {
-    /// Parses `/proc/PID/stat`, see `proc_pid_stat(5)`. `None` for a thread of the kernel.
+    /// Parses `/proc/PID/stat`, see `proc_pid_stat(5)`. `None` for a thread of the kernel, and for zfs-fuse.
     fn parse(stat: &str) -> Option<Self> {
         const PF_KTHREAD: u32 = 0x0020_0000;
         // The name, which comes second, may hold anything.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let flags: u32 = fields.get(6)?.parse().ok()?;
         let ticks = fields.get(11..15)?.iter().filter_map(|field| field.parse().ok()).fold(0, u32::saturating_add);
-        (flags & PF_KTHREAD == 0).then_some(Self { parent: fields[1].parse().ok()?, ticks })
+        (flags & PF_KTHREAD == 0 && !stat.contains(" (zfs-fuse) "))
+            .then_some(Self { parent: fields[1].parse().ok()?, ticks })
     }
 }
 

@@ -87,13 +87,23 @@ pub(super) fn in_turn<T>(
     rounds: usize,
     measure: impl Fn(&Node, usize) -> Result<T>,
 ) -> Result<[Vec<T>; 2]> {
+    alternate([(nodes[0], nodes[1]), (nodes[1], nodes[0])], rounds, |(node, other), round| {
+        other.freeze()?;
+        let result = measure(node, round);
+        other.thaw().and(result)
+    })
+}
+
+/// Measures two sides `rounds` times, A-B-B-A, and returns the results of each.
+pub(super) fn alternate<S: Copy, T>(
+    sides: [S; 2],
+    rounds: usize,
+    mut measure: impl FnMut(S, usize) -> Result<T>,
+) -> Result<[Vec<T>; 2]> {
     let mut results = [Vec::new(), Vec::new()];
     for round in 0..rounds {
         for side in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
-            nodes[1 - side].freeze()?;
-            let result = measure(nodes[side], round);
-            nodes[1 - side].thaw()?;
-            results[side].push(result?);
+            results[side].push(measure(sides[side], round)?);
         }
     }
     Ok(results)

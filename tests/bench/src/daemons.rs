@@ -12,6 +12,9 @@ use basalt_tests::api::Api;
 use basalt_tests::host;
 use basalt_tests::testbed::Node;
 
+/// How long after it has joined a cluster an agent counts as idle.
+pub(super) const UNTIL_IDLE: Duration = Duration::from_secs(5);
+
 /// The daemons of one side, by their process ids.
 #[derive(Debug)]
 pub struct Daemons(Vec<i32>);

@@ -7,16 +7,16 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::daemons::{Daemons, Throughput};
-use super::{Report, Sample, Target, in_parallel};
+use super::{Report, Sample, Target, in_parallel, repeats};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::{census, image};
 
 /// Enough for a 99th percentile that is not the worst value.
-const STARTS: usize = 120;
+const STARTS: usize = repeats(120);
 const CLIENTS: usize = 8;
 const CREATES: usize = 25;
-const ROUNDS: usize = 7;
+const ROUNDS: usize = repeats(7);
 
 /// # Errors
 /// When a step fails.
@@ -64,7 +64,7 @@ fn config_of(node: &Node) -> Result<PathBuf> {
 }
 
 /// Starts the container `bench`, and stops it again. Returns how long the start took.
-pub(super) fn start_by_api(api: &Api) -> Result<std::time::Duration> {
+fn start_by_api(api: &Api) -> Result<std::time::Duration> {
     let begun = Instant::now();
     api.act("bench", "start", false)?;
     let took = begun.elapsed();
@@ -103,7 +103,7 @@ fn create(report: &mut Report, node: &Node) -> Result<()> {
 }
 
 /// Creates empty instances with so many clients, `each` as many, and deletes them. Only the creations are measured.
-pub(super) fn creations(node: &Node, clients: usize, each: usize, prefix: &str) -> Result<Throughput> {
+fn creations(node: &Node, clients: usize, each: usize, prefix: &str) -> Result<Throughput> {
     let (api, count) = (node.api(), clients * each);
     let create = |n| api.create(&format!("{prefix}-{n}"), "", None, &Value::Null).map(drop);
     let throughput = Daemons::of([node]).throughput(|| in_parallel(clients, count, create).map(|()| count))?;

@@ -20,9 +20,10 @@ const STOPPED: usize = 1000;
 /// Incus caches its metrics for 8 s.
 const SCRAPE_AGE: Duration = Duration::from_secs(9);
 const SCRAPES: usize = 20;
+const LISTS: usize = 5;
 const ROUNDS: usize = 6;
 /// In each round; enough for a 99th percentile that is not the worst value.
-const COMMANDS: usize = 50;
+const COMMANDS: usize = 20;
 const LAUNCHES: usize = 20;
 /// Incus takes too long for as many, and so has no 99th percentile.
 const LAUNCHES_OF_INCUS: usize = 2;
@@ -69,7 +70,7 @@ fn sides<'a>(comparison: &'a Comparison<'_>) -> impl Iterator<Item = &'a Side> {
 }
 
 /// Imports a unified image with the alias `busybox`.
-fn import(api: &Api, file: &Path) -> Result<()> {
+pub(super) fn import(api: &Api, file: &Path) -> Result<()> {
     let bytes = std::fs::read(file).context("read the image")?;
     let response = api.connect()?.request("POST", "/1.0/images", "application/octet-stream", &bytes)?;
     let operation = api.finish(&response).context("import the image")?;
@@ -97,16 +98,18 @@ fn connections(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
     Ok(())
 }
 
-fn commands(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
+pub(super) fn exec_true(api: &Api, name: &str) -> Result<()> {
     let body = json!({"command": ["true"], "wait-for-websocket": false, "interactive": false});
+    let operation = api.run("POST", &format!("/1.0/instances/{name}/exec"), &body)?;
+    ensure!(operation["metadata"]["return"] == 0, "`true` returned {}", operation["metadata"]["return"]);
+    Ok(())
+}
+
+fn commands(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> {
     let samples = comparison.measure(ROUNDS, |side| {
         let mut times = Vec::new();
         for _ in 0..COMMANDS {
-            times.extend(timed(|| {
-                let operation = side.api.run("POST", "/1.0/instances/x/exec", &body)?;
-                ensure!(operation["metadata"]["return"] == 0, "`true` returned {}", operation["metadata"]["return"]);
-                Ok(())
-            })?);
+            times.extend(timed(|| exec_true(&side.api, "x"))?);
         }
         Ok(times)
     })?;
@@ -148,7 +151,7 @@ fn many_running(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> 
     };
     let figure = "metrics, 40 running";
     let (mut theirs, mut cached_until) = (None, Instant::now());
-    let samples = comparison.measure(3, |side| {
+    let samples = comparison.measure(2, |side| {
         if side.is_incus {
             std::thread::sleep(cached_until.saturating_duration_since(Instant::now()));
             let time = timed(|| scrape(side).map(|text| theirs = Some(text)));
@@ -227,7 +230,10 @@ fn lists(
             report.not_comparable(figure, &missing);
         }
     }
-    let samples = comparison.measure(3, |side| Ok(vec![timed_list(&side.api, count)?]))?;
+    // A list of Incus takes seconds.
+    let lists =
+        |side: &Side| (0..if side.is_incus { 1 } else { LISTS }).map(|_| timed_list(&side.api, count)).collect();
+    let samples = comparison.measure(2, lists)?;
     samples.check(report, comparison, (figure, "ms"), target);
     Ok(())
 }

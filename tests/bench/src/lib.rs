@@ -31,6 +31,7 @@ pub mod parity;
 pub mod parts;
 pub mod plug;
 pub mod pools;
+mod program;
 pub mod raft;
 mod report;
 mod setting;
@@ -48,6 +49,11 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike as _;
 
 pub use report::Report;
+
+/// How often a measurement is repeated. The figures of a debug build mean nothing, so it only shows that a part works.
+const fn repeats(count: usize) -> usize {
+    if cfg!(debug_assertions) && count > 2 { 2 } else { count }
+}
 
 /// Measured values of one figure; reports show their median.
 #[derive(Debug, Clone, Default)]
@@ -85,6 +91,13 @@ impl Sample {
 
     pub fn median(&self) -> f64 {
         self.quantile(0.5)
+    }
+
+    /// The 95 % confidence interval of the median, whatever the distribution: the number of values below the true median
+    /// is binomial.
+    fn median_interval(&self) -> [f64; 2] {
+        let reach = 0.98 / (self.0.len() as f64).sqrt();
+        [self.quantile((0.5 - reach).max(0.0)), self.quantile(0.5 + reach)]
     }
 
     /// The 99th percentile, as a figure of its own.

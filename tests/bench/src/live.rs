@@ -2,9 +2,12 @@
 //!
 //! ```text
 //!   container   for how long it is down in a move with 16 MiB of last changes, and what is sent of an idle one
-//!   machine     for how long it is paused in a move, with and without QEMU's own stop and copies
 //!   failover    how old a standby copy is, and when another member answers for the container of a lost one
+//!   machine     for how long a VM is paused in a live migration, with and without QEMU's own stop and copies
 //! ```
+//!
+//! The order fills the two long waits: containers move until the leases are short, and the VM boots while the members wait
+//! for the end of a lease of the default length.
 
 mod container;
 mod failover;
@@ -12,30 +15,26 @@ mod machine;
 mod ticker;
 
 use anyhow::Result;
+use basalt_tests::{facility, travel};
 
 use super::Report;
-use basalt_tests::{facility, travel};
 
 /// # Errors
 /// When a step fails.
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("running instances: three nodes, `dir` pools");
     let bed = travel::cluster()?;
+    let shortened = failover::shorten_leases(&bed)?;
     container::measure(report, &bed)?;
-    failover::start(&bed)?;
-    let missing = facility::moving_machines();
-    if missing.is_none() {
-        // Boots while the members wait for the end of a lease.
-        machine::launch(&bed)?;
-    }
-    failover::by_default(report, &bed)?;
-    if let Some(why) = missing {
+    failover::with_short_leases(report, &bed, shortened)?;
+    if let Some(why) = facility::moving_machines() {
+        failover::with_default_leases(report, &bed)?;
         report.skip(machine::FIGURE, &why);
-    } else {
-        let api = bed.nodes[0].api();
-        api.act(failover::NAME, "stop", true)?;
-        machine::measure(report, &bed)?;
-        api.act(failover::NAME, "start", false)?;
+        return Ok(());
     }
-    failover::tuned(report, &bed)
+    let survivor = failover::survivor(&bed)?;
+    machine::launch(&bed, survivor)?;
+    failover::with_default_leases(report, &bed)?;
+    survivor.api().act(failover::NAME, "stop", true)?;
+    machine::measure(report, &bed, survivor)
 }

@@ -14,8 +14,8 @@ mod writes;
 use anyhow::Result;
 
 use super::Report;
-use basalt_tests::facility;
-use basalt_tests::testbed::{Options, Testbed};
+use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::{census, facility};
 
 /// # Errors
 /// When a step fails.
@@ -29,6 +29,16 @@ pub fn measure(report: &mut Report) -> Result<()> {
     start::measure(report, &bed)?;
     many::measure(report, &bed.nodes[0])?;
     writes::measure(report, &bed)
+}
+
+/// Says whether the VM that runs on the node is emulated.
+pub(super) fn remark_on_accelerator(report: &mut Report, node: &Node) {
+    let lines =
+        census::guests(node).into_values().map(|guest| std::fs::read_to_string(format!("/proc/{}/cmdline", guest.pid)));
+    report.remark(match lines.flatten().any(|line| line.contains("accel=kvm")) {
+        true => "VMs ran with KVM.",
+        false => "VMs were emulated (TCG), as the host has no usable KVM.",
+    });
 }
 
 /// Whose turn it is in each of these rounds, A-B-B-A: `true` is ours.

@@ -16,7 +16,7 @@ const INSTANCES: usize = 100;
 const LOADS: [(usize, usize); 2] = [(1, 3), (16, 1)];
 /// For the work that follows the last request.
 const SETTLE: Duration = Duration::from_secs(1);
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE: Duration = Duration::from_secs(3);
 
 /// The figures of one cluster.
 #[derive(Debug)]

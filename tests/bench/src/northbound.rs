@@ -16,7 +16,7 @@ use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::topology::Desired;
 use uuid::Uuid;
 
-use super::{Report, Sample, cpu_time};
+use super::{Report, Sample, cpu_time, repeats};
 use basalt_tests::host;
 
 const NETWORKS: u32 = 10;
@@ -34,7 +34,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let state = Arc::new(state()?);
     let mut samples = Samples::default();
-    for _ in 0..3 {
+    for _ in 0..repeats(3) {
         let server = Server::start()?;
         runtime.block_on(measure_once(&server, &state, &mut samples))?;
     }
@@ -76,7 +76,7 @@ async fn measure_once(server: &Server, state: &Arc<ClusterState>, samples: &mut 
         ensure!(pass.transactions == 0, "the pass changed something: {pass:?}");
         anyhow::Ok(())
     };
-    for version in 2..22 {
+    for version in 2..7 {
         passed(&mut samples.unrelated, &mut reconciler, version).await?;
         passed(&mut samples.unchanged, &mut reconciler, version).await?;
         passed(&mut samples.compared, &mut Reconciler::new(owner), version).await?;

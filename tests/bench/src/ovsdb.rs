@@ -14,13 +14,15 @@ use basalt_ovn::tables::MonitorTable;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use super::{Report, Sample, Target, cpu_time};
+use super::{Report, Sample, Target, cpu_time, repeats};
 use basalt_tests::{host, wait};
 
 const SCHEMA: &str = "/usr/share/ovn/ovn-nb.ovsschema";
-const ROUNDS: usize = 12;
+const ROUNDS: usize = repeats(12);
 /// Transactions of one side in one round.
 const BATCH: usize = 600;
+/// The bytes that are read hardly vary.
+const RECONNECTS: usize = 2;
 const PORTS: usize = 10_000;
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -157,7 +159,7 @@ async fn reconnect(report: &mut Report) -> Result<()> {
     monitor.loaded(60 * SECOND).await?;
     cpu.push_time(cpu_time()?.saturating_sub(before));
     let full = reader.counts().received;
-    for _ in 0..5 {
+    for _ in 0..RECONNECTS {
         let (counts, epoch) = (reader.counts(), monitor.snapshot().map_or(0, |tables| tables.epoch()));
         server.restart()?;
         let rows =

@@ -58,10 +58,14 @@ pub fn run(only: &str) -> Result<()> {
         Some(share) => println!("THE MACHINE IS BUSY: others use {:.0} % of a core; rows are marked", share * 100.0),
         None => println!("the machine is quiet; rows are marked if it becomes busy"),
     }
-    let (mut done, mut failures) = (Vec::new(), Vec::new());
+    let (mut done, mut durations, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for part @ (name, _) in parts {
         let mut report = Report::new(watch.clone());
+        let begun = Instant::now();
         let (remarks, outcome) = measure(part, &mut report);
+        let duration = format!("{name} {} s", begun.elapsed().as_secs());
+        println!("done: {duration}");
+        durations.push(duration);
         // After each part, so that an interrupted run keeps what it has.
         let written = match no_page {
             None => page::write(Path::new(page::PATH), name, &format!("{setting}\n{remarks}"), &report.rows),
@@ -79,6 +83,7 @@ pub fn run(only: &str) -> Result<()> {
         println!("\n{name}: {remarks}");
         report.rows.iter().for_each(|row| println!("{row}"));
     }
+    println!("\ndurations: {}", durations.join(", "));
     ensure!(failures.is_empty(), "these parts failed:\n{}", failures.join("\n"));
     Ok(())
 }
@@ -116,23 +121,27 @@ fn why_no_page() -> Option<&'static str> {
     (!Path::new(page::PATH).is_file()).then_some("the working directory is not the top of the repository")
 }
 
-/// Runs a part between two looks at the disk. Returns remarks on its duration and the disk, and how it ended.
+/// Runs a part between two looks at the disk. Returns the remarks for its table, and how it ended.
 fn measure((name, measure): Part, report: &mut Report) -> (String, Result<()>) {
     println!("\n{name}");
     let begun = Instant::now();
-    let mut disk = String::new();
     let whole = std::panic::AssertUnwindSafe(|| {
         let before = disk::sync_time().context("the disk")?;
         measure(report)?;
         let after = disk::sync_time().context("the disk")?;
-        disk = format!(" A synced write took {} ms before it and {} ms after.", number(before), number(after));
+        report.remark(&format!(
+            "A synced write took {} ms before the part and {} ms after.",
+            number(before),
+            number(after)
+        ));
         Ok(())
     });
     let outcome = std::panic::catch_unwind(whole).unwrap_or_else(|_| Err(anyhow!("it panicked")));
     if outcome.is_err() {
         report.fail();
     }
-    (format!("The part ran for {} s.{disk}", begun.elapsed().as_secs()), outcome)
+    report.remark(&format!("The part ran for {} s.", begun.elapsed().as_secs()));
+    (report.remarks.join(" "), outcome)
 }
 
 #[cfg(test)]

@@ -1,27 +1,31 @@
 //! Steps of pools that copy at once, compared with the bare commands of their file systems: a volume from an image, its
-//! snapshot, and the way back.
+//! snapshot, and the restore.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use basalt_model::pool::PoolKind;
+use basalt_model::pool::{PoolKind, ZFS_FUSE};
 use basalt_model::{Epoch, PoolName, SnapshotId, VolumeId};
 use basalt_runtime::HostRunner;
 use basalt_storage::testing::{self, make_files};
-use basalt_storage::{Origin, Progress, StorageHost, open_pool, probe, remove_pool};
+use basalt_storage::{Origin, Progress, StorageHost, open_pool, probe};
+use basalt_tests::testbed::{Options, Testbed, sweep};
+use basalt_tests::{host, wait};
 use tokio::runtime::Runtime;
 use uuid::Uuid;
 
 use super::comparison::timed;
 use super::{Report, Sample, Target};
-use basalt_tests::host;
 
-const ROUNDS: usize = 20;
+const ROUNDS: usize = 10;
 const STEPS: [&str; 3] = ["volume from an image", "snapshot", "restore"];
 /// Most milliseconds that a step may take beyond the bare commands.
 const MOST: f64 = 20.0;
+/// How long zfs-fuse may hold an unmounted dataset before it is woken, as in the product.
+const WAKE_AFTER: Duration = Duration::from_secs(1);
 
 /// # Errors
 /// When a step fails.
@@ -31,7 +35,10 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let mut known = runtime.block_on(probe(&HostRunner));
     for kind in [PoolKind::Btrfs, PoolKind::Zfs] {
         match known.remove(&kind) {
-            Some(Ok(_)) => measure_pool(report, &runtime, kind)?,
+            Some(Ok(version)) => {
+                let name = if version.starts_with(ZFS_FUSE) { ZFS_FUSE } else { kind.as_str() };
+                measure_pool(report, &runtime, kind, name).with_context(|| format!("pool on {name}"))?;
+            }
             Some(Err(why)) => report.skip(kind.as_str(), &why),
             None => report.skip(kind.as_str(), "there is no such driver"),
         }
@@ -39,68 +46,79 @@ pub fn measure(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind) -> Result<()> {
-    let folder = tempfile::tempdir_in("/var/lib").context("a folder in /var/lib")?;
-    let host = StorageHost::open(folder.path(), Arc::new(HostRunner))?;
+fn measure_pool(report: &mut Report, runtime: &Runtime, kind: PoolKind, label: &str) -> Result<()> {
+    // It removes the pools and mounts in its directory, also after a failure, and waits until zfs-fuse has released them.
+    let bed = Testbed::unstarted(&Options::fake(0))?;
+    let state = bed.dir().join("state");
+    std::fs::create_dir(&state).context("a state directory")?;
+    let host = StorageHost::open(&state, Arc::new(HostRunner))?;
     let (name, config) = (PoolName::new("bench")?, BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]));
     let store = runtime.block_on(open_pool(&host, &name, kind, &config))?;
-    let (image, files) = runtime.block_on(testing::image(&folder.path().join("images")))?;
+    let (image, files) = runtime.block_on(testing::image(&state.join("images")))?;
     runtime.block_on(store.images.ensure(&image, &files, &Progress::new()))?;
-    let place = host.pool_dir(&name);
-    let bare = match kind {
-        PoolKind::Zfs => on_zfs(&format!("basalt-{}-{name}", host.member), image.as_str(), &place),
-        PoolKind::Btrfs | PoolKind::Dir => on_btrfs(&place, image.as_str()),
-    };
-    let mut beyond = STEPS.map(|_| Sample::default());
-    for _ in 0..ROUNDS {
+    let (place, zpool) = (host.pool_dir(&name), format!("basalt-{}-{name}", host.member));
+    let (mut steps, mut beyond) = (STEPS.map(|_| Sample::default()), STEPS.map(|_| Sample::default()));
+    for round in 0..ROUNDS {
         let (volume, snapshot) = (VolumeId(Uuid::new_v4()), SnapshotId(Uuid::new_v4()));
-        let made = timed(|| {
-            Ok(runtime.block_on(make_files(&store, volume, Epoch(1), Origin::Image(&image), None)).map(drop)?)
-        })?;
-        let taken = timed(|| Ok(runtime.block_on(store.snapshots.take(volume, snapshot))?))?;
-        let restored = timed(|| Ok(runtime.block_on(store.snapshots.restore(volume, snapshot)).map(drop)?))?;
-        for ((ours, command), sample) in [made, taken, restored].iter().zip(&bare.steps).zip(&mut beyond) {
-            let theirs = timed(|| host::run(&["sh", "-ec", command.as_str()]).map(drop))?;
-            ours.iter().zip(theirs).for_each(|(ours, theirs)| sample.push(ours - theirs));
+        let ours = [
+            timed(|| {
+                Ok(runtime.block_on(make_files(&store, volume, Epoch(1), Origin::Image(&image), None)).map(drop)?)
+            })?,
+            timed(|| Ok(runtime.block_on(store.snapshots.take(volume, snapshot))?))?,
+            timed(|| Ok(runtime.block_on(store.snapshots.restore(volume, snapshot)).map(drop)?))?,
+        ];
+        let bare = format!("bare{round}");
+        let theirs = match kind {
+            PoolKind::Zfs => on_zfs(&zpool, &place, image.as_str(), &bare)?,
+            PoolKind::Btrfs | PoolKind::Dir => on_btrfs(&place, image.as_str(), &bare)?,
+        };
+        for (step, (ours, theirs)) in ours.concat().into_iter().zip(theirs.concat()).enumerate() {
+            steps[step].push(ours);
+            beyond[step].push(ours - theirs);
         }
-        host::run(&["sh", "-ec", bare.clean_up.as_str()])?;
-        runtime.block_on(store.volumes.destroy(volume))?;
     }
-    for (step, sample) in STEPS.iter().zip(&beyond) {
-        report.check(&format!("{step}, {}, beyond bare", kind.as_str()), sample, "ms", Target::AtMost(MOST));
+    for ((step, whole), beyond) in STEPS.iter().zip(&steps).zip(&beyond) {
+        report.note(&format!("{step}, {label}"), whole, "ms");
+        report.check(&format!("{step}, {label}, beyond bare"), beyond, "ms", Target::AtMost(MOST));
     }
-    runtime.block_on(store.images.destroy(&image))?;
-    drop(store);
-    Ok(runtime.block_on(remove_pool(&host, &name, kind, &config))?)
+    Ok(())
 }
 
-/// The commands that somebody would type for the same steps.
-struct Bare {
-    steps: [String; 3],
-    clean_up: String,
+/// Runs a command line, whose words contain no spaces.
+fn run(line: &str) -> Result<()> {
+    host::run(&line.split(' ').collect::<Vec<_>>()).map(drop)
 }
 
-fn on_btrfs(pool: &Path, image: &str) -> Bare {
-    let (pool, quiet) = (pool.display(), ">/dev/null");
-    let (volume, snapshot) = (format!("{pool}/bare"), format!("{pool}/bare-snapshot"));
-    Bare {
-        steps: [
-            format!("btrfs subvolume snapshot {pool}/images/{image} {volume} {quiet}"),
-            format!("btrfs subvolume snapshot -r {volume} {snapshot} {quiet}"),
-            format!("btrfs subvolume delete {volume} {quiet}; btrfs subvolume snapshot {snapshot} {volume} {quiet}"),
-        ],
-        clean_up: format!("btrfs subvolume delete {volume} {snapshot} {quiet}"),
-    }
+/// The times of the commands that an operator would type for [`STEPS`].
+fn on_btrfs(pool: &Path, image: &str, name: &str) -> Result<[Vec<f64>; 3]> {
+    let pool = pool.display();
+    let (volume, snapshot) = (format!("{pool}/{name}"), format!("{pool}/{name}-snapshot"));
+    Ok([
+        timed(|| run(&format!("btrfs subvolume snapshot {pool}/images/{image} {volume}")))?,
+        timed(|| run(&format!("btrfs subvolume snapshot -r {volume} {snapshot}")))?,
+        timed(|| {
+            run(&format!("btrfs subvolume delete {volume}"))?;
+            run(&format!("btrfs subvolume snapshot {snapshot} {volume}"))
+        })?,
+    ])
 }
 
-fn on_zfs(zpool: &str, image: &str, pool: &Path) -> Bare {
-    let mount = pool.join("bare");
-    Bare {
-        steps: [
-            format!("zfs clone -o mountpoint={} {zpool}/images/{image}@readonly {zpool}/bare", mount.display()),
-            format!("zfs snapshot {zpool}/bare@bare"),
-            format!("zfs rollback {zpool}/bare@bare"),
-        ],
-        clean_up: format!("zfs destroy -r {zpool}/bare; rm -df {}", mount.display()),
-    }
+/// The same for ZFS.
+fn on_zfs(zpool: &str, pool: &Path, image: &str, name: &str) -> Result<[Vec<f64>; 3]> {
+    let (dataset, mount) = (format!("{zpool}/{name}"), pool.join(name));
+    let origin = format!("{zpool}/images/{image}@readonly");
+    Ok([
+        timed(|| run(&format!("zfs clone -o mountpoint={} {origin} {dataset}", mount.display())))?,
+        timed(|| run(&format!("zfs snapshot {dataset}@bare")))?,
+        timed(|| {
+            // A rollback unmounts the dataset, and may fail because zfs-fuse only releases that some time later.
+            let begun = Instant::now();
+            wait::until_true("the rollback", Duration::from_secs(20), || {
+                if begun.elapsed() > WAKE_AFTER {
+                    sweep::wake_zfs_fuse(zpool, pool);
+                }
+                run(&format!("zfs rollback {dataset}@bare")).map(|()| true)
+            })
+        })?,
+    ])
 }

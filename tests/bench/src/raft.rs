@@ -14,13 +14,13 @@ use tokio::task::JoinSet;
 use super::daemons::{self, Daemons};
 use super::etcd::{self, Etcd};
 use super::window::{self, Series, Window};
-use super::{Report, Sample, Target};
+use super::{Report, Sample, Target, program, repeats};
 use basalt_tests::api::Api;
 use basalt_tests::testbed::{self, Node, Options, Testbed};
 use basalt_tests::{host, wait};
 
-const ROUNDS: usize = 3;
-const FAILOVERS: usize = 5;
+const ROUNDS: usize = repeats(3);
+const FAILOVERS: usize = repeats(3);
 /// After the loss of a leader, a new write starts this often. One write after another would measure the client's
 /// timeout instead: a write that was sent on to a frozen leader hangs.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
@@ -32,7 +32,7 @@ const RECOVERY: Duration = Duration::from_secs(30);
 pub fn measure(report: &mut Report) -> Result<()> {
     println!("three voters: Basalt and etcd on the same disk and links");
     let bed = Testbed::cluster(&Options::fake(3))?;
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(daemons::UNTIL_IDLE);
     report.check("idle basaltd, resident memory", &Daemons::of(&bed.nodes).memory()?, "MB", Target::AtMost(30.0));
     size(report, &bed)?;
     window::create_instances(&bed.nodes[0].api(), 16, None)?;
@@ -47,11 +47,11 @@ pub fn measure(report: &mut Report) -> Result<()> {
 
 fn size(report: &mut Report, bed: &Testbed) -> Result<()> {
     let copy = bed.dir().join("stripped");
-    host::run(&["strip", "-o", &copy.to_string_lossy(), &testbed::basaltd().to_string_lossy()])?;
-    let bytes = u32::try_from(copy.metadata().context("the stripped program")?.len())?;
+    program::strip(testbed::basaltd(), &copy)?;
+    let size = program::size(&copy)?;
     // Or the disk would write it back during the puts.
     std::fs::remove_file(&copy).context("remove the stripped program")?;
-    report.check("basaltd, stripped", &Sample::one(f64::from(bytes) / 1e6), "MB", Target::AtMost(30.0));
+    report.check("basaltd, stripped", &size, "MB", Target::AtMost(30.0));
     Ok(())
 }
 

@@ -56,6 +56,8 @@ pub struct Report {
     pub(super) rows: Vec<Row>,
     /// The single values of each figure.
     pub(super) raw: Vec<String>,
+    /// Sentences about the conditions of this part.
+    pub(super) remarks: Vec<String>,
     watch: Arc<Watch>,
     measured_since: Instant,
     last_row: Instant,
@@ -64,7 +66,7 @@ pub struct Report {
 impl Report {
     pub(super) fn new(watch: Arc<Watch>) -> Self {
         let now = Instant::now();
-        Self { rows: Vec::new(), raw: Vec::new(), watch, measured_since: now, last_row: now }
+        Self { rows: Vec::new(), raw: Vec::new(), remarks: Vec::new(), watch, measured_since: now, last_row: now }
     }
 
     /// Adds a figure without a target.
@@ -99,6 +101,23 @@ impl Report {
         self.add_raw(&format!("{figure}, {name}"), other, unit);
         let result = format!("{ratio:.2}x: {}; {name}: {}", ours.text(unit), other.text(unit));
         self.add_judged(figure, result, (ratio, "x"), target.into());
+    }
+
+    /// Adds a figure that was measured in pairs, ours first: the median of their ratios, with its confidence interval. A
+    /// change of the host's speed affects both values of a pair, so this shows smaller differences than [`Report::ratio`].
+    pub fn pairs(&mut self, figure: (&str, &str), samples: &[Sample; 2], name: &str, target: Target) {
+        let ((figure, unit), [ours, theirs]) = (figure, samples);
+        let ratios = ratios(ours, theirs);
+        let (ratio, [low, high]) = (ratios.median(), ratios.median_interval());
+        self.add_raw(figure, ours, unit);
+        self.add_raw(&format!("{figure}, {name}"), theirs, unit);
+        let result = format!("{ratio:.2}x [{low:.2}, {high:.2}]: {}; {name}: {}", ours.text(unit), theirs.text(unit));
+        self.add_judged(figure, result, (ratio, "x"), Some(target));
+    }
+
+    /// Adds a sentence above the table, about something of this host that the figures depend on.
+    pub fn remark(&mut self, sentence: &str) {
+        self.remarks.push(sentence.into());
     }
 
     /// Adds a figure that could not be measured.
@@ -148,6 +167,10 @@ impl Report {
     }
 }
 
+fn ratios(ours: &Sample, theirs: &Sample) -> Sample {
+    ours.0.iter().zip(&theirs.0).map(|(ours, theirs)| ours / theirs).collect()
+}
+
 /// Shortens each absolute path to its last name: rows are published, and a path is true of one machine only.
 fn without_paths(text: &str) -> String {
     let shorten = |word: &str| match (word.split_once('/'), word.rsplit_once('/')) {
@@ -160,6 +183,17 @@ fn without_paths(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pairs_show_a_small_difference_on_a_host_whose_speed_changes() {
+        let theirs: Sample = (1..=40).map(f64::from).collect();
+        let mut ours: Sample = theirs.0.iter().map(|time| time * 1.0625).collect();
+        ours.0[..5].fill(500.0);
+        let ratios = ratios(&ours, &theirs);
+        assert_eq!((ratios.median(), ratios.median_interval()), (1.0625, [1.0625; 2]));
+        // The ranks that tables of the sign test give for 40 values.
+        assert_eq!(theirs.median_interval(), [14.0, 27.0]);
+    }
 
     #[test]
     fn reasons_lose_their_paths_and_line_breaks() {

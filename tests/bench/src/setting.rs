@@ -28,11 +28,18 @@ fn commit() -> String {
 
 fn hardware() -> String {
     let model = field("/proc/cpuinfo", "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
+    // A hypervisor may give all generations of a processor the same name.
+    let generation = field("/proc/cpuinfo", "cpu family").zip(field("/proc/cpuinfo", "model"));
+    let generation = generation.map(|(family, model)| format!(" (family {family}, model {model})")).unwrap_or_default();
+    let is_vm = field("/proc/cpuinfo", "flags").is_some_and(|flags| flags.split(' ').any(|flag| flag == "hypervisor"));
+    let kind = if is_vm { "A VM on " } else { "" };
+    let disk = host::try_run(&["findmnt", "-no", "FSTYPE", "-T", "/var/lib"]).unwrap_or_default();
+    let disk = disk.lines().last().unwrap_or("unknown file system");
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let kib = field("/proc/meminfo", "MemTotal").and_then(|total| total.strip_suffix(" kB")?.parse::<f64>().ok());
     let gib = kib.unwrap_or(f64::NAN) / 1024.0 / 1024.0;
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    format!("{model}, {cores} core(s), {gib:.1} GiB, Linux {}", kernel.trim())
+    format!("{kind}{model}{generation}, {cores} core(s), {gib:.1} GiB, {disk}, Linux {}", kernel.trim())
 }
 
 /// The value of the first line `name: value` in a file.

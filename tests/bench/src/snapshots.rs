@@ -4,14 +4,16 @@
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
-use super::comparison::timed;
-use super::{Report, Sample, Target, in_parallel};
+use super::comparison::{in_turn, timed};
+use super::{Report, Sample, Target, in_parallel, repeats};
 use basalt_tests::testbed::{Node, Options, Testbed};
 
 const INSTANCES: usize = 100;
-const SNAPSHOTS: usize = 100;
+const SNAPSHOTS: usize = repeats(100);
 const CLIENTS: usize = 8;
-const LISTS: usize = 50;
+const ROUNDS: usize = 10;
+/// In each round.
+const LISTS: usize = 10;
 
 /// # Errors
 /// When a step fails.
@@ -30,19 +32,19 @@ pub fn measure(report: &mut Report) -> Result<()> {
         (0..SNAPSHOTS).try_for_each(|s| api.run("POST", &path, &json!({"name": format!("s{s}")})).map(drop))
     })?;
     for (figure, path) in [("list of names", "/1.0/instances"), ("list of objects", "/1.0/instances?recursion=1")] {
-        let (mut ours, mut theirs) = (Sample::default(), Sample::default());
-        for node in [with, without, without, with] {
-            let (other, sample) = if node.name == with.name { (without, &mut ours) } else { (with, &mut theirs) };
-            lists(node, other, path)?.into_iter().for_each(|time| sample.push(time));
-        }
-        report.ratio((&format!("{figure}, 10000 snapshots"), "ms"), &ours, ("none", &theirs), Target::AtMost(1.2));
+        let [ours, theirs] =
+            in_turn([with, without], ROUNDS, |node, _| lists(node, path))?.map(|all| Sample(all.concat()));
+        report.ratio(
+            (&format!("{figure}, {} snapshots", INSTANCES * SNAPSHOTS), "ms"),
+            &ours,
+            ("none", &theirs),
+            Target::AtMost(1.2),
+        );
     }
     Ok(())
 }
 
-/// Measures one member while the other is frozen.
-fn lists(node: &Node, other: &Node, path: &str) -> Result<Vec<f64>> {
-    other.freeze()?;
+fn lists(node: &Node, path: &str) -> Result<Vec<f64>> {
     let api = node.api();
     let list = || {
         let found = api.get(path)?;
@@ -50,6 +52,5 @@ fn lists(node: &Node, other: &Node, path: &str) -> Result<Vec<f64>> {
         Ok(())
     };
     let times: Result<Vec<Vec<f64>>> = (0..LISTS).map(|_| timed(list)).collect();
-    other.thaw()?;
     Ok(times?.concat())
 }

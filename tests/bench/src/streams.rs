@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::comparison::timed;
-use super::{Report, Sample, Target};
+use super::comparison::{alternate, timed};
+use super::{Report, Sample, Target, repeats};
 use basalt_tests::host;
 use basalt_tests::testbed::{Options, Testbed};
 
 /// Files of 16 MiB.
-const FILES: usize = 64;
-const ROUNDS: usize = 4;
+const FILES: usize = repeats(64);
+const ROUNDS: usize = repeats(3);
 
 /// Kinds of pools that are measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,23 +51,18 @@ fn between(report: &mut Report, kind: Kind, name: &str) -> Result<()> {
         format!("/1.0/instances?target={}", bed.nodes[1].name),
         |refresh: bool| json!({"name": "c", "source": {"type": "copy", "source": "s", "refresh": refresh}}),
     );
-    let (mut copies, mut pipes) = (Sample::default(), Sample::default());
-    let speed = |sample: &mut Sample, took: Vec<f64>| {
-        took.into_iter().for_each(|ms| sample.push((FILES * 16) as f64 / ms * 1000.0));
-    };
-    for round in 0..ROUNDS {
-        for ours in [round % 2 == 0, round % 2 == 1] {
-            if ours {
-                speed(&mut copies, timed(|| api.run("POST", &path, &copy(false)).map(drop))?);
-                api.delete("c")?;
-            } else {
-                speed(&mut pipes, pipe.run()?);
-            }
+    let speeds = alternate([true, false], ROUNDS, |is_ours, round| {
+        if is_ours && round > 0 {
+            api.delete("c")?;
         }
-    }
+        // What was written or removed before must not count for this turn.
+        host::run(&["sync"])?;
+        let took = if is_ours { timed(|| api.run("POST", &path, &copy(false)).map(drop))? } else { pipe.run()? };
+        Ok((FILES * 16) as f64 / took[0] * 1000.0)
+    })?;
+    let [copies, pipes] = speeds.map(Sample);
     let figure = format!("copy of 1 GiB to a member, {name}");
     report.ratio((&figure, "MiB/s"), &copies, ("local pipe, synced", &pipes), Target::AtLeast(0.9));
-    api.run("POST", &path, &copy(false))?;
     let mut refreshes = Sample::default();
     for _ in 0..ROUNDS {
         let took = timed(|| api.run("POST", "/1.0/instances", &copy(true)).map(drop))?;

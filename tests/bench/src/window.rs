@@ -9,7 +9,7 @@ use super::daemons::{Daemons, Throughput};
 use super::{Report, Sample, Target, in_parallel};
 use basalt_tests::api::Api;
 
-pub(super) const LENGTH: Duration = Duration::from_secs(2);
+pub(super) const LENGTH: Duration = Duration::from_secs(1);
 
 /// Result of one load that lasts [`LENGTH`].
 #[derive(Debug)]
@@ -75,9 +75,16 @@ pub(super) fn create_instances(api: &Api, count: usize, target: Option<&str>) ->
 
 /// Changes one configuration key of instances; each change is one commit.
 pub(super) fn patches(api: &Api, daemons: &Daemons, clients: usize) -> Result<Window> {
-    requests(api, daemons, clients, &|client, value| {
-        ("PATCH", format!("/1.0/instances/k{client}"), json!({"config": {"user.n": value}}))
-    })
+    requests(api, daemons, clients, &patch)
+}
+
+/// Makes `count` such changes as one client.
+pub(super) fn patch_times(api: &Api, client: usize, count: usize) -> Result<()> {
+    one_client(api, client, |done| done < count, &patch).map(drop)
+}
+
+fn patch(client: usize, value: String) -> (&'static str, String, Value) {
+    ("PATCH", format!("/1.0/instances/k{client}"), json!({"config": {"user.n": value}}))
 }
 
 /// The value of a client's write with that number. It has 64 bytes on all sides.
@@ -92,17 +99,24 @@ pub(super) fn requests(api: &Api, daemons: &Daemons, clients: usize, request: &B
     Window::of(daemons, || {
         let end = Instant::now() + LENGTH;
         std::thread::scope(|scope| {
-            let running: Vec<_> =
-                (0..clients).map(|client| scope.spawn(move || one_client(api, client, end, request))).collect();
+            let running: Vec<_> = (0..clients)
+                .map(|client| scope.spawn(move || one_client(api, client, |_| Instant::now() < end, request)))
+                .collect();
             running.into_iter().map(|c| c.join().expect("a client does not panic")).collect()
         })
     })
 }
 
-fn one_client(api: &Api, client: usize, end: Instant, request: &BuildRequest) -> Result<Vec<Duration>> {
+/// `goes_on` gets the number of requests so far.
+fn one_client(
+    api: &Api,
+    client: usize,
+    goes_on: impl Fn(usize) -> bool,
+    request: &BuildRequest,
+) -> Result<Vec<Duration>> {
     let mut connection = api.connect()?;
     let mut times = Vec::new();
-    while Instant::now() < end {
+    while goes_on(times.len()) {
         let (method, path, body) = request(client, value(times.len()));
         let body = body.to_string();
         let begun = Instant::now();

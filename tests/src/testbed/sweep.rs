@@ -147,7 +147,7 @@ fn zpools(dir: &Path) -> Result<()> {
 
 /// Mounts a new dataset for a moment. Without that, zfs-fuse may hold a file system for ever that was unmounted, and the
 /// pool is busy although nothing is mounted.
-fn wake_zfs_fuse(pool: &str, dir: &Path) {
+pub fn wake_zfs_fuse(pool: &str, dir: &Path) {
     let name = format!("{pool}/wake-{}", uuid::Uuid::new_v4());
     let mount = format!("mountpoint={}", dir.join("wake").display());
     // The lock is that of the agents: zfs-fuse cannot handle two mounts at the same time.

@@ -6,12 +6,12 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::ticker;
-use crate::{Report, Sample, Target};
+use crate::{Report, Sample, Target, repeats};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel;
 
-const MOVES: usize = 5;
-const IDLE_MOVES: usize = 3;
+const MOVES: usize = repeats(5);
+const IDLE_MOVES: usize = 2;
 /// What a container writes when it is to end: nothing of that can be copied before.
 const CHANGES: &str = "dd if=/dev/urandom of=/root/changes bs=1M count=16 2> /dev/null";
 

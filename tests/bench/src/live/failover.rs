@@ -2,65 +2,85 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use basalt_tests::testbed::{Node, Testbed};
+use basalt_tests::{travel, wait};
 use serde_json::json;
 
 use super::ticker;
 use crate::{Report, Sample, Target};
-use basalt_tests::testbed::Testbed;
-use basalt_tests::{travel, wait};
 
 pub(super) const NAME: &str = "kept";
 const LOSSES: usize = 3;
+/// The lowest and the default value of `cluster.offline_threshold`, which is also the length of leases.
+const SHORT_LEASE: Duration = Duration::from_secs(5);
+const DEFAULT_LEASE: Duration = Duration::from_secs(20);
 /// Writes 1 MiB each second, and keeps the last 16.
 const WRITES: &str = "(while :; do dd if=/dev/urandom of=/root/part$((n = (n + 1) % 16)) bs=1M count=1; sleep 1; done) \
                       2> /dev/null &";
 /// How long the copy is looked at, and how often.
-const WATCHED: Duration = Duration::from_secs(15);
+const WATCHED: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Starts the container on a member that can be lost: the machine is on another one.
-pub(super) fn start(bed: &Testbed) -> Result<()> {
+/// Returns when it did so: longer leases stay in force for a while.
+pub(super) fn shorten_leases(bed: &Testbed) -> Result<Instant> {
+    set_leases(bed, SHORT_LEASE).map(|()| Instant::now())
+}
+
+fn set_leases(bed: &Testbed, length: Duration) -> Result<()> {
+    let config = json!({"config": {"cluster.offline_threshold": length.as_secs().to_string()}});
+    bed.leader()?.api().run("PATCH", "/1.0", &config).map(drop)
+}
+
+/// Starts the container, and measures the age of its copy and several losses.
+pub(super) fn with_short_leases(report: &mut Report, bed: &Testbed, shortened: Instant) -> Result<()> {
     let config = json!({"replication.targets": "1", "replication.interval": "1s", "replication.failover": "true"});
-    ticker::start(&bed.nodes[1], NAME, &ticker::program(WRITES, ""), config)
-}
-
-/// A loss with the timers as they are.
-pub(super) fn by_default(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let mut time = Sample::default();
-    time.push_time(lose(bed)?);
-    report.check("lost member to answer elsewhere", &time, "ms", Target::AtMost(30_000.0));
-    Ok(())
-}
-
-/// The age of the copy, and losses with the shortest timers.
-pub(super) fn tuned(report: &mut Report, bed: &Testbed) -> Result<()> {
-    bed.nodes[0].api().run("PATCH", "/1.0", &json!({"config": {"cluster.offline_threshold": "5"}}))?;
-    let configured = Instant::now();
+    ticker::start(&bed.nodes[1], NAME, &ticker::program(WRITES, ""), config)?;
     report.check_worst("age of a standby copy", &ages(bed)?, "ms", Target::AtMost(5000.0));
-    travel::wait_for_leases(configured)?;
+    travel::wait_for_leases(shortened)?;
     let mut times = Sample::default();
     for _ in 0..LOSSES {
-        times.push_time(lose(bed)?);
+        times.push_time(lose(bed, SHORT_LEASE)?);
     }
-    report.check_worst("lost member to answer, 5 s timers", &times, "ms", Target::AtMost(10_000.0));
+    report.check_worst("failover, 5 s lease", &times, "ms", Target::AtMost(10_000.0));
     Ok(())
+}
+
+/// One loss: nearly all of its time is the lease. Longer leases are in force from the next renewal.
+pub(super) fn with_default_leases(report: &mut Report, bed: &Testbed) -> Result<()> {
+    set_leases(bed, DEFAULT_LEASE)?;
+    let mut time = Sample::default();
+    time.push_time(lose(bed, DEFAULT_LEASE)?);
+    report.check("failover, 20 s lease", &time, "ms", Target::AtMost(30_000.0));
+    Ok(())
+}
+
+/// A member that the next loss does not hit.
+pub(super) fn survivor(bed: &Testbed) -> Result<&Node> {
+    let home = home(bed)?;
+    bed.nodes.iter().find(|node| node.name != home.name).context("another member")
+}
+
+/// The member that runs the container, once all members name the same. One that has just restarted answers from its own
+/// log, which ends before the failover, and so still names itself.
+fn home(bed: &Testbed) -> Result<&Node> {
+    wait::until("all members know where the container runs", LIMIT, || {
+        let named = bed.nodes.iter().map(|node| travel::home(&node.api(), NAME)).collect::<Result<Vec<_>>>()?;
+        named.iter().all(|name| *name == named[0]).then(|| bed.node(&named[0])).transpose()
+    })
 }
 
 /// How long ago the last tick was that the copy has, again and again.
 fn ages(bed: &Testbed) -> Result<Sample> {
-    // A member that has taken over still has its old copy for a while.
-    let home = travel::home(&bed.nodes[0].api(), NAME)?;
     let copy = wait::until("a member has the copy", LIMIT, || {
-        let mut others = bed.nodes.iter().filter(|node| node.name != home);
-        others.find_map(|node| travel::standby_file(node, ticker::TICKS).transpose()).transpose()
+        bed.nodes.iter().find_map(|node| travel::standby_file(node, ticker::TICKS).transpose()).transpose()
     })?;
     let newest = || -> Result<SystemTime> {
         let ticks = std::fs::read_to_string(&copy).context("the copy")?;
         ticker::last(&ticks).context("the copy has no tick")
     };
-    // It may be from before the last start.
+    // The first copy is a full one, and takes longer than those that follow.
     let now = SystemTime::now();
     wait::until_true("the copy follows", LIMIT, || Ok(newest()? > now))?;
     let (mut ages, begun) = (Sample::default(), Instant::now());
@@ -71,19 +91,28 @@ fn ages(bed: &Testbed) -> Result<Sample> {
     Ok(ages)
 }
 
-/// Cuts the power of the member that runs the container. Returns how long it takes until another one answers for that.
-fn lose(bed: &Testbed) -> Result<Duration> {
-    let home = bed.node(&travel::home(&bed.nodes[0].api(), NAME)?)?;
-    let api = travel::beside(bed, home);
-    travel::wait_for_guard(home)?;
+/// Cuts the power of the member that runs the container. Returns how long it takes until a command runs in the container on
+/// another member.
+fn lose(bed: &Testbed, lease: Duration) -> Result<Duration> {
+    let lost = home(bed)?;
+    let api = travel::beside(bed, lost);
+    travel::wait_for_guard(lost)?;
     travel::wait_for_copy(&api, NAME)?;
     let begun = Instant::now();
-    home.lose_power()?;
-    let successor = travel::successor(bed, &api, NAME, home)?;
+    lost.lose_power()?;
+    let successor = travel::successor(bed, &api, NAME, lost)?;
     wait::until_true("the container answers", LIMIT, || successor.basalt(&["exec", NAME, "--", "true"]).map(|_| true))?;
     let took = begun.elapsed();
-    home.start()?;
-    home.wait_ready()?;
+    // Members renew their leases every second, and nobody may take over before the end of one.
+    ensure!(
+        took > lease / 2,
+        "{} took over from {} after {took:?}, within a lease of {lease:?}",
+        successor.name,
+        lost.name
+    );
+    lost.start()?;
+    lost.wait_ready()?;
+    home(bed)?;
     bed.wait_online(bed.nodes.len())?;
     Ok(took)
 }

@@ -16,13 +16,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::trace::{between, last};
-use crate::{Report, Sample, Target};
+use crate::{Report, Sample, Target, machines, repeats};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::travel;
 
-pub(super) const FIGURE: &str = "move of a machine, paused";
+pub(super) const FIGURE: &str = "live migration of a VM, paused";
 const NAME: &str = "v1";
-const MOVES: usize = 3;
+const MOVES: usize = repeats(3);
 const TRACE: &str =
     "raw.qemu=-msg timestamp=on -trace runstate_set -trace migrate_set_state -trace job_state_transition";
 /// Ends of the lines between which QEMU itself is at work.
@@ -33,16 +33,17 @@ const OWN: [(&str, &str); 3] = [
 ];
 
 /// Starts the machine, without waiting for its system.
-pub(super) fn launch(bed: &Testbed) -> Result<()> {
-    travel::launch_machine(bed, NAME, &bed.nodes[0], &["-c", TRACE])
+pub(super) fn launch(bed: &Testbed, home: &Node) -> Result<()> {
+    travel::launch_machine(bed, NAME, home, &[&["-c", TRACE][..], &travel::SMALL].concat())
 }
 
-/// Moves the machine, and removes it afterwards.
-pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
-    let api = bed.nodes[0].api().timeout(travel::BOOT);
+/// Migrates the VM from its first member round the cluster.
+pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Result<()> {
+    machines::remark_on_accelerator(report, first);
+    let api = first.api().timeout(travel::BOOT);
     let (mut pauses, mut ours) = (Sample::default(), Sample::default());
-    for round in 1..=MOVES {
-        let (from, to) = (&bed.nodes[(round - 1) % 3], &bed.nodes[round % 3]);
+    let route = bed.nodes.iter().cycle().skip_while(|node| node.name != first.name);
+    for (from, to) in route.clone().zip(route.skip(1)).take(MOVES) {
         // A machine that boots, or has just moved, cannot release its vsock device.
         travel::wait_for_agent(from, NAME)?;
         // The old home removes its log.
@@ -56,9 +57,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
         ours.push_time(pause.saturating_sub(own));
     }
     report.note(FIGURE, &pauses, "ms");
-    report.check("move of a machine, our part", &ours, "ms", Target::AtMost(150.0));
-    api.act(NAME, "stop", true)?;
-    api.delete(NAME).map(drop)
+    report.check("live migration of a VM, our part", &ours, "ms", Target::AtMost(150.0));
+    Ok(())
 }
 
 /// The log of QEMU on the node that has the only machine.

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::{Report, Sample, Target};
+use crate::{Report, Sample, Target, repeats};
 use basalt_tests::testbed::Node;
 use basalt_tests::{host, wait};
 
-const MACHINES: u32 = 20;
+const MACHINES: u32 = repeats(20) as u32;
 const IDLE: [&str; 3] = ["security.csm=true", "security.secureboot=false", "limits.memory=64MiB"];
 const LIST: &str = "/1.0/instances?recursion=2";
 const REQUESTS: usize = 200;
@@ -32,9 +32,9 @@ pub(super) fn measure(report: &mut Report, node: &Node) -> Result<()> {
         times.push_time(begun.elapsed());
         ensure!(is_complete(&answer.metadata()?), "the state of a machine is missing");
     }
-    report.check(&format!("state of {MACHINES} machines"), &times, "ms", Target::AtMost(5.0));
+    report.check(&format!("state of {MACHINES} VMs"), &times, "ms", Target::AtMost(5.0));
     let each = (memory(node)? - before) / f64::from(MACHINES);
-    report.check("agent's memory for a machine", &Sample(vec![each]), "MB", Target::AtMost(1.0));
+    report.check("agent's memory for a VM", &Sample(vec![each]), "MB", Target::AtMost(1.0));
     for name in &names {
         api.act(name, "stop", true)?;
         api.delete(name)?;

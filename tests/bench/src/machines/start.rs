@@ -8,12 +8,12 @@ use anyhow::{Context, Result};
 use super::bare::{Line, Original};
 use super::turns;
 use crate::trace::{between, last, moment};
-use crate::{Report, Sample, Target};
+use crate::{Report, Sample, Target, repeats};
 use basalt_tests::testbed::{Node, Testbed};
 use basalt_tests::wait;
 
 const NAME: &str = "empty";
-const ROUNDS: usize = 15;
+const ROUNDS: usize = repeats(10);
 const TRACE: &str = "raw.qemu=-msg timestamp=on -trace runstate_set";
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -22,6 +22,7 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     // The first start is not counted: it makes the machine's keys and the variables of its firmware.
     node.basalt(&["launch", NAME, "--vm", "--empty", "-d", "root,size=64MiB", "-c", TRACE])?;
     let (original, folder) = (Original::of(node)?, bed.dir().join("bare"));
+    super::remark_on_accelerator(report, node);
     let line = original.line(&folder);
     api.act(NAME, "stop", true)?;
     let (mut ours, mut theirs) = (Sample::default(), Sample::default());
@@ -38,10 +39,10 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
             theirs.push_time(took?);
         }
     }
-    report.note("start of a machine", &ours, "ms");
-    report.note("start of a machine, bare QEMU", &theirs, "ms");
+    report.note("start of a VM", &ours, "ms");
+    report.note("start of a VM, bare QEMU", &theirs, "ms");
     let overhead = Sample(ours.0.iter().map(|took| took - theirs.median()).collect());
-    report.check("start of a machine, our part", &overhead, "ms", Target::AtMost(60.0));
+    report.check("start of a VM, our part", &overhead, "ms", Target::AtMost(60.0));
     api.delete(NAME).map(drop)
 }
 

@@ -12,13 +12,13 @@ use nix::unistd::Pid;
 
 use super::bare::Original;
 use super::turns;
-use crate::{Report, Sample, Target};
+use crate::{Report, Sample, Target, repeats};
 use basalt_tests::testbed::Testbed;
 use basalt_tests::travel::{self, BOOT};
 use basalt_tests::{host, wait};
 
 const NAME: &str = "writer";
-const ROUNDS: usize = 8;
+const ROUNDS: usize = repeats(8);
 /// Size of the disk, all of which is written in each round.
 const MEBIBYTES: u32 = 128;
 
@@ -28,8 +28,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     File::create(&disk)?.set_len(u64::from(MEBIBYTES) << 20)?;
     let device = format!("data,type=disk,source={}", disk.display());
     // Without an interface, which only one of the two could have.
-    let options = ["--no-profiles", "-s", "default", "-d", &device, "-c", "security.secureboot=false"];
-    travel::launch_machine(bed, NAME, node, &options)?;
+    let options = ["--no-profiles", "-s", "default", "-d", &device];
+    travel::launch_machine(bed, NAME, node, &[&options[..], &travel::SMALL].concat())?;
     let first = Original::of(node)?;
     api.act(NAME, "stop", true)?;
     host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;
@@ -50,7 +50,7 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
             written?;
         }
     }
-    report.ratio(("writes of a machine", "MiB/s"), &ours.rates, ("bare QEMU", &theirs.rates), Target::AtLeast(0.95));
+    report.ratio(("disk writes of a VM", "MiB/s"), &ours.rates, ("bare QEMU", &theirs.rates), Target::AtLeast(0.95));
     api.act(NAME, "stop", true)?;
     api.delete(NAME).map(drop)
 }
