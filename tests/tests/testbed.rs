@@ -2,12 +2,14 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
+use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::Duration;
 
 use basalt_tests::compat::Inventory;
 use basalt_tests::testbed::{Cut, Node, Options, Testbed};
 use basalt_tests::{facility, host, image, require, wait};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 /// Generous, as two suites may share two cores.
@@ -90,7 +92,7 @@ fn a_dropped_testbed_leaves_nothing() {
 
 /// Its volumes are still mounted when the agent is killed.
 #[test]
-fn a_dropped_testbed_leaves_no_zpool() {
+fn a_dropped_testbed_leaves_no_zfs_pool() {
     require!(missing().or_else(facility::zfs));
     let bed = Testbed::cluster(&Options { storage: "zfs".into(), ..Options::fake(1) }).unwrap();
     bed.nodes[0].api().create("c1", "", None, &Value::Null).unwrap();
@@ -135,13 +137,14 @@ fn sweeps_after_a_killed_run() {
         Ok(std::fs::read_to_string(&out).ok().filter(|p| !p.is_empty()))
     })
     .unwrap();
+    // Before the kill: after it, any test that starts a testbed may sweep them.
+    let before = namespaces(&prefix);
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(namespaces(&prefix) > 0, "a killed run leaves its namespaces");
-    let next = Testbed::unstarted(&Options::fake(1)).unwrap();
-    assert!(prefix == next.prefix() || namespaces(&prefix) == 0, "the next testbed sweeps");
-    drop(next);
-    assert_eq!(namespaces(&prefix), 0);
+    assert!(before > 0, "the victim has namespaces");
+    drop(Testbed::unstarted(&Options::fake(1)).unwrap());
+    // If another test has begun to sweep, ours does not wait for it.
+    wait::until_true("the next testbed sweeps", TIMEOUT, || Ok(namespaces(&prefix) == 0)).unwrap();
 }
 
 #[test]
@@ -234,4 +237,45 @@ fn ovn_runs_in_the_testbed() {
     assert!(!reached().unwrap(), "a packet passes a dead switch");
     switch.up().unwrap();
     wait::until_true("a packet passes again", TIMEOUT, reached).unwrap();
+}
+
+/// Ends once, to be respawned, and then sends `$SIGNAL` to init. It needs some time to end.
+const SERVICE: &str = r#"
+[ -e /tmp/once ] || exec touch /tmp/once
+grep SigIgn /proc/self/status
+trap '' HUP
+trap 'sleep 0.05; echo service ended; exit' TERM
+touch /tmp/signalled
+kill -$SIGNAL 1
+while :; do sleep 1; done
+"#;
+
+#[test]
+fn the_init_of_the_images_shuts_down_cleanly_and_at_once() {
+    require!(missing());
+    let directory = tempfile::tempdir().unwrap();
+    image::busybox_root(&directory.path().join("image")).unwrap();
+    let root = directory.path().join("image/rootfs");
+    let inittab =
+        "::sysinit:/bin/mount -t proc proc /proc\n::respawn:/bin/sh /service\n::shutdown:/bin/echo shutdown\n";
+    for (path, content) in [("etc/inittab", inittab), ("service", SERVICE), ("dev/null", "")] {
+        std::fs::write(root.join(path), content).unwrap();
+    }
+    // In a PID namespace, reboot(2) ends init with one of these signals.
+    let (off, reboot) = (Signal::SIGINT, Signal::SIGHUP);
+    let signals = [("USR1", off), ("USR2", off), ("PWR", off), ("TERM", reboot), ("INT", reboot)];
+    let times = signals.map(|(signal, end)| {
+        let mut init = Command::new("unshare");
+        init.args(["--pid", "--mount", "--kill-child", "chroot"]).arg(&root).arg("/sbin/init");
+        let done = init.env("container", "lxc").env("SIGNAL", signal).output().unwrap();
+        let took = root.join("tmp/signalled").metadata().unwrap().modified().unwrap().elapsed().unwrap();
+        assert_eq!(done.status.signal(), Some(end as i32), "{signal}: {done:?}");
+        let said = String::from_utf8(done.stdout).unwrap();
+        let (ignored, rest) = said.strip_prefix("SigIgn:\t").unwrap().split_once('\n').unwrap();
+        assert_eq!(u64::from_str_radix(ignored, 16).unwrap() & 0b110, 0, "the service ignores INT or QUIT");
+        assert_eq!(rest, "shutdown\nservice ended\n", "{signal}");
+        took
+    });
+    // The shortest one, as a busy machine may delay some. BusyBox's init takes two seconds at least.
+    assert!(times.iter().any(|took| *took < Duration::from_secs(1)), "{times:?}");
 }

@@ -1,4 +1,4 @@
-//! The root file system of a container: busybox with a real init, a shell, DHCP on `eth0` and a web server.
+//! The root file system of a container: busybox with a small init, a shell, DHCP on `eth0` and a web server.
 
 use std::fs::File;
 use std::path::Path;
@@ -13,18 +13,19 @@ const BUSYBOX: &str = "/bin/busybox";
 #[rustfmt::skip] // a list of words
 const APPLETS: &[&str] = &[
     "ash", "cat", "chmod", "chown", "clear", "cp", "cut", "date", "dd", "df", "du", "echo", "env", "false", "free",
-    "find", "getty", "grep", "head", "hostname", "httpd", "id", "ifconfig", "init", "ip", "kill", "killall", "less",
+    "find", "getty", "grep", "head", "hostname", "httpd", "id", "ifconfig", "ip", "kill", "killall", "less",
     "ln", "ls", "md5sum", "mkdir", "mknod", "more", "mount", "mv", "nc", "nproc", "nslookup", "ping", "poweroff",
-    "printf", "ps", "pwd", "reboot", "rm", "rmdir", "route", "sed", "seq", "sh", "sha256sum", "sleep", "sort",
-    "stat", "stty", "sync", "tail", "tar", "tee", "test", "top", "touch", "tr", "true", "tty", "udhcpc", "umount",
-    "uname", "uptime", "vi", "wc", "wget", "whoami", "xargs", "yes",
+    "printf", "ps", "pwd", "reboot", "rm", "rmdir", "route", "sed", "seq", "setsid", "sh", "sha256sum", "sleep",
+    "sort", "stat", "stty", "sync", "tail", "tar", "tee", "test", "top", "touch", "tr", "true", "tty", "udhcpc",
+    "umount", "uname", "uptime", "vi", "wc", "wget", "whoami", "xargs", "yes",
 ];
+
+pub(crate) const INIT: &str = include_str!("init.sh");
 
 const INITTAB: &str = "\
 ::sysinit:/etc/init.d/rcS
 ::respawn:/bin/sh -c 'exec /sbin/udhcpc -f -i eth0 -s /etc/udhcpc.script -t 10 -T 1 -A 3 -x hostname:$(hostname)'
 ::respawn:/bin/httpd -f -p 80 -h /var/www
-::ctrlaltdel:/bin/poweroff
 console::respawn:/sbin/getty -L console 115200 vt100
 ";
 
@@ -107,9 +108,10 @@ fn busybox_into(archive: &mut Archive) -> Result<()> {
     for applet in APPLETS {
         archive.symlink(&format!("rootfs/bin/{applet}"), "busybox")?;
     }
-    for applet in ["init", "udhcpc", "getty", "poweroff", "reboot"] {
+    for applet in ["udhcpc", "getty", "poweroff", "reboot"] {
         archive.symlink(&format!("rootfs/sbin/{applet}"), "../bin/busybox")?;
     }
+    archive.file("rootfs/sbin/init", 0o755, INIT.as_bytes())?;
     archive.file("rootfs/etc/inittab", 0o644, INITTAB.as_bytes())?;
     archive.file("rootfs/etc/init.d/rcS", 0o755, RCS.as_bytes())?;
     archive.file("rootfs/etc/udhcpc.script", 0o755, UDHCPC.as_bytes())?;

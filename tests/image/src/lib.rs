@@ -1,7 +1,7 @@
 //! Small images, made on the machine itself from Debian's static busybox, without an image server.
 //!
 //! ```text
-//!   busybox    container: a real init, a shell, DHCP on eth0, a web server
+//!   busybox    container: an init that shuts down at once, a shell, DHCP on eth0, a web server
 //!      |
 //!   machine    virtual machine: the same root file system below Debian's signed kernel
 //!      |

@@ -1,6 +1,6 @@
-//! A small image of a virtual machine: the busybox of the container image below Debian's kernel. It starts by UEFI with
-//! secure boot on, or by a BIOS, asks for an address on `enp5s0`, runs the host's agent, and has a shell on its serial
-//! console.
+//! A small image of a virtual machine: the busybox of the container image below Debian's kernel. It starts in 256 MiB by
+//! UEFI with secure boot on, or in 192 MiB by a BIOS, asks for an address on `enp5s0`, runs the host's agent, and has a
+//! shell on its serial console.
 //!
 //! Making one takes some ten seconds of CPU time, and the first time a download of 70 MB from a Debian mirror. So both
 //! the packages and the image are cached in [`CACHE`]; a changed recipe makes a new image.
@@ -15,7 +15,7 @@ use flate2::Crc;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::archive::{Archive, metadata_with};
-use crate::busybox::busybox_root;
+use crate::busybox::{INIT, busybox_root};
 
 /// Downloaded packages and finished images, shared by all users of this machine.
 const CACHE: &str = "/var/cache/basalt-image";
@@ -72,7 +72,7 @@ pub fn machine(file: &Path) -> Result<()> {
 fn recipe() -> u32 {
     let mut sum = Crc::new();
     let texts = PARTS.iter().map(|(_, text)| *text).chain(FILES.iter().map(|(_, _, text)| *text));
-    for text in texts.chain([RULES]) {
+    for text in texts.chain([INIT, RULES]) {
         sum.update(text.as_bytes());
     }
     sum.sum()

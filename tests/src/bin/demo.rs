@@ -15,6 +15,9 @@ use anyhow::{Context, Result, bail};
 use basalt_tests::testbed::{Node, Options, Slot, Testbed, basalt, basaltd, sweep};
 use basalt_tests::{facility, host, image, wait};
 
+/// Enough for the image with the default firmware. Less memory makes the move of the VM shorter.
+const VM_MEMORY: &str = "limits.memory=256MiB";
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -71,7 +74,7 @@ fn up(folder: &Path) -> Result<()> {
         Some(why) => {
             heading(&format!("Skipping logical networks: {why}"));
             if machine {
-                show(first, &["launch", "tiny", "v1", "--vm"])?;
+                show(first, &["launch", "tiny", "v1", "--vm", "-c", VM_MEMORY])?;
                 exec_in_machine(first)?;
             }
         }
@@ -254,7 +257,7 @@ fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
     show(first, &["network", "create", "mesh", "--type", "ovn", "network=uplink"])?;
     if machine {
         // It boots while the containers are launched.
-        show(first, &["launch", "tiny", "v1", "--vm", "--network", "mesh", "--target", &third.name])?;
+        show(first, &["launch", "tiny", "v1", "--vm", "-c", VM_MEMORY, "--network", "mesh", "--target", &third.name])?;
     }
     for (name, node) in [("m1", first), ("m2", second)] {
         show(first, &["launch", "busybox", name, "--network", "mesh", "--target", &node.name])?;

@@ -49,6 +49,9 @@ pub(super) fn counting(carries: bool) -> Result<Testbed> {
     let bed = cluster()?;
     let api = bed.nodes[0].api();
     make(&api, "c", &bed.nodes[0], &Value::Null)?;
+    // The image shuts down at once, but faults have to hit that phase of a move, too.
+    let inittab = api.read_file("c", "/etc/inittab")? + "::shutdown:/bin/sleep 0.6\n";
+    api.write_file("c", "/etc/inittab", inittab.as_bytes())?;
     let noise = noise();
     for number in NOISE {
         api.write_file("c", &format!("/root/noise{number}"), &noise)?;
