@@ -21,6 +21,7 @@ pub mod images;
 pub mod moves;
 pub mod network;
 pub mod placement;
+mod schedule_warnings;
 pub mod snapshot_expiry;
 pub mod snapshot_schedule;
 pub mod standby;

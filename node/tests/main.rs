@@ -6,3 +6,4 @@ mod files;
 mod network;
 mod peer;
 mod remote;
+mod schedules;

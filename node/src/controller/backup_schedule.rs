@@ -5,6 +5,8 @@
 //! there is only one. One that fails is requested again after an hour. One that was missed because no member led is made up
 //! for: otherwise a machine that is switched off each night would never have any. So is one that falls due while its instance
 //! is moved, or while the log takes no requests.
+//!
+//! `restricted.backups` has no say here. It is about backup files, which tenants download; only administrators see targets.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,12 +16,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::{InstanceCommand, VaultCommand, VolumeCommand};
 use basalt_model::instance::{Intent, StopMode};
-use basalt_model::keys::{instance, project, volume};
-use basalt_model::restriction;
+use basalt_model::keys::{instance, volume};
 use basalt_model::schedule::Schedule;
-use basalt_model::{
-    Cluster, Command, NodeId, ProjectName, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId,
-};
+use basalt_model::{Cluster, Command, NodeId, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId};
 use basalt_tasks::clock;
 
 use super::snapshot_schedule::{MINUTE, id};
@@ -116,18 +115,18 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Vau
     if view.vaults.is_empty() {
         return Vec::new();
     }
-    let wanted = |key: Key, project: &ProjectName, schedule: Option<Schedule>| {
+    let wanted = |key: Key, schedule: Option<Schedule>| {
         let minutes = since(&key)..=now;
-        request(view, key, project, schedule, &minutes)
+        request(view, key, schedule, &minutes)
     };
     let instances = view.instances.values().filter(|instance| instance.made()).filter_map(|found| {
         let config = view.expanded_config(&found.project, &found.spec);
         let key = (found.id.into(), instance::BACKUPS_TARGET.of(&config)?);
-        wanted(key, &found.project, instance::BACKUPS_SCHEDULE.of(&config))
+        wanted(key, instance::BACKUPS_SCHEDULE.of(&config))
     });
     let volumes = view.volumes.values().filter(|volume| volume.is_ready()).filter_map(|found| {
         let key = (found.id, volume::BACKUPS_TARGET.of(&found.config)?);
-        wanted(key, &found.project, volume::BACKUPS_SCHEDULE.of(&found.config))
+        wanted(key, volume::BACKUPS_SCHEDULE.of(&found.config))
     });
     instances.chain(volumes).collect()
 }
@@ -136,13 +135,12 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Vau
 fn request(
     view: &StateView,
     key: Key,
-    project: &ProjectName,
     schedule: Option<Schedule>,
     minutes: &RangeInclusive<u64>,
 ) -> Option<(Key, VaultCommand)> {
-    let (target, project) = (view.vaults.get(&key.1)?, view.projects.get(project)?);
+    let target = view.vaults.get(&key.1)?;
     let series = view.series.get(&key);
-    if restriction::blocks(project, &project::RESTRICTED_BACKUPS) || series.is_some_and(|one| one.current.is_some()) {
+    if series.is_some_and(|one| one.current.is_some()) {
         return None;
     }
     let (first, now) = (*minutes.start(), *minutes.end());
@@ -224,6 +222,15 @@ mod tests {
         ] {
             assert_eq!(is_due(&state(config).0, minute), wanted, "{config:?} {minute}");
         }
+    }
+
+    #[test]
+    fn restricted_projects_are_backed_up() {
+        let (mut state, _) = state(&[("backups.target", "nas")]);
+        let config = testing::map(&[("restricted", "true")]);
+        let project = basalt_model::project::Project { config, ..testing::project("default") };
+        state.projects.insert(project.name.clone(), project);
+        assert!(is_due(&state, 0));
     }
 
     #[test]

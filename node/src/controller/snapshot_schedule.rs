@@ -3,7 +3,9 @@
 //! **Invariants.** The id of a scheduled snapshot is derived from that of its object and the minute, so two leaders around a
 //! change of leadership, or a lost reply, create only one. A minute without a leader is skipped, as cron skips one
 //! while the machine is off. So is one while the home is offline: it would take all those snapshots at once when it returns.
+//! A snapshot that is refused because its object is busy is tried again each minute.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,8 @@ use basalt_model::schedule::Schedule;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Volume, VolumeSnapshot};
 use basalt_model::{
-    Cluster, Command, NodeId, ProjectName, ProposeError, SnapshotId, SnapshotName, StateView, Timestamp,
+    Cluster, Command, NodeId, ProjectName, ProposeError, Rejected, SnapshotId, SnapshotName, StateView, Timestamp,
+    VolumeId,
 };
 use basalt_tasks::{clock, snapshot_name};
 use sha2::{Digest, Sha256};
@@ -39,13 +42,30 @@ pub struct SnapshotSchedule {
     clock: Clock,
     /// The last minute already handled.
     done: u64,
+    /// Volumes whose snapshots have fallen due and could not be requested yet.
+    put_off: BTreeSet<VolumeId>,
 }
 
 impl SnapshotSchedule {
     /// Starts with the next minute.
     pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
         let done = clock.now().0 / MINUTE;
-        SnapshotSchedule { cluster, clock, done }
+        SnapshotSchedule { cluster, clock, done, put_off: BTreeSet::new() }
+    }
+
+    /// Requests the snapshots of the minute that begins at `at`, and those that were put off.
+    async fn request_due(&mut self, view: &StateView, at: Timestamp) {
+        for (volume, create) in due(view, at, &std::mem::take(&mut self.put_off)) {
+            match self.cluster.propose(create).await {
+                Ok(_) => {}
+                Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
+                    tracing::info!(%why, "scheduled snapshot put off");
+                    self.put_off.insert(volume);
+                }
+                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "scheduled snapshot skipped"),
+                Err(error) => tracing::warn!(%error, "cannot propose a scheduled snapshot"),
+            }
+        }
     }
 }
 
@@ -55,13 +75,7 @@ impl Controller for SnapshotSchedule {
         let minute = self.clock.now().0 / MINUTE;
         if minute > self.done {
             self.done = minute;
-            for create in due(view, Timestamp(minute * MINUTE)) {
-                match self.cluster.propose(create).await {
-                    Ok(_) => {}
-                    Err(ProposeError::Rejected(why)) => tracing::info!(%why, "scheduled snapshot skipped"),
-                    Err(error) => tracing::warn!(%error, "cannot propose a scheduled snapshot"),
-                }
-            }
+            self.request_due(view, Timestamp(minute * MINUTE)).await;
         }
         Wake::after(PERIOD)
     }
@@ -69,29 +83,33 @@ impl Controller for SnapshotSchedule {
     fn follow(&mut self) {
         let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
         self.done = self.done.max(over);
+        self.put_off.clear();
     }
 }
 
-/// Returns the snapshots to take in the minute that begins at `at`.
-fn due(view: &StateView, at: Timestamp) -> Vec<Command> {
-    let instances = view.instances.values().filter(|i| wants(view, i, at)).filter_map(|i| create(view, i, at));
-    let volumes = view.volumes.values().filter(|v| volume_wants(view, v, at)).filter_map(|v| of_volume(view, v, at));
-    let volumes = volumes.map(|snapshot| Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot))));
-    instances.map(Command::Snapshot).chain(volumes).collect()
+/// Returns the snapshots to take in the minute that begins at `at`, each with its volume.
+fn due(view: &StateView, at: Timestamp, put_off: &BTreeSet<VolumeId>) -> Vec<(VolumeId, Command)> {
+    let is_due = |id: VolumeId, schedule: &Schedule| put_off.contains(&id) || schedule.names(clock::minute(at));
+    let instances = view.instances.values().filter(|found| wants(view, found, |when| is_due(found.id.into(), when)));
+    let instances = instances.filter_map(|found| Some((found.id.into(), Command::Snapshot(create(view, found, at)?))));
+    let volumes = view.volumes.values().filter(|found| volume_wants(view, found, |when| is_due(found.id, when)));
+    let volumes = volumes.filter_map(|found| of_volume(view, found, at));
+    instances
+        .chain(volumes.map(|one| (one.volume, Command::Volume(VolumeCommand::AddSnapshot(Box::new(one))))))
+        .collect()
 }
 
-fn wants(view: &StateView, instance: &Instance, at: Timestamp) -> bool {
+fn wants(view: &StateView, instance: &Instance, is_due: impl Fn(&Schedule) -> bool) -> bool {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let Some(schedule) = schedule(view, instance, &config) else { return false };
     let stopped_too = instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&config);
-    let is_due = instance.made() && (instance.runs() || stopped_too) && schedule.names(clock::minute(at));
+    let is_due = instance.made() && (instance.runs() || stopped_too) && is_due(&schedule);
     is_due && instance.placement.home().is_some_and(|(home, _)| is_online(view, home))
 }
 
-fn volume_wants(view: &StateView, volume: &Volume, at: Timestamp) -> bool {
-    let schedule = volume::SNAPSHOTS_SCHEDULE.of(&volume.config);
+fn volume_wants(view: &StateView, volume: &Volume, is_due: impl Fn(&Schedule) -> bool) -> bool {
     volume.is_ready()
-        && schedule.is_some_and(|schedule| schedule.names(clock::minute(at)))
+        && volume::SNAPSHOTS_SCHEDULE.of(&volume.config).is_some_and(|schedule| is_due(&schedule))
         && are_allowed(view, &volume.project)
         && is_online(view, volume.home)
 }
@@ -105,10 +123,11 @@ fn schedule(view: &StateView, instance: &Instance, config: &Config) -> Option<Sc
     instance::SNAPSHOTS_SCHEDULE.of(config).filter(|_| are_allowed(view, &instance.project))
 }
 
-/// Whether a project allows snapshots.
-fn are_allowed(view: &StateView, project: &ProjectName) -> bool {
-    let project = view.projects.get(project);
-    project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
+/// Whether a project allows scheduled snapshots. `restricted=true` alone must not end the protection of its data: only an
+/// administrator who sets the key stops them.
+pub(super) fn are_allowed(view: &StateView, project: &ProjectName) -> bool {
+    let (project, key) = (view.projects.get(project), &project::RESTRICTED_SNAPSHOTS);
+    project.is_some_and(|project| key.text(&project.config).is_none() || !restriction::blocks(project, key))
 }
 
 /// Returns the snapshot that the schedule wants at each start of the instance. Its home takes it.
@@ -182,11 +201,32 @@ mod tests {
         assert_ne!(first, id(InstanceId(uuid::Uuid::from_u128(2)), Timestamp(60_000_000)));
     }
 
+    #[tokio::test]
+    async fn what_is_busy_gets_its_snapshot_afterwards() {
+        let cluster = basalt_raft::testing::LocalCluster::begun(testing::init());
+        let config = testing::map(&[("snapshots.schedule", "@daily")]);
+        let volume = Volume { config, ..testing::volume("default", "mail") };
+        let (id, epoch, report) = (volume.id, volume.epoch, basalt_model::volume::Report::Ready);
+        for command in [
+            Command::Pool(basalt_model::command::PoolCommand::Add(testing::pool("default"))),
+            Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }),
+            Command::Volume(VolumeCommand::Report { id, epoch, report }),
+        ] {
+            cluster.apply(&command).unwrap();
+        }
+        cluster.fail_next(|_| true, ProposeError::Rejected(Rejected::Busy("it is being restored".into())));
+        let mut schedule = SnapshotSchedule::new(cluster.clone(), Clock::default());
+        for (minute, snapshots) in [(0, 0), (1, 1), (2, 1)] {
+            schedule.request_due(&cluster.view(), Timestamp((24 * 60 + minute) * MINUTE)).await;
+            assert_eq!(cluster.view().snapshots_of_volume(id).count(), snapshots, "{minute}");
+        }
+    }
+
     #[test]
     fn volumes_have_schedules_too() {
         let mut state = ClusterState::default();
         let guarded = testing::map(&[("restricted", "true"), ("restricted.snapshots", "block")]);
-        for (project, config) in [("default", Default::default()), ("guarded", guarded)] {
+        for (project, config) in [("default", testing::map(&[("restricted", "true")])), ("guarded", guarded)] {
             let project = basalt_model::project::Project { config, ..testing::project(project) };
             state.projects.insert(project.name.clone(), project);
         }
@@ -208,9 +248,9 @@ mod tests {
         }
         let view = StateView::new(Version(1), Arc::new(state));
         let day = 24 * 60 * MINUTE;
-        assert!(due(&view, Timestamp(day + MINUTE)).is_empty());
-        let due = due(&view, Timestamp(day));
-        let [Command::Volume(VolumeCommand::AddSnapshot(snapshot))] = &due[..] else { panic!("{due:?}") };
+        assert!(due(&view, Timestamp(day + MINUTE), &BTreeSet::new()).is_empty());
+        let due = due(&view, Timestamp(day), &BTreeSet::new());
+        let [(_, Command::Volume(VolumeCommand::AddSnapshot(snapshot)))] = &due[..] else { panic!("{due:?}") };
         assert_eq!((snapshot.name.as_str(), snapshot.expires_at), ("snap0", Timestamp(2 * day)));
         assert_eq!(snapshot.volume, testing::volume("default", "a").id);
     }

@@ -11,7 +11,7 @@ use basalt_model::{Cluster, Command, StateView, WarningId};
 use tokio::sync::watch;
 
 use super::network::Findings;
-use super::{Controller, Wake};
+use super::{Controller, Wake, schedule_warnings};
 use crate::fact::Clock;
 
 /// Time between two passes: a problem that lasts less than this is not worth a record.
@@ -34,6 +34,7 @@ impl Controller for ClusterWarnings {
         if view.feature_level >= LEVEL {
             let at = self.clock.now();
             let mut found = warning::causes(view, &self.cluster.standing().voters, at);
+            found.extend(schedule_warnings::causes(view, at));
             found.extend(self.networks.borrow().clone());
             // A removed member can no longer resolve its own warnings.
             let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));

@@ -1,0 +1,89 @@
+//! Warnings about schedules of snapshots and backups that cannot run.
+
+#![allow(clippy::unwrap_used)] // test helpers also fail by panicking
+
+use std::sync::Arc;
+
+use basalt_model::command::{PoolCommand, ProjectCommand, VolumeCommand};
+use basalt_model::project::Project;
+use basalt_model::snapshot::Stage;
+use basalt_model::volume::{Report, Volume, VolumeSnapshot};
+use basalt_model::warning::Status;
+use basalt_model::{Cluster, Command, ProjectName, SnapshotId, SnapshotName, testing};
+use basalt_node::controller::Controller;
+use basalt_node::controller::warnings::ClusterWarnings;
+use basalt_node::fact::Clock;
+use basalt_raft::testing::LocalCluster;
+use tokio::sync::watch;
+
+/// A cluster with the volume `data` in a project `lab`, each with this configuration.
+fn cluster(project: &[(&str, &str)], volume: &[(&str, &str)]) -> (Arc<LocalCluster>, Volume) {
+    let cluster = LocalCluster::begun(testing::init());
+    let project = Project { config: testing::map(project), ..testing::project("lab") };
+    let (name, config) = (ProjectName::new("lab").unwrap(), testing::map(volume));
+    let volume = Volume { project: name, config, ..testing::volume("default", "data") };
+    for command in [
+        Command::Pool(PoolCommand::Add(testing::pool("default"))),
+        Command::Project(ProjectCommand::Add(project)),
+        Command::Volume(VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots: Vec::new() }),
+        report(&volume, Report::Ready),
+    ] {
+        cluster.apply(&command).unwrap();
+    }
+    (cluster, volume)
+}
+
+fn report(volume: &Volume, report: Report) -> Command {
+    Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report })
+}
+
+/// Returns the open warnings after a pass of the leader.
+async fn warnings(cluster: &Arc<LocalCluster>) -> String {
+    let networks = watch::channel(Default::default()).1;
+    ClusterWarnings { cluster: cluster.clone(), networks, clock: Clock::default() }.pass(&cluster.view()).await;
+    let view = cluster.view();
+    let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
+    open.map(|warning| format!("{}: {}", warning.cause.entity, warning.message)).collect::<Vec<_>>().join("\n")
+}
+
+#[tokio::test]
+async fn a_schedule_that_cannot_run_raises_a_warning() {
+    let (restricted, daily) = (("restricted", "true"), ("snapshots.schedule", "@daily"));
+    for (project, volume, why) in [
+        (&[restricted, ("restricted.snapshots", "block")][..], &[daily][..], "restricted.snapshots=block"),
+        (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
+    ] {
+        let told = warnings(&cluster(project, volume).0).await;
+        assert!(told.starts_with("/1.0/storage-pools/default/volumes/custom/data/") && told.contains(why), "{told:?}");
+    }
+    assert_eq!(warnings(&cluster(&[restricted], &[daily]).0).await, "");
+}
+
+#[tokio::test]
+async fn a_failed_snapshot_is_reported_until_one_succeeds() {
+    let (cluster, volume) = cluster(&[], &[("snapshots.schedule", "@daily")]);
+    let request = |name: &str| {
+        let snapshot = VolumeSnapshot {
+            id: SnapshotId(uuid::Uuid::now_v7()),
+            volume: volume.id,
+            name: SnapshotName::new(name).unwrap(),
+            description: String::new(),
+            config: volume.config.clone(),
+            created_at: Clock::default().now(),
+            expires_at: basalt_model::Timestamp::NEVER,
+            stage: Stage::Wanted,
+            size: 0,
+        };
+        let id = snapshot.id;
+        cluster.apply(&Command::Volume(VolumeCommand::AddSnapshot(Box::new(snapshot)))).unwrap();
+        id
+    };
+    let snapshot = request("snap0");
+    cluster.apply(&report(&volume, Report::NotTaken { snapshot, reason: "no space".into() })).unwrap();
+    assert!(warnings(&cluster).await.contains("no space"));
+    // The leader removes the record of a failed snapshot after a few minutes.
+    cluster.apply(&Command::Volume(VolumeCommand::DeleteSnapshot { volume: volume.id, id: snapshot })).unwrap();
+    assert!(warnings(&cluster).await.contains("no space"));
+    cluster.apply(&report(&volume, Report::Taken { snapshot: request("snap1"), size: 0 })).unwrap();
+    assert_eq!(warnings(&cluster).await, "");
+}
