@@ -3,6 +3,7 @@
 
 pub mod backups;
 pub mod files;
+mod growth;
 pub mod guests;
 pub mod images;
 pub mod membership;

@@ -61,7 +61,7 @@ async fn restore(store: &Store, file: Vec<u8>, to: &NewVolume, contents: &Conten
 fn contents(subject: Subject, snapshots: &[&str]) -> Contents {
     let snapshots =
         snapshots.iter().map(|name| Snapshot { name: (*name).to_owned(), id: snapshot(), ids: Ids::default() });
-    Contents { subject, snapshots: snapshots.collect(), ids: Ids::default(), backend: "dir".into() }
+    Contents { subject, snapshots: snapshots.collect(), ids: Ids::default(), backend: "dir".into(), largest_disk: None }
 }
 
 /// The map that LXD has written into the index.
@@ -267,6 +267,7 @@ impl Native for Recorded {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pool_on_btrfs_exports_its_own_streams() {
+    basalt_facility::require!(crate::programs::missing_btrfs());
     let dir = tempfile::tempdir().unwrap();
     let Some(store) = store(dir.path(), module_path!()).await else { return };
     let first = maker::Stream::volume().folder("rootfs").file("rootfs/a", b"one").end();

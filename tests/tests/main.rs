@@ -19,6 +19,7 @@ mod ovn;
 mod publish;
 mod pylxd;
 mod recover;
+mod restores;
 mod servers;
 mod stock;
 mod stock_ovn;

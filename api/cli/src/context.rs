@@ -77,13 +77,15 @@ impl Context {
         self.selection.remote.as_ref().or(remotes.default.as_ref()).map_or(LOCAL, String::as_str).to_owned()
     }
 
-    /// Waits for an operation and shows its progress.
+    /// Waits for an operation and shows its progress, and at the end of the command its warnings.
     pub(crate) async fn follow(&self, client: &Client, operation: &Operation, doing: &str) -> Result<Operation> {
         if self.selection.quiet {
-            Ok(client.wait(operation).await?)
-        } else {
-            progress::follow(client, operation, doing).await
+            return Ok(client.wait(operation).await?);
         }
+        let ended = progress::follow(client, operation, doing).await?;
+        let warnings = ended.metadata.as_ref().and_then(|metadata| metadata.get("warnings")?.as_array());
+        warnings.into_iter().flatten().filter_map(|text| text.as_str()).for_each(|text| self.warn(text));
+        Ok(ended)
     }
 
     /// Reports a completed change, unless `--quiet` is set.

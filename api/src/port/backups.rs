@@ -16,6 +16,7 @@ use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use tokio::io::AsyncRead;
+use tokio::sync::oneshot;
 
 use super::volumes::Arrival;
 
@@ -33,12 +34,22 @@ pub struct Export {
     pub snapshots: Vec<SnapshotId>,
 }
 
+/// How far a restored volume may exceed its size. Saved data can be larger than the size that was saved with it: files that
+/// shared their blocks no longer do, and a size may have been lowered.
+#[derive(Debug)]
+pub struct Growth {
+    /// Bytes that the limits of the project leave; `None` if it has none.
+    pub spare: Option<u64>,
+    /// Gets the size that the volume has instead, if it needed a larger one, before its delivery ends.
+    pub raised: oneshot::Sender<u64>,
+}
+
 /// A backup file that is being received. Its index has been read, the rest is still on its way.
 pub trait BackupFile: Send {
     /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
     fn index(&self) -> &Index;
     /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>) -> Box<dyn Arrival>;
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival>;
 }
 
 /// Access to backup files. The API calls it only on the home of a volume.

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use basalt_model::vault::Vault;
-use basalt_model::{Timestamp, VaultName};
+use basalt_model::{Timestamp, VaultName, VolumeId};
 use basalt_tasks::port::PortError;
 use basalt_types::backup_file::Index;
 
@@ -11,6 +11,8 @@ use super::backups::BackupFile;
 /// Backups of one instance or storage volume, oldest first. There is at least one.
 #[derive(Debug, Clone)]
 pub struct StoredSeries {
+    /// Names it in its target.
+    pub id: VolumeId,
     /// What the newest one is of.
     pub index: Index,
     pub backups: Vec<Stored>,

@@ -9,6 +9,7 @@
 pub(super) mod index;
 pub(super) mod receive;
 pub(super) mod restore;
+mod size;
 
 use axum::body::Body;
 use basalt_model::backup::{Backup, Options};
@@ -124,7 +125,14 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
         None => Owner::Volume(Box::new(view.volumes.get(&backup.volume)?.clone())),
     };
     let pool = owner.pool(view).ok()?;
-    Some(index::of(view, &owner, backup, &pool).0)
+    let mut index = index::of(view, &owner, backup, &pool).0;
+    // It tells volumes of the same name apart, also when they are gone.
+    if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
+        && let Some(home) = view.members.get(&found.home)
+    {
+        described.location = home.name.to_string();
+    }
+    Some(index)
 }
 
 fn find(view: &StateView, owner: &Owner, name: &str) -> Result<Backup, Error> {

@@ -18,6 +18,7 @@ mod petname;
 mod rebuild;
 mod refresh;
 mod restore;
+mod shared_volumes;
 mod size;
 mod snapshot;
 mod state;

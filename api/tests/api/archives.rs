@@ -5,7 +5,7 @@
 use std::sync::Mutex;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Backups, Export, Pieces};
+use basalt_api::port::backups::{BackupFile, Backups, Export, Growth, Pieces};
 use basalt_api::port::volumes::Arrival;
 use basalt_model::backup::Backup;
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
@@ -92,7 +92,7 @@ impl BackupFile for File {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>) -> Box<dyn Arrival> {
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, _: Growth) -> Box<dyn Arrival> {
         assert_eq!(snapshots.len(), self.index.snapshots.len(), "each needs an id");
         Box::new(Content { id, file: *self })
     }

@@ -16,20 +16,20 @@ const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
 const VOLUME: &str = "/1.0/storage-pools/default/volumes/custom/data/backups";
 
 /// Makes a backup as the stock clients do, and returns its name.
-async fn back_up(client: &Client, url: &str, body: Value) -> String {
+pub(crate) async fn back_up(client: &Client, url: &str, body: Value) -> String {
     let ended = client.done(client.post(url, body).await).await;
     let resources = ended.resources.unwrap();
     resources["backups"][0].strip_prefix("/1.0/backups/").unwrap().to_owned()
 }
 
-async fn download(client: &Client, url: &str) -> Vec<u8> {
+pub(crate) async fn download(client: &Client, url: &str) -> Vec<u8> {
     let answer = client.get(&format!("{url}/export")).await;
     assert_eq!((answer.code.as_u16(), answer.header("content-type")), (200, "application/octet-stream"));
     assert!(answer.header("content-disposition").starts_with("attachment;filename="), "{answer:?}");
     answer.bytes.to_vec()
 }
 
-async fn upload(client: &Client, url: &str, headers: &[(&str, &str)], body: Body) -> Answer {
+pub(crate) async fn upload(client: &Client, url: &str, headers: &[(&str, &str)], body: Body) -> Answer {
     let request = client.request(Method::POST, url).header("content-type", "application/octet-stream");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     client.send(request.body(body).unwrap()).await

@@ -35,6 +35,7 @@ mod own_images;
 mod own_networks;
 mod ports;
 mod projects;
+mod restores;
 mod saved_memory;
 mod scheduled;
 mod servers;

@@ -44,7 +44,7 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
 fn store(held: &mut Held, key: (VolumeId, VaultName), index: Index, id: String) {
     let new = Stored { id, created_at: basalt_tasks::clock::now(), size: 1, incremental: false };
     match held.iter_mut().find(|(known, _)| *known == key) {
-        None => held.push((key, StoredSeries { index, backups: vec![new] })),
+        None => held.push((key.clone(), StoredSeries { id: key.0, index, backups: vec![new] })),
         Some((_, series)) if series.backups.iter().any(|backup| backup.id == new.id) => {}
         Some((_, series)) => {
             series.index = index;

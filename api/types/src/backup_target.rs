@@ -77,6 +77,10 @@ pub struct Post {
 #[serde(default)]
 pub struct StoredBackup {
     pub id: String,
+    /// The same for all backups of one instance or volume, and for no others.
+    pub series: String,
+    /// The member that has the volume, or had it at its last backup. Empty for instances, and if it is not known.
+    pub location: String,
     /// Name of the instance or volume. If it was renamed, that of its last backup.
     pub name: String,
     pub project: String,

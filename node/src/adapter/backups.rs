@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Backups, Export, Pieces};
+use basalt_api::port::backups::{BackupFile, Backups, Export, Growth, Pieces};
 use basalt_api::port::volumes::Arrival;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::{OnExit, chain, spawn_blocking};
@@ -21,6 +21,7 @@ use futures_util::{StreamExt, stream};
 use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, oneshot};
 
+use super::growth;
 use crate::agent::volume::VolumeSender;
 use crate::agent::{Arrivals, Fill, StepError};
 use crate::plain::answer;
@@ -147,12 +148,12 @@ impl BackupFile for Opened {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>) -> Box<dyn Arrival> {
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival> {
         let Opened { file, index, subject, ids, of_snapshots, arrivals } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
-        let contents = Contents { subject, snapshots, ids, backend: index.backend };
-        Box::new(Rest { id, file, contents, arrivals })
+        let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
+        Box::new(Rest { id, file, contents, growth, arrivals })
     }
 }
 
@@ -162,6 +163,7 @@ struct Rest {
     id: VolumeId,
     file: backup::BackupFile,
     contents: Contents,
+    growth: Growth,
     arrivals: Arc<Arrivals>,
 }
 
@@ -176,7 +178,9 @@ impl Arrival for Rest {
 #[async_trait]
 impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let Rest { file, contents, .. } = *self;
-        Ok(file.restore((store, PLACE), to, &contents, &Progress::new()).await?)
+        let Rest { file, contents, growth, .. } = *self;
+        let contents = Contents { largest_disk: growth::most(to, &growth), ..contents };
+        let restored = file.restore((store, PLACE), &growth::widened(to, &growth), &contents, &Progress::new()).await;
+        growth::fit(store, to, growth, restored).await
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::BackupFile;
+use basalt_api::port::backups::{BackupFile, Growth};
 use basalt_api::port::vaults::{Stored, StoredSeries, Vaults as Port};
 use basalt_api::port::volumes::Arrival;
 use basalt_model::{SnapshotId, VaultName, VolumeId, vault as model};
@@ -14,6 +14,7 @@ use basalt_tasks::port::PortError;
 use basalt_types::backup_file::Index;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use super::growth;
 use crate::agent::{Arrivals, Fill, StepError};
 use crate::pool::Pools;
 use crate::translate::{of_kind, refused};
@@ -82,7 +83,7 @@ async fn look(vault: &Vault, series: VolumeId) -> Result<Option<StoredSeries>, E
         size: saved.bytes,
         incremental: saved.base.is_some(),
     });
-    Ok(Some(StoredSeries { index: found, backups: backups.collect() }))
+    Ok(Some(StoredSeries { id: series, index: found, backups: backups.collect() }))
 }
 
 #[async_trait]
@@ -125,9 +126,9 @@ impl BackupFile for Opened {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>) -> Box<dyn Arrival> {
+    fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival> {
         let Opened { content, arrivals, .. } = *self;
-        Box::new(Rest { id, content, arrivals })
+        Box::new(Rest { id, content, growth, arrivals })
     }
 }
 
@@ -145,22 +146,25 @@ struct Content {
 struct Rest {
     id: VolumeId,
     content: Content,
+    growth: Growth,
     arrivals: Arc<Arrivals>,
 }
 
 #[async_trait]
 impl Arrival for Rest {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let Rest { id, content, arrivals } = *self;
-        arrivals.offer(id, Box::new(content)).await.map_err(refused)
+        let (id, arrivals) = (self.id, Arc::clone(&self.arrivals));
+        arrivals.offer(id, self).await.map_err(refused)
     }
 }
 
 #[async_trait]
-impl Fill for Content {
+impl Fill for Rest {
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+        let Rest { content: Content { vault, series, guid, check, pools }, growth, .. } = *self;
         let progress = Progress::new();
-        let _shown = self.pools.transfers.show(to.id, &progress);
-        Ok(self.vault.restore((self.series, self.guid), (store, to), self.check, &progress).await?)
+        let _shown = pools.transfers.show(to.id, &progress);
+        let restored = vault.restore((series, guid), (store, &growth::widened(to, &growth)), check, &progress).await;
+        growth::fit(store, to, growth, restored).await
     }
 }

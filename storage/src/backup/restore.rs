@@ -51,6 +51,8 @@ pub struct Contents {
     pub ids: Ids,
     /// The kind of pool that it was made in: its streams are in the format of that.
     pub backend: String,
+    /// Bytes that a disk may have at most. A larger one is refused before it is written.
+    pub largest_disk: Option<u64>,
 }
 
 impl BackupFile {
@@ -75,7 +77,7 @@ impl BackupFile {
             place: place.to_owned(),
         });
         let filled = tokio::select! {
-            done = states(&mut *build, (reader, job), to.size, contents) => done,
+            done = states(&mut *build, (reader, job), contents) => done,
             never = feed::pump(&mut *input, &chunks, |bytes| progress.add(bytes)) => match never {},
         };
         filled?;
@@ -88,7 +90,6 @@ impl BackupFile {
 async fn states(
     build: &mut dyn Build,
     (mut reader, job): (Reader, Arc<Job>),
-    size: Option<u64>,
     contents: &Contents,
 ) -> Result<(), Error> {
     let mut missing: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
@@ -96,11 +97,10 @@ async fn states(
     loop {
         let (begun, next) = step(&job, move |job| Ok((reader.advance(&job.layout)?, reader))).await?;
         let Begun { state, form } = begun.ok_or_else(|| Error::invalid(WHAT, "ends without the volume itself"))?;
-        if let (Form::Disk(found), Some(most)) = (form, size)
+        if let (Form::Disk(found), Some(most)) = (form, contents.largest_disk)
             && found > most.saturating_add(ROUNDED)
         {
-            let why = format!("its disk of {found} bytes is larger than the volume, which is to have {most} bytes");
-            return Err(Error::invalid(WHAT, why));
+            return Err(Error::invalid("size", format!("must be at least {found} bytes, which the disk has")));
         }
         let length = if let Form::Disk(length) = form { Some(length) } else { None };
         // Each stream holds only the changes since the one before.

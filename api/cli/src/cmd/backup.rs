@@ -1,5 +1,6 @@
 //! `basalt backup`: scheduled backups in other places. Files of single backups are made by `basalt export`.
 
+mod names;
 mod target;
 
 use std::fs::File;
@@ -7,12 +8,13 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use basalt_client::Client;
 use clap::Subcommand;
 
-use basalt_types::backup_target::{RestorePost, RunPost, StoredBackup, VerifyPost};
+use basalt_types::backup_target::{RestorePost, RunPost, VerifyPost};
 
+use self::names::Names;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::table::Table;
@@ -41,13 +43,16 @@ pub(crate) enum Command {
         /// Instances by name, volumes as POOL/VOLUME
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
+        /// Member that has the volume, if several have one of this name
+        #[arg(long, value_name = "MEMBER")]
+        target: Option<String>,
     },
     /// List the backups in a target
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Only of this instance, or volume as POOL/VOLUME
+        /// Only of this instance, or volume as POOL/VOLUME[@MEMBER]
         name: Option<String>,
         #[command(flatten)]
         output: Output,
@@ -55,12 +60,12 @@ pub(crate) enum Command {
     /// Create an instance or a volume from a backup
     ///
     /// It is created in the current project. What it refers to and this cluster lacks, such as a network, is left out with a
-    /// warning. After the loss of a whole cluster, create a new one, give it the key, and create the target again: the
-    /// backups are still there.
+    /// warning. So are the storage volumes of an instance that gets a new name, or whose original still exists. After the loss
+    /// of a whole cluster, create a new one, give it the key, and create the target again: the backups are still there.
     Restore {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Instance, or volume as POOL/VOLUME, for its newest backup; or a backup as `list` prints it
+        /// Instance, or volume as POOL/VOLUME[@MEMBER], for its newest backup; or a backup as `list` prints it
         name: String,
         /// [default: the old name]
         new_name: Option<String>,
@@ -79,7 +84,7 @@ pub(crate) enum Command {
     Verify {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Instance, or volume as POOL/VOLUME, for its newest backup; or a backup as `list` prints it
+        /// Instance, or volume as POOL/VOLUME[@MEMBER], for its newest backup; or a backup as `list` prints it
         name: Option<String>,
         /// Storage pool [default: one of the same name, or that of the default profile]
         #[arg(short, long, value_name = "POOL")]
@@ -108,8 +113,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             create_key(&path).with_context(|| format!("cannot create {}", path.display()))?;
             context.say(format!("Created {}: copy it to all members, and to a safe place", path.display()))
         }
-        Command::Run { backup_target, names } => {
-            let client = context.client()?;
+        Command::Run { backup_target, names, target } => {
+            let client = context.client()?.at(target.as_deref());
             for name in names {
                 let begun = client.back_up(&backup_target, &source(&name)).await?;
                 context.follow(&client, &begun, "Backing up").await?;
@@ -121,19 +126,20 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Restore { backup_target, name, new_name, storage, target } => {
             let client = context.client()?.at(target.as_deref());
             let all = client.stored_backups(&backup_target).await?;
-            let found = find(&all, &name, client.project())?;
+            let names = Names::of(&all);
+            let found = names.newest(&name, client.project())?;
             let wanted = RestorePost { name: new_name.unwrap_or_default(), pool: storage.unwrap_or_default() };
             let begun = client.restore_stored(&backup_target, &found.id, &wanted).await?;
             context.follow(&client, &begun, "Restoring").await?;
             let made = if wanted.name.is_empty() { &found.name } else { &wanted.name };
-            context.say(format!("Created {made} from {}", label(found)))
+            context.say(format!("Created {made} from {}", names.label(found)))
         }
         Command::Verify { backup_target, name, storage, target } => {
             let client = context.client()?.at(target.as_deref());
             let mut wanted = VerifyPost { backup: String::new(), pool: storage.unwrap_or_default() };
             if let Some(name) = name {
                 let all = client.stored_backups(&backup_target).await?;
-                wanted.backup = find(&all, &name, client.project())?.id.clone();
+                wanted.backup = Names::of(&all).newest(&name, client.project())?.id.clone();
             }
             let begun = client.verify_stored(&backup_target, &wanted).await?;
             context.follow(&client, &begun, "Verifying").await?;
@@ -142,8 +148,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { backup_target, backups } => {
             let client = context.client()?;
             let all = client.stored_backups(&backup_target).await?;
+            let names = Names::of(&all);
             for name in backups {
-                let found = newest(all.iter().filter(|backup| label(backup) == name), &name, client.project())?;
+                let found = names.exact(&name, client.project())?;
                 client.delete_stored(&backup_target, &found.id).await?;
                 context.say(format!("Deleted backup {name}"))?;
             }
@@ -173,48 +180,18 @@ fn source(name: &str) -> RunPost {
     }
 }
 
-/// What a backup is of, as users name it.
-fn subject(backup: &StoredBackup) -> String {
-    match backup.kind.as_str() {
-        "custom" => format!("{}/{}", backup.pool, backup.name),
-        _ => backup.name.clone(),
-    }
-}
-
-/// A backup as users name it: `web/20261123-010203`.
-fn label(backup: &StoredBackup) -> String {
-    let digits: String = backup.created_at.chars().take(19).filter(char::is_ascii_digit).collect();
-    let (date, time) = digits.split_at(digits.len().min(8));
-    format!("{}/{date}-{time}", subject(backup))
-}
-
-/// The newest backup that has this name, or is of what has it.
-fn find<'a>(all: &'a [StoredBackup], name: &str, project: &str) -> Result<&'a StoredBackup> {
-    newest(all.iter().filter(|backup| subject(backup) == name || label(backup) == name), name, project)
-}
-
-/// The newest of the backups with a name: in the current project, or else in the only one that has any. Scheduled backups of
-/// several projects have the same time.
-fn newest<'a>(named: impl Iterator<Item = &'a StoredBackup>, name: &str, project: &str) -> Result<&'a StoredBackup> {
-    let named: Vec<&StoredBackup> = named.collect();
-    let Some(newest) = named.last().copied() else { bail!("there is no backup {name}: see `basalt backup list`") };
-    match named.iter().copied().rfind(|backup| backup.project == project) {
-        Some(found) => Ok(found),
-        None if named.iter().all(|backup| backup.project == newest.project) => Ok(newest),
-        None => bail!("several projects have backups of {name}: choose one with --project"),
-    }
-}
-
 async fn list(client: &Client, target: &str, name: Option<String>, output: Output) -> Result<()> {
-    let mut all = client.stored_backups(target).await?;
-    all.retain(|backup| name.as_ref().is_none_or(|name| subject(backup) == *name));
+    let stored = client.stored_backups(target).await?;
+    let names = Names::of(&stored);
+    let mut all = stored.clone();
+    all.retain(|backup| name.as_ref().is_none_or(|name| names::is_of(backup, name)));
     output.list(&all, || {
         let mut table = Table::new(["BACKUP", "PROJECT", "TYPE", "CREATED AT", "SIZE", "CONTENT"]);
         for backup in &all {
             let content = String::from(if backup.incremental { "CHANGES" } else { "WHOLE" });
             let (at, size) = (output::time(&backup.created_at), output::bytes(backup.size));
             let kind = backup.kind.to_uppercase();
-            table.row([&label(backup), &backup.project, &kind, &at, &size, &content]);
+            table.row([&names.label(backup), &backup.project, &kind, &at, &size, &content]);
         }
         table
     })
@@ -223,36 +200,6 @@ async fn list(client: &Client, target: &str, name: Option<String>, output: Outpu
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn backup(name: &str, project: &str, day: u8) -> StoredBackup {
-        StoredBackup {
-            id: format!("{name}{day}"),
-            name: name.into(),
-            project: project.into(),
-            kind: "container".into(),
-            created_at: format!("2026-11-{day:02}T01:02:03.5Z"),
-            ..StoredBackup::default()
-        }
-    }
-
-    #[test]
-    fn the_newest_backup_of_a_name_is_found() {
-        let disk = StoredBackup { kind: "custom".into(), pool: "default".into(), ..backup("web", "default", 4) };
-        let all = [
-            backup("web", "default", 1),
-            backup("web", "default", 2),
-            backup("web", "lab", 3),
-            backup("db", "lab", 3),
-            disk,
-        ];
-        let of = |name: &str, project: &str| find(&all, name, project).ok().map(|found| found.id.as_str());
-        assert_eq!([of("web", "default"), of("web", "lab"), of("web", "new")], [Some("web2"), Some("web3"), None]);
-        assert_eq!([of("db", "new"), of("db", "default"), of("mail", "lab")], [Some("db3"), Some("db3"), None]);
-        assert_eq!([of("web/20261101-010203", "default"), of("default/web", "default")], [Some("web1"), Some("web4")]);
-        let same = [backup("web", "lab", 1), backup("web", "shop", 1)];
-        let of = |project: &str| find(&same, "web/20261101-010203", project).ok().map(|found| found.project.as_str());
-        assert_eq!([of("lab"), of("shop"), of("default")], [Some("lab"), Some("shop"), None]);
-    }
 
     #[test]
     fn a_key_is_never_replaced() {

@@ -12,13 +12,15 @@ use basalt_model::{Command, InstanceId, VolumeId};
 use basalt_tasks::operation::Handle;
 use basalt_tasks::wait;
 use basalt_types::operation::Operation;
-use serde_json::Map;
+use serde_json::{Map, json};
+use tokio::sync::oneshot;
 
 use super::receive::{Arrived, PROGRESS};
+use super::size;
 use crate::call::Call;
 use crate::error::Error;
 use crate::in_force::to_the_end;
-use crate::port::backups::BackupFile;
+use crate::port::backups::{BackupFile, Growth};
 use crate::port::volumes::Arrival;
 use crate::routes::instance::create;
 use crate::routes::pool::volume;
@@ -81,7 +83,9 @@ impl Restore {
             }
         };
         call.propose(command).await?;
-        Ok(Content { id, arrival: file.restore(id.volume(), snapshots) })
+        let (sender, raised) = oneshot::channel();
+        let growth = Growth { spare: size::spare(&call.api.view(), id.volume()), raised: sender };
+        Ok(Content { id, arrival: file.restore(id.volume(), snapshots, growth), raised })
     }
 }
 
@@ -105,12 +109,13 @@ impl Id {
 struct Content {
     id: Id,
     arrival: Box<dyn Arrival>,
+    raised: oneshot::Receiver<u64>,
 }
 
 impl Content {
     /// Waits until the content is there, and tells how far that is. If it cannot be had, the record is removed.
     async fn deliver(self, call: &Call, handle: &Handle, arrived: Option<Arrived>) -> Result<(), Error> {
-        let Content { id, arrival } = self;
+        let Content { id, arrival, mut raised } = self;
         let tasks = &call.api.tasks;
         let made = async {
             match id {
@@ -121,6 +126,15 @@ impl Content {
         match arrived {
             Some(arrived) => arrived.told(handle, made).await?,
             None => wait::following(tasks, (handle, PROGRESS), id.volume(), made).await?,
+        }
+        let Ok(bytes) = raised.try_recv() else { return Ok(()) };
+        match size::raise(call, id.volume(), bytes).await {
+            // The response may have been sent long ago.
+            Ok(warning) => handle.metadata("warnings", json!([warning])),
+            Err(error) => {
+                wait::backup::discard(tasks, id.volume()).await;
+                return Err(error);
+            }
         }
         Ok(())
     }

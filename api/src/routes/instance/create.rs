@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route, is_file};
 use crate::routes::image::source;
-use crate::routes::instance::{copy, import, migrate, petname, refresh, size, volatile};
+use crate::routes::instance::{copy, import, migrate, petname, refresh, shared_volumes, size, volatile};
 use crate::spec;
 use basalt_types::instance::{Post, Source};
 use basalt_types::operation::Class;
@@ -72,6 +72,9 @@ async fn post(call: Call, request: Request) -> Reply {
     let instance = instance(&call, body)?;
     let mut warnings = spec::warnings(&call.view, &instance.project, &instance.spec, None);
     warnings.extend(left_out.into_iter().chain(copy::lost_interface(&call.view, &instance)));
+    if matches!(instance.spec.origin, Origin::Copy(_)) {
+        warnings.extend(shared_volumes::warnings(&call.view, &instance));
+    }
     let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
     // The record is created before the response, so that a refusal becomes the response.
     call.propose(command(&call, instance)).await?;

@@ -23,7 +23,7 @@ use basalt_types::backup_file::Index;
 use basalt_types::instance as wire;
 
 use self::translate::{Foreign, Translated};
-use super::create;
+use super::{create, shared_volumes};
 use crate::call::Call;
 use crate::dialect::name_header;
 use crate::error::Error;
@@ -77,9 +77,24 @@ pub(in crate::routes) fn checked(
     wanted: Wanted,
     file: Box<dyn BackupFile>,
 ) -> Result<(Restore, Vec<String>), Error> {
-    let (instance, snapshots, mut warnings) = record(call, wanted, file.index())?;
+    let (view, index) = (&call.view, file.index());
+    let is_second = index.config.container.as_ref().is_some_and(|found| {
+        let is_renamed = !wanted.name.is_empty() && wanted.name != *old_name(index, found);
+        is_renamed || translate::is_here(view, &found.config)
+    });
+    let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
+    warnings.extend(told(match is_second {
+        true => shared_volumes::detach_all(view, &mut instance, &mut snapshots),
+        false => shared_volumes::detach_taken(view, &mut instance),
+    }));
+    warnings.extend(shared_volumes::warnings(view, &instance));
     warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));
     Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
+}
+
+/// Returns the name that the instance had when the backup was made.
+fn old_name<'a>(index: &'a Index, found: &'a wire::Instance) -> &'a String {
+    if found.name.is_empty() { &index.name } else { &found.name }
 }
 
 /// Returns the records of the instance and its snapshots, and what was left out.
@@ -100,7 +115,7 @@ pub(in crate::routes) fn record(
     };
     let Wanted { project, target, name, pool } = wanted;
     let pool = self::pool(&call.view, &project, &pool, index)?;
-    let old_name = if found.name.is_empty() { &index.name } else { &found.name };
+    let old_name = old_name(index, found);
     let name = if name.is_empty() { old_name } else { &name };
     let place = translate::Place { view: &call.view, project: &project, pool: &pool, kind };
     let Translated { mut spec, mut left_out } = place.translate(&Foreign::from(found));

@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 use basalt_model::command::VaultCommand;
-use basalt_model::{Command, SnapshotId, Timestamp, VolumeId};
+use basalt_model::{Command, SnapshotId, StateView, Timestamp, VolumeId};
 use basalt_tasks::operation::New;
 use basalt_tasks::{clock, wait};
 use basalt_types::backup_file::Index;
@@ -43,16 +43,29 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
+/// Returns the member that has the storage volume of a series, or else had it at its last backup. Empty for an instance, and if
+/// the backup does not say.
+fn location(view: &StateView, series: &StoredSeries) -> String {
+    let mut sources = view.series.iter().filter(|(_, known)| known.id == series.id).map(|((volume, _), _)| volume);
+    let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
+    let now = volume.and_then(|volume| view.members.get(&volume.home)).map(|member| member.name.to_string());
+    let then = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
+    now.or_else(|| then().filter(|member| member != "none")).unwrap_or_default()
+}
+
 /// Returns the backups with their times.
-fn show(series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
+fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
     let Index { name, pool, kind, config, .. } = &series.index;
     let project = match (&config.container, &config.volume) {
         (Some(instance), _) => instance.project.as_str(),
         (None, Some(volume)) => volume.project.as_str(),
         (None, None) => "",
     };
+    let location = location(view, series);
     let shown = |backup: &Stored| wire::StoredBackup {
         id: backup.id.clone(),
+        series: series.id.to_string(),
+        location: location.clone(),
         name: name.clone(),
         project: project.to_owned(),
         kind: kind.clone(),
@@ -67,7 +80,8 @@ fn show(series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
 async fn list(call: Call, Segment(name): Segment<String>) -> Reply {
     let vault = find(&call, &name)?;
     let all = call.api.ports.vaults.list(&vault.name).await?;
-    let mut all: Vec<(Timestamp, wire::StoredBackup)> = all.iter().flat_map(show).collect();
+    let mut all: Vec<(Timestamp, wire::StoredBackup)> =
+        all.iter().flat_map(|series| show(&call.view, series)).collect();
     all.sort_by_key(|(created_at, _)| *created_at);
     let all = all.into_iter().map(|(_, shown)| shown);
     match call.recursion() {
@@ -126,7 +140,7 @@ async fn restore(call: Call, Segment((name, backup)): Segment<(String, String)>,
         true => import::checked(&call, import::Wanted { project, target, name, pool }, file)?,
         false => {
             let pool = import::pool(&call.view, &project, &pool, file.index())?;
-            volume::import::checked(&call, &call.pool(pool.as_str())?, &name, file)?
+            volume::import::checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?
         }
     };
     reply::warned(reply::operation(&restore.start(call, None).await?), warnings)

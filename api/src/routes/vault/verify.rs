@@ -173,7 +173,11 @@ async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: 
     let pool = call.pool(pool.as_str())?;
     let mut bare = file.index().clone();
     if let Some(found) = &mut bare.config.volume {
-        let unwanted = [volume_keys::BACKUPS_TARGET.name(), volume_keys::SNAPSHOTS_SCHEDULE.name()];
+        let unwanted = [
+            volume_keys::BACKUPS_SCHEDULE.name(),
+            volume_keys::BACKUPS_TARGET.name(),
+            volume_keys::SNAPSHOTS_SCHEDULE.name(),
+        ];
         found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
     }
     let (mut made, snapshots, _) = volume::import::record(call, &pool, &throwaway_name(), &bare)?;
@@ -195,7 +199,8 @@ mod tests {
     #[test]
     fn the_newest_one_is_tried_unless_another_is_named() {
         let stored = |id: &str| Stored { id: id.into(), created_at: Timestamp(1), size: 1, incremental: false };
-        let series = |ids: [&str; 2]| StoredSeries { index: Index::default(), backups: ids.map(stored).into() };
+        let id = basalt_model::VolumeId(uuid::Uuid::nil());
+        let series = |ids: [&str; 2]| StoredSeries { id, index: Index::default(), backups: ids.map(stored).into() };
         let all = [series(["a1", "a2"]), series(["b1", "b2"])];
         let of = |wanted: &str| choose(&all, wanted).map(|(_, found)| found.id.as_str());
         for _ in 0..20 {

@@ -1,6 +1,6 @@
 //! Waits until the home of an instance or a storage volume has made or removed a backup, or has unpacked one.
 
-use basalt_model::command::BackupCommand;
+use basalt_model::command::{BackupCommand, VolumeCommand};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Command, InstanceId, SnapshotId, StateView, VolumeId};
 
@@ -72,4 +72,14 @@ pub async fn unpacked(
         return Err(error.into());
     }
     created(tasks, id, handle).await
+}
+
+/// Deletes an instance or a storage volume that was restored, and cannot be kept.
+pub async fn discard(tasks: &TaskContext, id: VolumeId) {
+    if tasks.view().instances.contains_key(&InstanceId(id.0)) {
+        return undo(tasks, InstanceId(id.0)).await;
+    }
+    if let Err(error) = tasks.propose(Command::Volume(VolumeCommand::Delete { id })).await {
+        tracing::warn!(volume = %id, %error, "cannot clean up after a failed restore");
+    }
 }

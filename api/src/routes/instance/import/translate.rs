@@ -129,21 +129,29 @@ impl Place<'_> {
     pub(super) fn identify(&self, spec: &mut Spec, foreign: &Foreign<'_>, renamed: bool) {
         let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
         let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
-        let macs = foreign.config.iter().filter(|(key, _)| instance::VOLATILE_HWADDR.rest(key).is_some());
-        let macs: Vec<(&String, Mac)> = macs.filter_map(|(key, mac)| Some((key, mac.parse().ok()?))).collect();
-        let all = &self.view.instances;
-        let is_here = all.values().any(|other| other.spec.config.get(uuid).is_some_and(|other| other == text(uuid)))
-            || macs.iter().any(|(_, mac)| all.has_mac(*mac));
         volatile::identify(&mut spec.config);
-        if renamed || is_here {
+        if renamed || is_here(self.view, foreign.config) {
             address::leave_out(&mut spec.devices, foreign.devices, &Devices::new());
             return;
         }
         for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
             spec.config.insert(key.to_owned(), text(key).to_owned());
         }
-        spec.config.extend(macs.into_iter().map(|(key, mac)| (key.clone(), mac.to_string())));
+        spec.config.extend(macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
     }
+}
+
+/// Whether the instance with this configuration is in the cluster, under whatever name.
+pub(super) fn is_here(view: &StateView, config: &Map) -> bool {
+    let key = instance::VOLATILE_UUID.name();
+    let has_uuid = |uuid: &String| view.instances.values().any(|other| other.spec.config.get(key) == Some(uuid));
+    config.get(key).is_some_and(has_uuid) || macs(config).any(|(_, mac)| view.instances.has_mac(mac))
+}
+
+/// Returns the hardware addresses that were generated for an instance, with their keys.
+fn macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
+    let macs = config.iter().filter(|(key, _)| instance::VOLATILE_HWADDR.rest(key).is_some());
+    macs.filter_map(|(key, mac)| Some((key, mac.parse().ok()?)))
 }
 
 /// Whether a device is the root disk of another server, whatever its pool is called.

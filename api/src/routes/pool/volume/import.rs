@@ -29,7 +29,8 @@ pub(super) async fn post(call: Call, pool: &Pool, request: Request) -> Reply {
 }
 
 async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Reply {
-    let (restore, warnings) = checked(&call, pool, &name, file)?;
+    // As in Incus, whoever names the member may add a volume with the name of one on another member.
+    let (restore, warnings) = checked(&call, (pool, &name), file, call.query("target").is_some())?;
     let api = call.api.clone();
     let begun = restore.start(call, Some(arrived)).await?;
     reply::warned(reply::operation(&over(&api, begun).await), warnings)
@@ -38,13 +39,26 @@ async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile
 /// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
 pub(in crate::routes) fn checked(
     call: &Call,
-    pool: &Pool,
-    name: &str,
+    (pool, name): (&Pool, &str),
     file: Box<dyn BackupFile>,
+    may_share_name: bool,
 ) -> Result<(Restore, Vec<String>), Error> {
     let (volume, snapshots, mut warnings) = record(call, pool, name, file.index())?;
+    if !may_share_name {
+        free_name(&call.view, &volume)?;
+    }
     warnings.extend(edit::unlimited(call, &volume));
     Ok((Restore { record: Record::Volume(Box::new(volume), snapshots), file }, warnings))
+}
+
+/// Refuses a name that a volume has on any member. Devices could mean either of the two.
+fn free_name(view: &StateView, volume: &Volume) -> Result<(), Error> {
+    let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
+    let member = view.members.get(&other.home).map_or("another member", |member| member.name.as_str());
+    Err(Error::Conflict(format!(
+        "Storage volume {:?} already exists on {member}: give a new name, or rename or delete that volume first",
+        volume.name.as_str()
+    )))
 }
 
 /// Returns the records of the volume and its snapshots, and what was left out.

@@ -1,0 +1,165 @@
+//! How users name the backups in a target.
+//!
+//! ```text
+//!  web, default/data                  the newest backup of an instance, or of a volume
+//!  default/data@node2                 the same, if volumes of several members have that name
+//!  default/data@node2/20261123-010203 one backup; so is its id
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail};
+use basalt_types::backup_target::StoredBackup;
+
+/// Type of the backups of storage volumes.
+const VOLUME: &str = "custom";
+/// Digits at the end of the id of a series that stand for it. Those at its beginning are a time.
+const DIGITS: usize = 8;
+
+/// The backups of a target, oldest first.
+pub(super) struct Names<'a> {
+    all: &'a [StoredBackup],
+    /// The qualified names for each project and subject.
+    meanings: BTreeMap<(&'a str, String), BTreeSet<String>>,
+}
+
+impl<'a> Names<'a> {
+    pub(super) fn of(all: &'a [StoredBackup]) -> Self {
+        let mut meanings = BTreeMap::<_, BTreeSet<String>>::new();
+        for backup in all {
+            meanings.entry((backup.project.as_str(), subject(backup))).or_default().insert(qualified(backup));
+        }
+        Names { all, meanings }
+    }
+
+    /// Returns the name of a backup, with the member only where that is needed.
+    pub(super) fn label(&self, backup: &'a StoredBackup) -> String {
+        let meanings = self.meanings.get(&(backup.project.as_str(), subject(backup)));
+        let is_shared = meanings.is_some_and(|meanings| meanings.len() > 1);
+        format!("{}/{}", if is_shared { qualified(backup) } else { subject(backup) }, time(backup))
+    }
+
+    /// Returns the backup with this name, or else the newest one of what has the name.
+    pub(super) fn newest(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
+        choose(self.all.iter().filter(|backup| is_of(backup, name) || is_called(backup, name)), name, project)
+    }
+
+    /// Returns the backup with this name.
+    pub(super) fn exact(&self, name: &str, project: &str) -> Result<&'a StoredBackup> {
+        choose(self.all.iter().filter(|backup| is_called(backup, name)), name, project)
+    }
+}
+
+/// Whether a backup is of the instance or volume with this name.
+pub(super) fn is_of(backup: &StoredBackup, name: &str) -> bool {
+    subject(backup) == name || qualified(backup) == name
+}
+
+fn is_called(backup: &StoredBackup, name: &str) -> bool {
+    backup.id == name || name.rsplit_once('/').is_some_and(|(of, at)| at == time(backup) && is_of(backup, of))
+}
+
+/// What a backup is of.
+fn subject(backup: &StoredBackup) -> String {
+    match backup.kind.as_str() {
+        VOLUME => format!("{}/{}", backup.pool, backup.name),
+        _ => backup.name.clone(),
+    }
+}
+
+/// The same with the member of a volume, or with its series if the member is not known. A member has one volume of a name at a
+/// time, and a project one instance: several series with this name follow each other.
+fn qualified(backup: &StoredBackup) -> String {
+    let series = backup.series.get(backup.series.len().saturating_sub(DIGITS)..).unwrap_or_default();
+    match (backup.kind.as_str(), backup.location.as_str()) {
+        (VOLUME, "") => format!("{}@{series}", subject(backup)),
+        (VOLUME, member) => format!("{}@{member}", subject(backup)),
+        _ => subject(backup),
+    }
+}
+
+fn time(backup: &StoredBackup) -> String {
+    let digits: String = backup.created_at.chars().take(19).filter(char::is_ascii_digit).collect();
+    let (date, time) = digits.split_at(digits.len().min(8));
+    format!("{date}-{time}")
+}
+
+/// Returns the newest of the backups with a name: in the current project, or else in the only one that has any. Scheduled
+/// backups of several projects or members have the same time.
+fn choose<'a>(named: impl Iterator<Item = &'a StoredBackup>, name: &str, project: &str) -> Result<&'a StoredBackup> {
+    let mut named: Vec<&StoredBackup> = named.collect();
+    if named.iter().any(|backup| backup.project == project) {
+        named.retain(|backup| backup.project == project);
+    }
+    let Some(newest) = named.last().copied() else { bail!("there is no backup {name}: see `basalt backup list`") };
+    if named.iter().any(|backup| backup.project != newest.project) {
+        bail!("several projects have backups of {name}: choose one with --project");
+    }
+    let volumes: BTreeSet<String> = named.iter().map(|backup| qualified(backup)).collect();
+    if volumes.len() > 1 {
+        let volumes = Vec::from_iter(volumes).join(", ");
+        bail!("{name} means several volumes: name one of {volumes}, or a backup as `basalt backup list` prints it");
+    }
+    Ok(newest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backup(name: &str, project: &str, day: u8) -> StoredBackup {
+        StoredBackup {
+            id: format!("{name}{day}"),
+            name: name.into(),
+            project: project.into(),
+            kind: "container".into(),
+            created_at: format!("2026-11-{day:02}T01:02:03.5Z"),
+            ..StoredBackup::default()
+        }
+    }
+
+    #[test]
+    fn the_newest_backup_of_a_name_is_found() {
+        let disk = StoredBackup { kind: "custom".into(), pool: "default".into(), ..backup("web", "default", 4) };
+        let all = [
+            backup("web", "default", 1),
+            backup("web", "default", 2),
+            backup("web", "lab", 3),
+            backup("db", "lab", 3),
+            disk,
+        ];
+        let of = |name: &str, project: &str| Names::of(&all).newest(name, project).ok().map(|found| found.id.as_str());
+        assert_eq!([of("web", "default"), of("web", "lab"), of("web", "new")], [Some("web2"), Some("web3"), None]);
+        assert_eq!([of("db", "new"), of("db", "default"), of("mail", "lab")], [Some("db3"), Some("db3"), None]);
+        assert_eq!([of("web/20261101-010203", "default"), of("default/web", "default")], [Some("web1"), Some("web4")]);
+        let same = [backup("web", "lab", 1), backup("web", "shop", 1)];
+        let of = |project: &str| {
+            Names::of(&same).newest("web/20261101-010203", project).ok().map(|found| found.project.as_str())
+        };
+        assert_eq!([of("lab"), of("shop"), of("default")], [Some("lab"), Some("shop"), None]);
+    }
+
+    #[test]
+    fn volumes_of_one_name_are_told_apart() {
+        let volume = |series: &str, location: &str, day| StoredBackup {
+            id: format!("{series}.{day}"),
+            series: series.into(),
+            location: location.into(),
+            kind: VOLUME.into(),
+            pool: "p".into(),
+            ..backup("v", "default", day)
+        };
+        // Older backups do not record the member.
+        let all = [volume("0-aaaaaaaa", "", 1), volume("b", "m1", 1), volume("c", "m2", 1), volume("d", "m1", 2)];
+        let names = Names::of(&all);
+        for backup in &all {
+            assert_eq!(names.exact(&names.label(backup), "default").unwrap(), backup);
+            assert_eq!(names.exact(&backup.id, "default").unwrap(), backup);
+        }
+        let of = |name: &str| names.newest(name, "default").ok().map(|found| found.id.as_str());
+        assert_eq!([of("p/v"), of("p/v/20261101-010203"), of("p/v/20261102-010203")], [None, None, Some("d.2")]);
+        assert_eq!([of("p/v@m1"), of("p/v@m2"), of("p/v@aaaaaaaa")], [Some("d.2"), Some("c.1"), Some("0-aaaaaaaa.1")]);
+        assert!(names.exact("p/v@m2", "default").is_err(), "a deletion needs the time");
+        assert_eq!(Names::of(&all[..1]).label(&all[0]), "p/v/20261101-010203");
+    }
+}

@@ -1,0 +1,82 @@
+//! Lets a restored volume exceed the size that was saved with it, as far as its project allows.
+//!
+//! ```text
+//!  widened: the most that it may take --restore--> fit: its own size, or else one that holds the content
+//! ```
+
+use basalt_api::port::backups::Growth;
+use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
+
+use crate::agent::StepError;
+
+const MIB: u64 = 1 << 20;
+/// Stands for no limit. Btrfs measures all that a volume holds only if it has one.
+const UNLIMITED: u64 = 1 << 50;
+/// Least free space in files whose size is raised: a guest cannot start, nor on Btrfs delete anything, without some.
+const HEADROOM: u64 = 16 * MIB;
+
+/// Returns the size that a volume has to keep to. An ISO image has its own.
+fn size(to: &NewVolume) -> Option<u64> {
+    to.size.filter(|size| *size > 0 && to.content != Content::Iso)
+}
+
+/// Returns the largest size that the project allows for a volume.
+pub(super) fn most(to: &NewVolume, growth: &Growth) -> Option<u64> {
+    Some(size(to)?.saturating_add(growth.spare?))
+}
+
+/// Returns the volume to restore the content to. A disk gets the size that it was saved with.
+pub(super) fn widened(to: &NewVolume, growth: &Growth) -> NewVolume {
+    let Some(size) = size(to) else { return *to };
+    let size = (to.content == Content::Files).then(|| most(to, growth).unwrap_or(UNLIMITED.max(size)));
+    NewVolume { size, accounting: Accounting { reserves: false, ..to.accounting }, ..*to }
+}
+
+/// Gives the [`widened`] volume its final size, if it was `restored`. Removes it if that fails.
+pub(super) async fn fit(
+    store: &Store,
+    to: &NewVolume,
+    growth: Growth,
+    restored: Result<(), Error>,
+) -> Result<(), StepError> {
+    let most = most(to, &growth);
+    restored.map_err(|error| explained(error, most))?;
+    let Some(size) = size(to) else { return Ok(()) };
+    match resize(store, to, size, most.unwrap_or(u64::MAX)).await {
+        Ok(None) => Ok(()),
+        Ok(Some(raised)) => growth.raised.send(raised).map_err(|_| "the restore was cancelled".into()),
+        Err(error) => {
+            store.volumes.destroy(to.id).await?;
+            Err(explained(error, most))
+        }
+    }
+}
+
+/// Returns the size that the volume has got, if that is larger than `size`.
+async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<Option<u64>, Error> {
+    match store.volumes.resize(to.id, Some(size), to.accounting).await {
+        Err(error) if error.kind() == ErrorKind::Invalid => {}
+        resized => return resized.map(|()| None),
+    }
+    let needed = match store.volumes.open(to.id).await? {
+        Some(Attached::Device { size, .. }) => size,
+        Some(Attached::Folder(_)) | None => {
+            let used = store.volumes.usage(to.id).await?.max(size);
+            used.saturating_add(HEADROOM.max(used / 10)).next_multiple_of(MIB)
+        }
+    };
+    let raised = needed.min(most);
+    store.volumes.resize(to.id, Some(raised), to.accounting).await?;
+    Ok(Some(raised))
+}
+
+/// Names the limit of the project, where it may be the reason. ZFS does not tell a limit from a full pool.
+fn explained(error: Error, most: Option<u64>) -> StepError {
+    let is_of_size = matches!(&error, Error::Invalid { what, .. } if what == "size");
+    match most.filter(|_| is_of_size || error.kind() == ErrorKind::NoSpace) {
+        None => error.into(),
+        Some(most) => StepError::Refused(format!(
+            "{error}; limits.disk of the project leaves {most} bytes for it: raise the limit, or use another project"
+        )),
+    }
+}

@@ -1,0 +1,204 @@
+//! Saved data comes back: whatever its size limit, and also if another member has a volume of the same name.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
+
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::{facility, require, wait};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
+use tempfile::TempDir;
+
+const MIB: u64 = 1 << 20;
+
+/// A cluster with the backup target `nas`, and the directory with its key.
+fn start(options: Options) -> (Testbed, TempDir) {
+    let keys = tempfile::tempdir().unwrap();
+    let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
+    let bed = Testbed::cluster(&Options { arguments, ..options }).unwrap();
+    let safe = bed.dir().join("safe");
+    std::fs::create_dir(&safe).unwrap();
+    run(&bed.nodes[0], &format!("backup key {}", keys.path().join("nas.key").display()));
+    run(&bed.nodes[0], &format!("backup target create nas dir path={}", safe.display()));
+    (bed, keys)
+}
+
+fn run(node: &Node, line: &str) -> String {
+    node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+/// Returns the standard error of a command that has to succeed, or to fail.
+fn stderr(node: &Node, line: &str, succeeds: bool) -> String {
+    let output = node.basalt_raw(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.success(), succeeds, "{line}: {text}");
+    text
+}
+
+/// Writes 20 MiB that cannot be compressed, and returns the path.
+fn large_file(bed: &Testbed) -> String {
+    let mut content = vec![0; 20 << 20];
+    StdRng::seed_from_u64(7).fill_bytes(&mut content);
+    let path = bed.dir().join("large");
+    std::fs::write(&path, content).unwrap();
+    path.display().to_string()
+}
+
+/// Runs a script for each file of this name in the pools of a node, whose path is `$0`. Returns the output.
+fn with_files(node: &Node, name: &str, script: &str) -> String {
+    let mut find = node.inside(Path::new("find"));
+    find.arg(node.dir.join("storage-pools")).args(["-name", name, "-not", "-path", "*/snapshots/*"]);
+    let output = find.args(["-exec", "sh", "-ec", script, "{}", ";"]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The size that a command prints, which is in MiB.
+fn size(node: &Node, line: &str) -> u64 {
+    run(node, line).trim().strip_suffix("MiB").unwrap().parse::<u64>().unwrap() * MIB
+}
+
+fn btrfs() -> facility::Missing {
+    let absent = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|device| !Path::new(device).exists());
+    facility::testbed().or_else(|| absent.map(|device| format!("there is no {device}")))
+}
+
+#[test]
+fn reflinked_files_come_back_beyond_their_limit() {
+    require!(btrfs());
+    let (bed, _keys) = start(Options { storage: "btrfs".into(), ..Options::fake(1) });
+    let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
+    run(node, "create c --empty -d root,size=32MiB");
+    run(node, "storage volume create default v size=32MiB");
+    run(node, &format!("file push {large} c/large"));
+    run(node, &format!("storage volume file push {large} default v/large"));
+    assert_eq!(with_files(node, "large", "sync -f $0; cp --reflink=always $0 $0.clone; echo ok"), "ok\nok\n");
+    run(node, "snapshot create c s0");
+    run(node, "backup run nas c default/v");
+    run(node, &format!("export c {dir}/c.tar --compression none"));
+    run(node, &format!("storage volume export default v {dir}/v.tar --compression none"));
+    for (line, get) in [
+        ("backup restore nas c c1".to_owned(), "config device get c1 root size"),
+        (format!("import {dir}/c.tar c2"), "config device get c2 root size"),
+        ("backup restore nas default/v v1".to_owned(), "storage volume get default v1 size"),
+        (format!("storage volume import default {dir}/v.tar v2"), "storage volume get default v2 size"),
+    ] {
+        let told = stderr(node, &line, true);
+        assert!(told.contains("Warning: the size of") && told.contains("raised from 32MiB to "), "{line}: {told}");
+        assert!((41 * MIB..70 * MIB).contains(&size(node, get)), "{line}");
+    }
+    assert_eq!(with_files(node, "large.clone", &format!("cmp $0 {large}; echo same")), "same\n".repeat(6));
+    let overfill = "head -c 50M /dev/urandom >$0.more && sync $0.more && echo unlimited; rm -f $0.more";
+    assert_eq!(with_files(node, "large.clone", &format!("set +e; {overfill}")), "", "each still has a limit");
+    run(node, "backup verify nas default/v");
+
+    // The limit of a project holds, and what it leaves is used.
+    run(node, "project create small -c features.profiles=false -c limits.disk=36MiB");
+    for line in [format!("import {dir}/c.tar"), "backup restore nas default/v".to_owned()] {
+        let refused = stderr(node, &format!("--project small {line}"), false);
+        assert!(refused.contains("limits.disk"), "{line}: {refused}");
+    }
+    run(node, "project set small limits.disk=44MiB");
+    run(node, &format!("--project small import {dir}/c.tar"));
+    assert_eq!(size(node, "--project small config device get c root size"), 44 * MIB);
+}
+
+/// The size of a stopped instance is only applied when it starts, so it can be lowered below the content.
+fn lowered(storage: &str) {
+    let (bed, _keys) = start(Options { storage: storage.into(), ..Options::fake(1) });
+    let (node, large, dir) = (&bed.nodes[0], large_file(&bed), bed.dir().display());
+    run(node, "create c --empty -d root,size=64MiB");
+    run(node, &format!("file push {large} c/large"));
+    run(node, "backup run nas c");
+    assert_eq!(stderr(node, "backup restore nas c fits", true), "");
+    assert_eq!(size(node, "config device get fits root size"), 64 * MIB);
+    run(node, "config device set c root size=8MiB");
+    run(node, "backup run nas c");
+    run(node, &format!("export c {dir}/c.tar --compression none"));
+    for (line, name) in [("backup restore nas c c1".to_owned(), "c1"), (format!("import {dir}/c.tar c2"), "c2")] {
+        assert!(stderr(node, &line, true).contains("raised from 8MiB to "), "{line}");
+        run(node, &format!("file pull {name}/large {dir}/{name}"));
+        assert!(std::fs::read(format!("{dir}/{name}")).unwrap() == std::fs::read(&large).unwrap(), "{line}");
+    }
+
+    // A disk that is larger than its description says.
+    run(node, "storage volume create default disk size=16MiB --type=block");
+    run(node, &format!("storage volume export default disk {dir}/disk.tar --compression none"));
+    let mut file = std::fs::read(format!("{dir}/disk.tar")).unwrap();
+    let at = file.windows(5).position(|text| text == b"16MiB").unwrap();
+    file[at + 1] = b'0';
+    std::fs::write(format!("{dir}/disk.tar"), file).unwrap();
+    let import = format!("storage volume import default {dir}/disk.tar disk2");
+    assert!(stderr(node, &import, true).contains("raised from 10MiB to 16MiB"));
+    run(node, "project create small -c limits.disk=12MiB");
+    assert!(stderr(node, &format!("--project small {import}"), false).contains("limits.disk"));
+}
+
+#[test]
+fn a_lowered_size_is_raised_on_btrfs() {
+    require!(btrfs());
+    lowered("btrfs");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn a_lowered_size_is_raised_on_zfs() {
+    require!(facility::testbed().or_else(facility::zfs));
+    lowered("zfs");
+}
+
+#[test]
+fn volumes_of_one_name_have_their_own_backups() {
+    require!(facility::testbed());
+    let (bed, _keys) = start(Options::fake(2));
+    let (node, note) = (&bed.nodes[0], bed.dir().join("note"));
+    let members = [bed.nodes[0].name.as_str(), bed.nodes[1].name.as_str()];
+    for member in members {
+        std::fs::write(&note, member).unwrap();
+        run(node, &format!("storage volume create default v --target {member}"));
+        run(node, &format!("storage volume file push {} default v/note --target {member}", note.display()));
+    }
+    assert!(stderr(node, "backup run nas default/v", false).contains("target"));
+    for member in members {
+        run(node, &format!("backup run nas default/v --target {member}"));
+    }
+    let refused = stderr(node, "backup restore nas default/v new", false);
+    assert!(members.iter().all(|member| refused.contains(&format!("default/v@{member}"))), "{refused}");
+    let listed = run(node, "backup list nas default/v --format csv");
+    assert_eq!(listed.lines().count(), 2, "{listed}");
+    for member in members {
+        let series = format!("default/v@{member}");
+        let listed = run(node, &format!("backup list nas {series} --format csv"));
+        let label = listed.split(',').next().unwrap();
+        for name in [series.as_str(), label] {
+            run(node, &format!("backup restore nas {name} new"));
+            assert_eq!(run(node, "storage volume file pull default new/note -"), member);
+            run(node, "storage volume delete default new");
+        }
+        run(node, &format!("backup delete nas {label}"));
+    }
+    assert_eq!(run(node, "backup list nas --format csv").trim(), "");
+}
+
+#[test]
+#[ignore = "make deep"]
+fn schedules_run_in_restricted_projects() {
+    require!(facility::testbed());
+    let (bed, _keys) = start(Options::fake(1));
+    let node = &bed.nodes[0];
+    run(node, "project create lab -c restricted=true -c features.profiles=false");
+    run(node, "--project lab create c --empty -c snapshots.schedule.stopped=true");
+    run(node, "--project lab storage volume create default v");
+    for object in [&["config", "set", "c"][..], &["storage", "volume", "set", "default", "v"]] {
+        let keys = ["backups.target=nas", "backups.schedule=* * * * *", "snapshots.schedule=* * * * *"];
+        node.basalt(&[&["--project", "lab"], object, &keys].concat()).unwrap();
+    }
+    let done = || {
+        let has = |url: &str| node.api().get(url).map(|all| all.as_array().map_or(0, Vec::len));
+        Ok(has("/1.0/backup-targets/nas/backups")? >= 2
+            && has("/1.0/instances/c/snapshots?project=lab")? > 0
+            && has("/1.0/storage-pools/default/volumes/custom/v/snapshots?project=lab")? > 0)
+    };
+    wait::until_true("both have a backup and a snapshot", Duration::from_secs(80), done).unwrap();
+}
