@@ -243,6 +243,8 @@ fn ovn_runs_in_the_testbed() {
 const SERVICE: &str = r#"
 [ -e /tmp/once ] || exec touch /tmp/once
 grep SigIgn /proc/self/status
+set -- $(cat /proc/1/stat)
+[ $((${14} + ${15})) -lt 15 ] || echo init uses CPU time while it waits
 trap '' HUP
 trap 'sleep 0.05; echo service ended; exit' TERM
 touch /tmp/signalled

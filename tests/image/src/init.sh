@@ -63,6 +63,9 @@ while :; do
         each respawn respawn
     done
     # While it has a job to wait for, the shell also reaps orphans.
-    kill -0 "$idle" 2>/dev/null || { sleep inf & idle=$!; }
+    if [ -z "$idle" ] || ! kill -0 "$idle" 2>/dev/null; then
+        sleep inf &
+        idle=$!
+    fi
     wait
 done
