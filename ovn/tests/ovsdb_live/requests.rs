@@ -244,7 +244,7 @@ async fn an_idle_session_stays_connected() {
     let port = crate::ovsdb_live::bed::port();
     let remotes = [format!("ptcp:{port}:127.0.0.1")];
     let server =
-        Server::with_database(&remotes, |db| drop(crate::bed::run("ovsdb-tool", &["create", db, NB]))).started().await;
+        Server::with_database(&remotes, |db| drop(super::bed::run("ovsdb-tool", &["create", db, NB]))).started().await;
     let quiet = |probe| {
         let mut options = options();
         options.probe = probe;

@@ -5,7 +5,7 @@
 //! ```
 //! Afterwards one copy runs, with everything that the guest had saved; no member keeps anything else of it; and the
 //! operation has told where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each phase of containers and a
-//! few for machines, `make deep` the whole [matrix](crate::matrix).
+//! few for machines, `make deep` the whole [matrix](super::matrix).
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

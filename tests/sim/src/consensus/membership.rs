@@ -18,7 +18,7 @@ const PATIENCE: u64 = 40;
 const VALIDITY: u64 = 80;
 
 /// Whether a command may enter the log.
-pub(in crate::sim) enum Admission {
+pub(crate) enum Admission {
     Now,
     /// It removes a member that still votes.
     Later,
@@ -26,7 +26,7 @@ pub(in crate::sim) enum Admission {
 }
 
 /// The leader executes the next change of the group, if any.
-pub(in crate::sim) fn reconcile(world: &mut World) -> Result<(), String> {
+pub(crate) fn reconcile(world: &mut World) -> Result<(), String> {
     let Some(leader) = world.log.leader.filter(|leader| world.quorum(*leader)) else { return Ok(()) };
     let now = world.now;
     world.removals.retain(|_, begun| now - *begun <= VALIDITY);
@@ -61,7 +61,7 @@ pub(in crate::sim) fn reconcile(world: &mut World) -> Result<(), String> {
 }
 
 /// A member must have lost its vote before its removal enters the log.
-pub(in crate::sim) fn admit(world: &mut World, command: &Command) -> Result<Admission, String> {
+pub(crate) fn admit(world: &mut World, command: &Command) -> Result<Admission, String> {
     let Command::Member(MemberCommand::Remove { id: NodeId(id), .. }) = command else { return Ok(Admission::Now) };
     // A removal that is refused anyway must not cost the member its vote.
     if world.log.head().clone().apply(command).is_err() {

@@ -12,11 +12,7 @@ use crate::node::AgentState;
 use crate::world::World;
 
 /// Checks the state after each entry of the log.
-pub(in crate::sim) fn after_commit(
-    world: &mut World,
-    command: &Command,
-    verdict: &Result<(), Rejected>,
-) -> Result<(), String> {
+pub(crate) fn after_commit(world: &mut World, command: &Command, verdict: &Result<(), Rejected>) -> Result<(), String> {
     let [.., before, after] = world.log.history.as_slice() else { return Ok(()) };
     check_entry(before, after, command, verdict)?;
     for (id, old) in before.instances.iter() {

@@ -12,7 +12,7 @@ use crate::agent;
 use crate::world::World;
 
 /// When the faults have stopped and everything is done.
-pub(in crate::sim) fn after_convergence(world: &World) -> Result<(), String> {
+pub(crate) fn after_convergence(world: &World) -> Result<(), String> {
     super::after_step(world)?;
     let head = world.log.head();
     for instance in head.instances.values() {
@@ -72,7 +72,7 @@ fn check_instance(world: &World, instance: &Instance) -> Result<(), String> {
 }
 
 /// The first thing that is still to be done; `None` once the cluster has converged.
-pub(in crate::sim) fn unfinished(world: &World) -> Option<String> {
+pub(crate) fn unfinished(world: &World) -> Option<String> {
     let head = world.log.head();
     if world.log.leader.is_none_or(|leader| !world.quorum(leader)) {
         return Some(format!("nobody leads: {:?}", world.group));

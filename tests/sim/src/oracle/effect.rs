@@ -9,7 +9,7 @@ use super::snapshot_content;
 use crate::world::World;
 
 /// Before a volume is sent: it has all its snapshots.
-pub(in crate::sim) fn may_send(world: &World, at: NodeId, id: InstanceId, ready: &[SnapshotId]) -> Result<(), String> {
+pub(crate) fn may_send(world: &World, at: NodeId, id: InstanceId, ready: &[SnapshotId]) -> Result<(), String> {
     let view = &world.nodes[&at].replica.state;
     match ready.iter().find(|s| snapshot_content(world, view, id, **s).is_none()) {
         Some(lost) => Err(format!("snapshot {lost} of {id} is missing on the member that the instance leaves")),
@@ -19,12 +19,7 @@ pub(in crate::sim) fn may_send(world: &World, at: NodeId, id: InstanceId, ready:
 
 /// Before a restore, which discards what the guest has written: it must have been asked for, and is never repeated
 /// later.
-pub(in crate::sim) fn may_restore(
-    world: &World,
-    at: NodeId,
-    id: InstanceId,
-    snapshot: SnapshotId,
-) -> Result<(), String> {
+pub(crate) fn may_restore(world: &World, at: NodeId, id: InstanceId, snapshot: SnapshotId) -> Result<(), String> {
     let host = &world.nodes[&at].host;
     if host.guests.get(&id).is_some_and(|g| g.state != State::Stopped) {
         return Err(format!("{at} restores {id} while its guest is running"));
@@ -38,7 +33,7 @@ pub(in crate::sim) fn may_restore(
 }
 
 /// Before a guest is started.
-pub(in crate::sim) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(), String> {
+pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(), String> {
     let id = target.id;
     let Some(instance) = world.log.head().instances.get(&id) else {
         return Err(format!("{at} starts {id}, which was deleted"));
@@ -54,7 +49,7 @@ pub(in crate::sim) fn may_start(world: &World, at: NodeId, target: &Desired) -> 
 }
 
 /// Before a guest is stopped that should run: only a restart may replace it.
-pub(in crate::sim) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<(), String> {
+pub(crate) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<(), String> {
     // A restore gives up the guest's present state anyway.
     let running = |g: &&basalt_driver::GuestStatus| g.state == State::Running && target.restore.is_none();
     let Some(guest) = world.nodes[&at].host.guests.get(&target.id).filter(running) else { return Ok(()) };
@@ -67,7 +62,7 @@ pub(in crate::sim) fn may_stop(world: &World, at: NodeId, target: &Desired) -> R
 }
 
 /// Before a volume is created.
-pub(in crate::sim) fn may_make_volume(world: &World, at: NodeId, id: InstanceId) -> Result<(), String> {
+pub(crate) fn may_make_volume(world: &World, at: NodeId, id: InstanceId) -> Result<(), String> {
     match world.has_run.contains(&id) && !world.nodes[&at].host.volumes.contains_key(&id) {
         true => Err(format!("{at} creates the volume of {id} again, which would silently lose its data")),
         false => Ok(()),
