@@ -26,10 +26,6 @@ const CATCH_UP: Duration = Duration::from_millis(250);
 /// Enough to catch up after a restart.
 const TRUST_CHECK: Duration = Duration::from_secs(2);
 
-/// Paths that describe the server. Clients read them first, even if their project does not exist yet.
-const DESCRIPTIONS: [&str; 6] =
-    ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"];
-
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
 
@@ -68,7 +64,7 @@ impl FromRequestParts<Arc<Api>> for Call {
             path: parts.uri.path().to_owned(),
             query,
         };
-        call.check_project().await?;
+        call.wait_for_project().await;
         if let Access::Owner(feature) = rules.access {
             call.owns(feature)?;
         }
@@ -180,21 +176,14 @@ impl Call {
         }
     }
 
-    /// Refuses a project that does not exist, even if the request does not need one: a typo would go unnoticed.
-    async fn check_project(&mut self) -> Result<(), Error> {
-        let default = |name: &str| dialect::means_default(name) || name == ProjectName::default_project().as_str();
-        let named = self.query("project").is_some_and(|name| !default(name));
-        // The operation that removes or renames a project outlives the name. Clients name their current project in
-        // every request: after its removal, they must still be able to choose or create another one.
-        let exempt = ["/1.0/operations/", "/1.0/projects"].into_iter().any(|path| self.path.starts_with(path))
-            || self.method.is_safe() && DESCRIPTIONS.contains(&self.path.as_str());
-        // Restricted callers see what is public in any project that they name, so that they cannot tell which exist.
-        if !named || exempt || !self.who.full() || self.project().is_ok() {
-            return Ok(());
+    /// Waits for a project that another member may have created a moment ago. It is no error if there is none: clients
+    /// name their project in every request, also before they create it and after they have deleted it.
+    async fn wait_for_project(&mut self) {
+        // Restricted callers must not be able to tell which projects exist.
+        if self.query("project").is_some() && self.who.full() && self.project().is_err() {
+            // Without a quorum, this member's state decides.
+            let _ = self.confirm().await;
         }
-        // Another member may have created it a moment ago. Without a quorum, this member's state decides.
-        let _ = self.confirm().await;
-        self.project().map(drop)
     }
 
     /// Returns the project whose networks, access control lists and address sets the request uses.

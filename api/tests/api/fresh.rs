@@ -141,7 +141,7 @@ async fn every_member_is_in_the_group_default() {
 async fn a_project_that_does_not_exist_is_an_error() {
     let world = World::of(1).await;
     let client = world.client();
-    for path in ["/1.0/storage-pools", "/1.0/certificates", "/1.0/cluster/members", "/1.0/instances"] {
+    for path in ["/1.0/images", "/1.0/networks", "/1.0/profiles", "/1.0/instances"] {
         assert!(client.get(&format!("{path}?project=typo")).await.error(404).contains("typo"), "{path}");
         for known in ["", "default", "None"] {
             client.get(&format!("{path}?project={known}")).await.ok();
@@ -155,12 +155,13 @@ async fn a_project_that_does_not_exist_is_an_error() {
     assert_eq!(client.post("/1.0/projects?project=typo", json!({"name": "typo"})).await.code, 201);
 }
 
-/// Clients ask for it first, also those that are about to create their project.
+/// Clients name their project in every request, also those that are about to create it.
 #[tokio::test]
-async fn the_description_of_the_server_needs_no_project() {
+async fn what_belongs_to_no_project_needs_none() {
     let world = World::of(1).await;
     let client = world.client();
-    for path in ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"] {
+    let server = ["/", "/1.0", "/1.0/cluster", "/1.0/metadata/configuration", "/1.0/openapi.json", "/1.0/resources"];
+    for path in server.into_iter().chain(["/1.0/storage-pools", "/1.0/certificates", "/1.0/cluster/members"]) {
         let (named, plain) = (client.get(&format!("{path}?project=new")).await, client.get(path).await);
         assert_eq!((named.code, named.code.as_u16()), (plain.code, 200), "{path}");
     }
