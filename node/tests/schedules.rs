@@ -50,13 +50,13 @@ async fn warnings(cluster: &Arc<LocalCluster>) -> String {
 async fn a_schedule_that_cannot_run_raises_a_warning() {
     let (restricted, daily) = (("restricted", "true"), ("snapshots.schedule", "@daily"));
     for (project, volume, why) in [
-        (&[restricted, ("restricted.snapshots", "block")][..], &[daily][..], "restricted.snapshots=block"),
+        (&[restricted][..], &[daily][..], "set restricted.snapshots=allow"),
         (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
     ] {
         let told = warnings(&cluster(project, volume).0).await;
         assert!(told.starts_with("/1.0/storage-pools/default/volumes/custom/data/") && told.contains(why), "{told:?}");
     }
-    assert_eq!(warnings(&cluster(&[restricted], &[daily]).0).await, "");
+    assert_eq!(warnings(&cluster(&[restricted, ("restricted.snapshots", "allow")], &[daily]).0).await, "");
 }
 
 #[tokio::test]

@@ -187,7 +187,7 @@ fn schedules_run_in_restricted_projects() {
     require!(facility::testbed());
     let (bed, _keys) = start(Options::fake(1));
     let node = &bed.nodes[0];
-    run(node, "project create lab -c restricted=true -c features.profiles=false");
+    run(node, "project create lab -c restricted=true -c restricted.snapshots=allow -c features.profiles=false");
     run(node, "--project lab create c --empty -c snapshots.schedule.stopped=true");
     run(node, "--project lab storage volume create default v");
     for object in [&["config", "set", "c"][..], &["storage", "volume", "set", "default", "v"]] {

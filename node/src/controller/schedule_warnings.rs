@@ -108,7 +108,7 @@ impl Owner<'_> {
         if !are_allowed(view, self.project) {
             let project = self.project;
             return Some(format!(
-                "project {project} has restricted.snapshots=block: unset that, or {SNAPSHOTS_SCHEDULE}"
+                "project {project} blocks snapshots: set restricted.snapshots=allow, or unset {SNAPSHOTS_SCHEDULE}"
             ));
         }
         let (name, expiry, is_active) = match view.instances.get(&InstanceId(self.id.0)) {

@@ -123,11 +123,11 @@ fn schedule(view: &StateView, instance: &Instance, config: &Config) -> Option<Sc
     instance::SNAPSHOTS_SCHEDULE.of(config).filter(|_| are_allowed(view, &instance.project))
 }
 
-/// Whether a project allows scheduled snapshots. `restricted=true` alone must not end the protection of its data: only an
-/// administrator who sets the key stops them.
+/// Whether a project allows scheduled snapshots. A restricted one does not by default: its users can set the schedule, and
+/// snapshots count towards no quota.
 pub(super) fn are_allowed(view: &StateView, project: &ProjectName) -> bool {
-    let (project, key) = (view.projects.get(project), &project::RESTRICTED_SNAPSHOTS);
-    project.is_some_and(|project| key.text(&project.config).is_none() || !restriction::blocks(project, key))
+    let project = view.projects.get(project);
+    project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
 }
 
 /// Returns the snapshot that the schedule wants at each start of the instance. Its home takes it.
@@ -226,7 +226,7 @@ mod tests {
     fn volumes_have_schedules_too() {
         let mut state = ClusterState::default();
         let guarded = testing::map(&[("restricted", "true"), ("restricted.snapshots", "block")]);
-        for (project, config) in [("default", testing::map(&[("restricted", "true")])), ("guarded", guarded)] {
+        for (project, config) in [("default", Default::default()), ("guarded", guarded)] {
             let project = basalt_model::project::Project { config, ..testing::project(project) };
             state.projects.insert(project.name.clone(), project);
         }
