@@ -193,7 +193,7 @@ table! {
     SECURITY_PRIVILEGED: Key<bool> = "security.privileged", BOOL, "false",
         "Whether root in the guest is root on the host.", only(Container);
     SECURITY_PROTECTION_DELETE: Key<bool> = "security.protection.delete", BOOL, "false",
-        "Refuse to delete the instance.", live;
+        "Refuse to delete the instance, or to replace its content.", live;
     SECURITY_PROTECTION_SHIFT: Key<bool> = "security.protection.shift", BOOL, "false",
         "Refuse to start the guest if that would change the owners of its files on disk, as in pools without id-mapped \
          mounts.", live, since(MACHINES_LEVEL), only(Container);
