@@ -1,102 +1,107 @@
 # The two commands of the README are `make demo` and `make test`; the rest is for developers.
 
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
-CARGO  := cargo
+export CARGO := cargo
 # One selection everywhere: with `-p` or `--exclude` cargo unifies features anew, and builds most dependencies once more.
 ALL    := --workspace
-# The longest first: three run at a time.
-SUITES := stock travel ovn chaos host deploy servers openapi cluster stock_ovn clients_cluster vault input publish transfers image_servers ansible backups upgrade recover pylxd testbed metrics zones config client fresh
-# Integration tests of the crates, by name; those of tests/ are the suites, the simulation and the layering.
-CRATES := api api/cli api/client migration node node/driver node/runtime ovn raft raft/model scheduler storage
-UNITS  := $(basename $(notdir $(wildcard $(CRATES:=/tests/*.rs)))) lxc_host net_host qemu_agent api sim
+# Likewise one set of programs for all release builds.
+PROGRAMS := --bin basaltd --bin basalt --bin basalt-vmm --bin basalt-image
 
-# The folder of an installed `basaltd` and `basalt`, which the demo then need not build. `make demo INSTALLED=` builds them anyway.
+# The directory of an installed `basaltd` and `basalt`, which the demo then need not build. `make demo INSTALLED=` builds them anyway.
 INSTALLED := $(shell p=$$(command -v basaltd) && test -x "$${p%/*}/basalt" && echo "$${p%/*}")
 
-# What random tests draw from: always the same in `make test`, something new in `make random`.
+# What random tests draw from: always the same in `make test`, something new in `make random` and `make deep`.
 export PROPTEST_RNG_SEED ?= 1
 export CHAOS_SEED ?= 1
 export HOST_SEED ?= 1
-# Half the usual number of cases. `make random` has all of them.
-export PROPTEST_CASES ?= 128
+# A quarter of the usual number of cases, and half of the seeds. `make random` and `make deep` have all of them.
+export PROPTEST_CASES ?= 64
+export SIM_SEEDS ?= 100
+new_seed = seed=$(or $(SEED),$$(shuf -i 1-4294967295 -n 1)); echo "SEED=$$seed repeats this run"; \
+    export SIM_FIRST=$$seed PROPTEST_RNG_SEED=$$seed CHAOS_SEED=$$seed HOST_SEED=$$seed SCHEMATHESIS_SEED=$$seed \
+    PROPTEST_CASES=256 SIM_SEEDS=200
 
-.PHONY: help demo demo-down deb test check unit suites random deep fuzz compat bench sim
+# With SKIP=1, a test whose requirements are missing is skipped and listed. Otherwise it fails.
+export BASALT_SKIP := $(SKIP)
+export BASALT_SKIPPED := $(TARGET)/skipped
+
+.PHONY: help demo demo-down deb test requirements check suites random deep fuzz compat bench sim
+.NOTPARALLEL:
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
 
-demo: ## three nodes on this machine, with containers and a virtual machine; leaves them running (root)
+demo: ## three members on this host, with containers and a VM; leaves them running (root)
+	@echo "[1/3] Installing packages"
+	@tests/packages.sh run build
+	@# Where these are not available, the demo says what it leaves out.
+	@tests/packages.sh ovn || true
+	@tests/packages.sh vm || true
 ifeq ($(INSTALLED),)
-	@echo "The first build takes about 15 minutes on 2 cores, and the demo 2 more."
+	@echo "[2/3] Building Basalt"
+	@# Optimising the client takes a tenth of the build, and saves 4 ms of each command.
+	@tests/progress.sh 11 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin demo --config profile.release.package.basalt.opt-level=0
 else
-	@echo "Using basaltd and basalt of $(INSTALLED). The first build takes about 3 minutes on 2 cores, and the demo 2 more."
+	@echo "[2/3] Building the demo, which uses basaltd and basalt of $(INSTALLED)"
+	@tests/progress.sh 3 $(CARGO) build --release -p basalt-tests --bin demo
 endif
-	tests/packages.sh run build
-	@# Where these cannot be had, the demo says what it leaves out.
-	tests/packages.sh ovn || true
-	tests/packages.sh vm || true
-ifeq ($(INSTALLED),)
-	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-vmm --bin basalt-image --bin demo
-else
-	$(CARGO) build --release -p basalt-tests --no-default-features --bin demo
-endif
-	BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/release) $(TARGET)/release/demo up $(TARGET)/demo
+	@echo "[3/3] Starting the cluster"
+	@BASALT_BIN_DIR=$(or $(INSTALLED),$(TARGET)/release) $(TARGET)/release/demo up $(TARGET)/demo
 
-demo-down: ## takes the demo away, with every trace
+demo-down: ## removes the demo and all its data
 	@test ! -x $(TARGET)/release/demo || $(TARGET)/release/demo down $(TARGET)/demo
 
 deb: ## the Debian packages basalt and basaltd, in target/deb, which apt can use as a repository
 	tests/packages.sh build deb
-	$(CARGO) build --release $(ALL) --no-default-features --bin basaltd --bin basalt --bin basalt-vmm --bin basalt-image
-	CARGO=$(CARGO) node/debian/build.sh $(TARGET)/release $(TARGET)/deb
+	$(CARGO) build --release $(ALL) $(PROGRAMS)
+	node/debian/build.sh $(TARGET)/release $(TARGET)/deb
 
-test: check unit suites ## all tests, the cheap ones first
-	@. tests/failed.sh; summary $(TARGET)/unit; summary $(TARGET)/suites
+test: requirements check suites ## installs what it needs, then runs the lints and the first tier of tests (root)
+	tests/deep.py check
 
-check: ## format, layering, lints, documentation
+requirements:
+	@[ "$$(id -u)" = 0 ] || [ -n "$(SKIP)" ] || { tests/packages.sh run build vm test; \
+	    echo "Many tests need root. Run make as root, or skip them with SKIP=1." >&2; exit 1; }
+	@tests/packages.sh run build vm test || [ -n "$(SKIP)" ] || \
+	    { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
+
+check: ## format and lints; lists the parts of `make deep` that are out of date
 	$(CARGO) fmt --all --check
-	$(CARGO) test -q $(ALL) --test layering
-	$(CARGO) clippy -q $(ALL) --all-targets -- -D warnings
-	@# The features are those that only tests need: with them, what clippy has checked of the dependencies serves here too.
-	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc -q $(ALL) --no-deps --features tokio/test-util,basalt-types/schema
+	tests/lint.sh $(TARGET)
+	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
+	@tests/deep.py stale
 
-unit: ## tests of each crate, and the simulation
-	@# It makes the virtual machine that a test starts.
-	$(CARGO) build -q $(ALL) --bin basalt-image
-	@CARGO=$(CARGO) tests/unit.sh $(TARGET)/unit --lib --bins $(addprefix --test ,$(UNITS))
-
-suites: ## real agents in namespaces: cluster, containers, stock clients, chaos (root)
+suites: ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
 	$(CARGO) build -q $(ALL) --bins --tests
-	@rm -rf $(TARGET)/compat
-	BASALT_BIN_DIR=$(TARGET)/debug CARGO=$(CARGO) tests/suites.sh $(TARGET)/suites $(SUITES)
-	@# It says where the table of clients is out of date; `make compat` mends that.
-	-@$(TARGET)/debug/compat check
+	@rm -rf $(TARGET)/compat $(BASALT_SKIPPED)
+	BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
+	@[ ! -s $(BASALT_SKIPPED) ] || sort -u $(BASALT_SKIPPED)
+	$(TARGET)/debug/compat check
 
-random: ## the random tests with a new seed, which it prints; SEED=n repeats one
-	@seed=$(or $(SEED),$$(shuf -i 1-4294967295 -n 1)); echo "make random SEED=$$seed repeats this run"; \
-	$(MAKE) unit suites SUITES="chaos host travel openapi" SIM_FIRST=$$seed PROPTEST_RNG_SEED=$$seed \
-	    PROPTEST_CASES=256 CHAOS_SEED=$$seed HOST_SEED=$$seed SCHEMATHESIS_SEED=$$seed
+random: requirements ## the random tests with a new seed, which it prints; SEED=n repeats one (root)
+	@$(new_seed); $(MAKE) suites ONLY='not binary(suites) | test(/^(chaos|host|travel|openapi)::/)'
 
-deep: ## tests that take several hours or need another kernel, in an emulated machine (root); JOBS=n runs n at a time
+deep: ## one part of the second tier of tests: PART=name, or the one that is most out of date (root)
 	tests/packages.sh run build vm test deep
-	@# Programs built for speed, as several clusters run at a time, and a test mostly waits.
-	$(CARGO) build --release $(ALL) --bins
-	BASALT_BIN_DIR=$(TARGET)/release $(CARGO) test $(ALL) --no-fail-fast --test deep --test deploy --test travel -- --ignored --nocapture --test-threads=$(or $(JOBS),4)
+	$(CARGO) build -q $(ALL) --bins --tests
+	@# Release programs, as emulated hosts and the repetitions are bound by CPU time.
+	@tests/progress.sh 12 $(CARGO) build --release $(ALL) $(PROGRAMS)
+	@$(new_seed); BASALT_BIN_DIR=$(TARGET)/release tests/deep.py run $(PART)
 
 fuzz: ## any input against the devices of microVMs, for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
 	@# Without a sanitizer, the stable compiler will do.
 	cd node/vmm && $(CARGO) fuzz run --sanitizer none devices -- -max_total_time=$(or $(SECONDS),600) -timeout=10
 
-compat: ## writes the table of clients in api/docs/clients.md by what the suites found
-	@$(CARGO) build -q $(ALL) --bins
+compat: ## writes the results of the last tests into the table of clients in api/docs/clients.md
+	@$(CARGO) build -q $(ALL) --bins --test suites
 	@$(TARGET)/debug/compat write
 
 sim: ## the simulation alone; SEED=n replays one seed
-	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) test $(ALL) --test sim -- --nocapture
+	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) nextest run $(ALL) --lib --no-capture -E 'package(basalt-sim)'
 
 bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs/bench.md; ONLY=raft,front takes some parts (root)
 	tests/packages.sh run build ovn bench
-	@# Where these cannot be had, virtual machines are skipped.
+	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true
-	$(CARGO) build --release $(ALL) --bin basaltd --bin basalt --bin basalt-vmm --bin bench
+	@tests/progress.sh 12 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
 	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY)

@@ -20,7 +20,7 @@ case $release,$qemu in bookworm,*/backports) spice=$spice/backports ;; bookworm,
 folders=$([ "$release" = bookworm ] || echo virtiofsd)
 # For virtual machines, and for building their small image. Not in `run` either.
 vm="$qemu $spice $folders qemu-utils ovmf genisoimage swtpm swtpm-tools lxd-agent cpio dosfstools e2fsprogs fdisk kmod mtools syslinux syslinux-common xz-utils zstd"
-test="$deb $ovn mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools"
+test="$deb $ovn mmdebstrap debian-archive-keyring bind9-dnsutils lxcfs lxd lxd-client incus-base/backports libcowsql0/backports libraft0/backports incus-client/backports openssl curl openssh-client strace python3-venv ansible prometheus etcd-server zstd bzip2 libarchive-tools git shellcheck"
 bench="etcd-server etcd-client incus-base/backports incus-agent/backports libcowsql0/backports libraft0/backports incus-client/backports"
 
 # For machines with another kernel.
@@ -58,8 +58,13 @@ virtiofsd=
 if [[ " $* " == *" vm "* && $release,$qemu == bookworm,*/backports ]] && ! command -v virtiofsd >/dev/null; then
     virtiofsd=usr/lib/qemu/virtiofsd
 fi
-[ -n "$missing$backports$crate$virtiofsd" ] || exit 0
-[ "$(id -u)" = 0 ] || { echo "missing packages, which only root can install:$missing$backports $crate ${virtiofsd##*/}" >&2; exit 1; }
+# The test runner, in the version that its configuration requires. Debian 12 has no package of it.
+nextest=
+if [[ " $* " == *" test "* ]] && ! (cd "$(dirname "$0")" && cargo nextest show-config version) >/dev/null 2>&1; then
+    nextest=cargo-nextest@$(sed -n 's/^nextest-version = "\(.*\)"$/\1/p' "$(dirname "$0")/../.config/nextest.toml")
+fi
+[ -n "$missing$backports$crate$virtiofsd$nextest" ] || exit 0
+[ "$(id -u)" = 0 ] || { echo "missing packages, which only root can install:$missing$backports $crate $nextest ${virtiofsd##*/}" >&2; exit 1; }
 
 # Keeps the packages from starting services. An existing policy of the machine is not changed.
 policy=/usr/sbin/policy-rc.d
@@ -93,8 +98,7 @@ if [ -n "$backports" ]; then
     echo "installing:$backports"
     # With backports as the default, as their dependencies must come from there too.
     suite=$([ "$release" != bookworm ] || echo "-t $release-backports")
-    # If they are not available, the tests that need them are skipped.
-    apt-get -q -y --no-install-recommends $suite install $backports || echo "not available:$backports" >&2
+    apt-get -q -y --no-install-recommends $suite install $backports || unavailable=$backports
 fi
 if [ -n "$virtiofsd" ]; then
     echo "installing: virtiofsd"
@@ -107,3 +111,9 @@ if [ -n "$crate" ]; then
     echo "installing: $crate"
     cargo install -q --locked --root /usr/local "$crate"
 fi
+if [ -n "$nextest" ]; then
+    echo "installing: $nextest"
+    # Unoptimised, it is built in a fraction of the time and is fast enough.
+    CARGO_PROFILE_DEV_DEBUG=false cargo install -q --locked --debug --force "$nextest"
+fi
+[ -z "${unavailable:-}" ] || { echo "not available:$unavailable" >&2; exit 1; }

@@ -249,7 +249,8 @@ pub(crate) async fn agent_answers(driver: &QemuDriver, id: InstanceId) {
     let deadline = Deadline::of(driver, id).await;
     while let Err(error) = access(driver).exec(id, testing::request(&["true"])).await {
         assert!(matches!(error, Error::NoAgent { .. }), "{error}");
-        deadline.check(error);
+        let console = access(driver).console_log(id).await.unwrap();
+        deadline.check(format_args!("{error}; the console has {:?}", String::from_utf8_lossy(&console)));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }

@@ -1,10 +1,7 @@
-//! Skipping tests on machines that lack something they need. Tests of every crate use it, and nothing else does.
+//! Handles tests whose requirements the host lacks. Tests of every crate use it, and nothing else does.
 //!
-//! ```text
-//!                                        a developer's machine: prints `skipped: TEST: WHY`, and the test passes
-//!   skip("TEST", "lxc is not installed") <
-//!                                        CI (`CI=true`): fails, unless the kernel lacks it: no package brings that
-//! ```
+//! Such a test fails, unless the user has asked to skip it (`BASALT_SKIP=1`) or the kernel lacks a feature, which no
+//! package can provide. Then it prints `skipped: TEST: WHY` and passes.
 //!
 //! Test runners hide the output of a passed test, so the line is also added to the file that `BASALT_SKIPPED` names:
 //! `make test` prints it at the end.
@@ -14,7 +11,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-/// Devices of the kernel or the hardware, which no package provides. A CI machine may lack them.
+/// Devices of the kernel or the hardware, which no package provides.
 const DEVICES: [&str; 7] = [
     "/dev/zfs",
     "/dev/fuse",
@@ -37,13 +34,13 @@ pub const ONE_KERNEL: &str = "all nodes of a testbed share one kernel";
 /// kernel, as `ip` prints it (`no VLANs: Error: Unknown device type.`), is accepted everywhere.
 ///
 /// # Panics
-/// In CI, where every package that a test needs is installed: a test that is skipped there would never run.
+/// For any other reason, unless `BASALT_SKIP` is set.
 pub fn skip(test: &str, why: &str) {
     let line = format!("skipped: {test}: {why}");
-    let ci = std::env::var("CI").is_ok_and(|value| value == "true");
+    let asked = std::env::var("BASALT_SKIP").is_ok_and(|value| !value.is_empty());
     assert!(
-        !ci || names_missing_device(why) || refused_by_kernel(why) || why.contains(ONE_KERNEL),
-        "{line}; CI must have it: see tests/packages.sh"
+        asked || names_missing_device(why) || refused_by_kernel(why) || why.contains(ONE_KERNEL),
+        "{test} cannot run: {why}. As root, `make test` installs all requirements; `make test SKIP=1` skips such tests"
     );
     // Not `eprintln!`, which the test runner captures.
     let _ = writeln!(std::io::stderr(), "{line}");
@@ -78,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_no_package_brings_is_accepted_in_ci() {
+    fn only_what_no_package_brings_is_always_accepted() {
         assert!(!names_missing_device("lxc is not installed"));
         assert_eq!(names_missing_device("there is no /dev/fuse"), !Path::new("/dev/fuse").exists());
         assert!(refused_by_kernel("no VLANs: Error: Unknown device type.\n"));

@@ -17,7 +17,10 @@ const STATE: (&str, &str) = ("raft/model/src", "state");
 #[test]
 fn modules_of_a_crate_have_no_import_cycles() {
     let mut errors = Vec::new();
-    for folder in workspace_crates().keys().map(|folder| format!("{folder}/src")) {
+    // All parts of the simulation are methods of its one `World`.
+    for folder in
+        workspace_crates().keys().filter(|folder| *folder != "tests/sim").map(|folder| format!("{folder}/src"))
+    {
         let source = root().join(&folder);
         let read = |path: &Path| std::fs::read_to_string(path).expect("a source file can be read");
         let name =

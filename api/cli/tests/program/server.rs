@@ -230,9 +230,8 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
         ("POST", "/1.0/instances/v1/console") => started(json!({"fds": {"0": "tty", "control": "control"}})),
         ("GET", "/1.0/instances/v1/console") => "a picture".into_response(),
         ("POST", "/1.0/certificates") if body["token"] == true => started(trust_token(&body)),
-        ("POST", "/1.0/instances") => started(json!({})),
         ("GET", path) if path.ends_with("/backups/backup0/export") => backup(path),
-        ("POST" | "DELETE", path) if path.contains("/backups") => started(json!({})),
+        ("POST" | "DELETE", path) if path == "/1.0/instances" || path.contains("/backups") => started(json!({})),
         ("POST", path) if path.starts_with("/internal/recover/") => sync(lost()),
         ("POST", "/1.0/images") if body["aliases"][0]["name"] == "taken" => failed(409, "image alias already exists"),
         // The instance runs until somebody stops it.

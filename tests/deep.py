@@ -1,0 +1,171 @@
+#!/usr/bin/env python3
+"""Runs the second tier of tests in parts, and records the results in docs/deep.md. The parts are in deep.toml.
+
+deep.py run [PART]    runs one part; by default, the one that is most out of date
+deep.py stale         lists the parts whose directories have changed since they last passed
+deep.py check         fails unless every ignored test belongs to a part, and every part has tests
+"""
+
+import datetime
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+from dataclasses import astuple, dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+PAGE = ROOT / "tests/docs/deep.md"
+STAMPS = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "deep-stamps"
+CARGO = os.environ.get("CARGO", "cargo")
+SELECTION = ["--workspace", "--profile", "deep", "--run-ignored", "only", "--cargo-quiet"]
+LIMIT_MINUTES = 20
+HEADER = "| part | covers | last passed | commit | minutes | last run |\n|---|---|---|---|---|---|\n"
+
+
+@dataclass
+class Part:
+    """An entry of deep.toml."""
+
+    name: str
+    covers: list[str]
+    tests: str = ""
+    command: str = ""
+
+
+@dataclass
+class Record:
+    """A row of the page, after the part's name and directories."""
+
+    date: str = "never"
+    commit: str = ""
+    minutes: str = ""
+    last_run: str = "never"
+
+
+def output(*command: str) -> str:
+    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True, errors="replace").stdout
+
+
+def ignored_tests(filterset: str) -> list[str]:
+    """Returns a filterset for each ignored test that matches."""
+    listing = json.loads(output(CARGO, "nextest", "list", *SELECTION, "--message-format", "json", "-E", filterset))
+    return [
+        f"binary_id(={binary}) & test(={name})"
+        for binary, suite in listing["rust-suites"].items()
+        for name, case in suite["testcases"].items()
+        if case["filter-match"]["status"] == "matches"
+    ]
+
+
+def read_records() -> dict[str, Record]:
+    rows = PAGE.read_text().partition(HEADER)[2].splitlines()
+    cells = ([cell.strip(" `") for cell in row.split("|")[1:-1]] for row in rows)
+    return {row[0]: Record(*row[2:]) for row in cells if row}
+
+
+def render(parts: list[Part], records: dict[str, Record]) -> str:
+    rows = ([f"`{p.name}`", ", ".join(p.covers), *astuple(records.get(p.name, Record()))] for p in parts)
+    return PAGE.read_text().partition(HEADER)[0] + HEADER + "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def stale(parts: list[Part], records: dict[str, Record]) -> list[Part]:
+    """Returns the parts that must run, the one that was tried longest ago first."""
+
+    def is_current(part: Part) -> bool:
+        record = records.get(part.name, Record())
+        compare = ["git", "diff", "--quiet", record.commit.rstrip("+"), "--", *part.covers, ":!*.md"]
+        passed = record.last_run.endswith("passed")
+        return passed and subprocess.run(compare, cwd=ROOT, stderr=subprocess.DEVNULL, check=False).returncode == 0
+
+    return sorted((part for part in parts if not is_current(part)), key=lambda part: last_tried(part, records))
+
+
+def last_tried(part: Part, records: dict[str, Record]) -> str:
+    return records.get(part.name, Record()).last_run.replace("never", "")
+
+
+def run_steps(part: Part, stamps: Path) -> tuple[str, float]:
+    """Runs each test without a stamp. Returns the result, and the seconds that all passed tests have taken."""
+    tests = ignored_tests(part.tests) if part.tests else []
+    steps = [[CARGO, "nextest", "run", *SELECTION, "--no-capture", "-E", test] for test in tests]
+    skipped = stamps / "skipped"
+    env = {**os.environ, "BASALT_SKIPPED": str(skipped)}
+    result, seconds = "passed", 0.0
+    for step in steps or [["sh", "-ec", part.command or "echo no test matches; false"]]:
+        stamp = stamps / hashlib.sha256(step[-1].encode()).hexdigest()
+        print(f"== {part.name}: {step[-1]}{': has passed already' if stamp.exists() else ''}", flush=True)
+        if not stamp.exists():
+            skipped.unlink(missing_ok=True)
+            begun = time.monotonic()
+            if subprocess.run(step, cwd=ROOT, env=env, check=False).returncode != 0:
+                result = "failed"
+                continue
+            if skipped.exists():
+                result = "skipped" if result == "passed" else result
+                continue
+            # Renamed into place, so that an interrupted run leaves no empty stamp.
+            (stamps / "new").write_text(str(time.monotonic() - begun))
+            (stamps / "new").rename(stamp)
+        seconds += float(stamp.read_text())
+    return result, seconds
+
+
+def run(part: Part, parts: list[Part]) -> bool:
+    changes = output("git", "diff", "HEAD", "--", ":!*.md")
+    commit = output("git", "rev-parse", "--short=8", "HEAD").strip()
+    stamps = STAMPS / part.name / hashlib.sha256((commit + changes).encode()).hexdigest()[:16]
+    stamps.mkdir(parents=True, exist_ok=True)
+    result, seconds = run_steps(part, stamps)
+
+    records, today = read_records(), datetime.datetime.now(datetime.UTC).date().isoformat()
+    if result == "passed":
+        shutil.rmtree(stamps.parent)
+        over = " (over the limit)" if seconds > LIMIT_MINUTES * 60 else ""
+        records[part.name] = Record(today, commit + ("+" if changes else ""), f"{seconds / 60:.1f}{over}")
+    records.setdefault(part.name, Record()).last_run = f"{today} {result}"
+    PAGE.write_text(render(parts, records))
+    print(f"== {part.name}: {result}; see {PAGE.relative_to(ROOT)}")
+    return result == "passed"
+
+
+def check(parts: list[Part], subprocesses: str) -> list[str]:
+    filtersets = [part.tests for part in parts if part.tests]
+    orphans = ignored_tests("not (" + " | ".join(f"({tests})" for tests in [subprocesses, *filtersets]) + ")")
+    errors = [f"no part in tests/deep.toml runs {test}" for test in orphans]
+    errors += [f"no ignored test matches {tests}" for tests in set(filtersets) if not ignored_tests(tests)]
+    errors += [f"{p.name}: {path} does not exist" for p in parts for path in p.covers if not (ROOT / path).exists()]
+    if PAGE.read_text() != render(parts, read_records()):
+        errors.append("tests/docs/deep.md does not list the parts of tests/deep.toml: run the new part")
+    return errors
+
+
+def main() -> str | int:
+    config = tomllib.loads((ROOT / "tests/deep.toml").read_text())
+    parts = [Part(name, **entry) for name, entry in config["parts"].items()]
+    by_name = {part.name: part for part in parts}
+    match sys.argv[1:]:
+        case ["run"]:
+            records = read_records()
+            due = stale(parts, records) or sorted(parts, key=lambda part: last_tried(part, records))
+            return int(not run(due[0], parts))
+        case ["run", name] if name in by_name:
+            return int(not run(by_name[name], parts))
+        case ["run", name]:
+            return f"there is no part {name}; the parts are: {' '.join(by_name)}"
+        case ["stale"]:
+            if due := stale(parts, read_records()):
+                print("Out of date, for `make deep PART=name`:", *(part.name for part in due))
+            return 0
+        case ["check"]:
+            return "\n".join(check(parts, config["subprocesses"])) or 0
+        case _:
+            return __doc__
+
+
+if __name__ == "__main__":
+    sys.exit(main())
