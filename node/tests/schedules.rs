@@ -51,6 +51,7 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
     let (restricted, daily) = (("restricted", "true"), ("snapshots.schedule", "@daily"));
     for (project, volume, why) in [
         (&[restricted][..], &[daily][..], "set restricted.snapshots=allow"),
+        (&[restricted, ("restricted.backups", "block")], &[("backups.target", "nas")], "restricted.backups=block"),
         (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
     ] {
         let told = warnings(&cluster(project, volume).0).await;

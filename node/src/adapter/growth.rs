@@ -76,7 +76,7 @@ fn explained(error: Error, most: Option<u64>) -> StepError {
     match most.filter(|_| is_of_size || error.kind() == ErrorKind::NoSpace) {
         None => error.into(),
         Some(most) => StepError::Refused(format!(
-            "{error}; limits.disk of the project leaves {most} bytes for it: raise the limit, or use another project"
+            "{error}; limits.disk of the project leaves {most} bytes for it: raise the limit, or wait for its other restores"
         )),
     }
 }

@@ -6,7 +6,7 @@
 //! for: otherwise a machine that is switched off each night would never have any. So is one that falls due while its instance
 //! is moved, or while the log takes no requests.
 //!
-//! `restricted.backups` has no say here. It is about backup files, which tenants download; only administrators see targets.
+//! Restricted projects are backed up, too: see [`are_blocked`].
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -16,9 +16,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_model::command::{InstanceCommand, VaultCommand, VolumeCommand};
 use basalt_model::instance::{Intent, StopMode};
-use basalt_model::keys::{instance, volume};
+use basalt_model::keys::{instance, project, volume};
 use basalt_model::schedule::Schedule;
-use basalt_model::{Cluster, Command, NodeId, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId};
+use basalt_model::{
+    Cluster, Command, NodeId, ProjectName, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId,
+    restriction,
+};
 use basalt_tasks::clock;
 
 use super::snapshot_schedule::{MINUTE, id};
@@ -119,16 +122,29 @@ fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, Vau
         let minutes = since(&key)..=now;
         request(view, key, schedule, &minutes)
     };
-    let instances = view.instances.values().filter(|instance| instance.made()).filter_map(|found| {
-        let config = view.expanded_config(&found.project, &found.spec);
-        let key = (found.id.into(), instance::BACKUPS_TARGET.of(&config)?);
-        wanted(key, instance::BACKUPS_SCHEDULE.of(&config))
-    });
-    let volumes = view.volumes.values().filter(|volume| volume.is_ready()).filter_map(|found| {
-        let key = (found.id, volume::BACKUPS_TARGET.of(&found.config)?);
-        wanted(key, volume::BACKUPS_SCHEDULE.of(&found.config))
-    });
+    let instances =
+        view.instances.values().filter(|found| found.made() && !are_blocked(view, &found.project)).filter_map(
+            |found| {
+                let config = view.expanded_config(&found.project, &found.spec);
+                let key = (found.id.into(), instance::BACKUPS_TARGET.of(&config)?);
+                wanted(key, instance::BACKUPS_SCHEDULE.of(&config))
+            },
+        );
+    let volumes =
+        view.volumes.values().filter(|found| found.is_ready() && !are_blocked(view, &found.project)).filter_map(
+            |found| {
+                let key = (found.id, volume::BACKUPS_TARGET.of(&found.config)?);
+                wanted(key, volume::BACKUPS_SCHEDULE.of(&found.config))
+            },
+        );
     instances.chain(volumes).collect()
+}
+
+/// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup
+/// files, which users download: `restricted=true` alone must not end the protection of their data.
+pub(super) fn are_blocked(view: &StateView, name: &ProjectName) -> bool {
+    let key = &project::RESTRICTED_BACKUPS;
+    view.projects.get(name).is_some_and(|found| key.text(&found.config).is_some() && restriction::blocks(found, key))
 }
 
 /// Returns the request for a backup, if one is due.
@@ -225,12 +241,15 @@ mod tests {
     }
 
     #[test]
-    fn restricted_projects_are_backed_up() {
+    fn restricted_projects_are_backed_up_unless_that_is_blocked() {
         let (mut state, _) = state(&[("backups.target", "nas")]);
         let config = testing::map(&[("restricted", "true")]);
         let project = basalt_model::project::Project { config, ..testing::project("default") };
-        state.projects.insert(project.name.clone(), project);
+        state.projects.insert(project.name.clone(), project.clone());
         assert!(is_due(&state, 0));
+        let config = testing::map(&[("restricted", "true"), ("restricted.backups", "block")]);
+        state.projects.insert(project.name.clone(), basalt_model::project::Project { config, ..project });
+        assert!(!is_due(&state, 0));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use basalt_model::warning::{Cause, Kind, Status, Warning};
 use basalt_model::{InstanceId, NodeId, ProjectName, StateView, Timestamp, VolumeId};
 use basalt_tasks::snapshot_name;
 
+use super::backup_schedule::are_blocked;
 use super::snapshot_schedule::are_allowed;
 
 /// Beginning of the message about a snapshot that has failed.
@@ -97,6 +98,12 @@ impl Owner<'_> {
             let has_schedule = BACKUPS_SCHEDULE.of(&self.config).is_some_and(|schedule| schedule.has_times());
             return has_schedule.then(|| format!("{BACKUPS_TARGET} is not set: set it, or unset {BACKUPS_SCHEDULE}"));
         };
+        if are_blocked(view, self.project) {
+            return Some(format!(
+                "project {} has restricted.backups=block: unset that, or {BACKUPS_TARGET}",
+                self.project
+            ));
+        }
         if !view.vaults.contains_key(&target) {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }

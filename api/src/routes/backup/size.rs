@@ -2,10 +2,10 @@
 //! the limits of the project count it.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
-use basalt_model::instance::Config;
+use basalt_model::instance::{self, Config, Intent};
 use basalt_model::keys::disk;
 use basalt_model::quota::{self, Resource};
-use basalt_model::{Command, InstanceId, StateView, VolumeId};
+use basalt_model::{Command, InstanceId, ProjectName, StateView, VolumeId, volume};
 
 use crate::call::Call;
 use crate::error::Error;
@@ -24,7 +24,21 @@ pub(super) fn spare(view: &StateView, id: VolumeId) -> Option<u64> {
         let share = shares.get(&resource)?;
         Some(share.limit?.saturating_sub(share.used))
     };
-    [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(left).min()
+    let spare = [Resource::Disk, Resource::DiskIn(view.pool_of(id)?)].into_iter().filter_map(left).min()?;
+    // The spare bytes are not reserved, so parallel restores could each take all of them.
+    Some(if restores_in(view, project).any(|other| other != id) { 0 } else { spare })
+}
+
+/// Returns the volumes of a project whose content is still being received.
+fn restores_in<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterator<Item = VolumeId> + 'a {
+    let instances = view.instances.values().filter(move |found| {
+        let is_pending = !found.made() && found.run.intent != Intent::Deleted;
+        found.project == *project && found.spec.origin == instance::Origin::External && is_pending
+    });
+    let volumes = view.volumes.values().filter(move |found| {
+        found.project == *project && found.origin == volume::Origin::External && found.stage == volume::Stage::Wanted
+    });
+    instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id))
 }
 
 /// Records the new size of a volume, and returns the warning for its user.
@@ -56,4 +70,34 @@ pub(super) async fn raise(call: &Call, id: VolumeId, bytes: u64) -> Result<Strin
     };
     call.propose(command).await?;
     Ok(format!("the size of {what} was raised from {old} to {size}, because the saved data did not fit"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::project::Project;
+    use basalt_model::volume::{Origin, Stage, Volume};
+    use basalt_model::{ClusterState, Version, testing};
+
+    use super::*;
+
+    #[test]
+    fn only_one_restore_at_a_time_may_grow() {
+        let mut state = ClusterState::default();
+        let project = Project { config: testing::map(&[("limits.disk", "10MiB")]), ..testing::project("default") };
+        state.projects.insert(project.name.clone(), project);
+        let [first, second] = ["a", "b"].map(|name| Volume {
+            origin: Origin::External,
+            stage: Stage::Wanted,
+            config: testing::map(&[("size", "1MiB")]),
+            ..testing::volume("default", name)
+        });
+        let mut spare_of = |volume: Volume| {
+            let id = volume.id;
+            state.volumes.insert(id, volume);
+            spare(&StateView::new(Version(1), Arc::new(state.clone())), id)
+        };
+        assert_eq!([spare_of(first), spare_of(second)], [Some(9 * MIB), Some(0)]);
+    }
 }
