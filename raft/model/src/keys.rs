@@ -7,7 +7,7 @@
 //!   keys::cluster::TABLE                           source of api/CONFIG.md and `/1.0/metadata/configuration`
 //! ```
 //!
-//! **Invariants.** Keys with a dot are written as text only in these tables (`tests/tests/layering.rs` checks this).
+//! **Invariants.** Keys with a dot are written as text only in these tables (`tests/layering` checks this).
 //! Values are checked against the feature level of the cluster, never against what this build knows: members of an
 //! earlier release must accept and refuse the same.
 
