@@ -67,8 +67,9 @@ requirements:
 
 check: ## format and lints; lists the parts of `make deep` that are out of date
 	$(CARGO) fmt --all --check
-	tests/lint.sh $(TARGET)
 	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
+	@# After cargo, which marks the target directory only if it has created it. The tests find it by that mark.
+	tests/lint.sh $(TARGET)
 	@tests/deep.py stale
 
 suites: ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
