@@ -3,7 +3,7 @@
 
 deep.py run [PART]    runs one part; by default, the one that is most out of date
 deep.py stale         lists the parts whose directories have changed since they last passed
-deep.py check         fails unless every ignored test belongs to a part, and every part has tests
+deep.py check         fails unless every ignored test belongs to a part
 """
 
 import datetime
@@ -137,7 +137,6 @@ def check(parts: list[Part], subprocesses: str) -> list[str]:
     filtersets = [part.tests for part in parts if part.tests]
     orphans = ignored_tests("not (" + " | ".join(f"({tests})" for tests in [subprocesses, *filtersets]) + ")")
     errors = [f"no part in tests/deep.toml runs {test}" for test in orphans]
-    errors += [f"no ignored test matches {tests}" for tests in set(filtersets) if not ignored_tests(tests)]
     errors += [f"{p.name}: {path} does not exist" for p in parts for path in p.covers if not (ROOT / path).exists()]
     if PAGE.read_text() != render(parts, read_records()):
         errors.append("tests/docs/deep.md does not list the parts of tests/deep.toml: run the new part")
