@@ -98,18 +98,12 @@ fn restart(bed: &Bed) {
 
 fn force_stop(bed: &Bed) {
     bed.run(&["launch", "busybox", "h1"]);
-    // Makes init ignore shutdown requests.
-    bed.run(&[
-        "exec",
-        "h1",
-        "--",
-        "sh",
-        "-c",
-        "sed -i '/ctrlaltdel/d' /etc/inittab; kill -HUP 1; mv /bin/poweroff /bin/off",
-    ]);
+    // A clean shutdown would now never end.
+    bed.run(&["exec", "h1", "--", "sh", "-c", "echo '::shutdown:/bin/sleep inf' >>/etc/inittab"]);
     bed.run(&["stop", "h1", "--force"]);
     assert_eq!(status(bed, "h1"), "STOPPED");
     bed.run(&["start", "h1"]);
+    bed.run(&["exec", "h1", "--", "sed", "-i", "$d", "/etc/inittab"]);
     bed.run(&["stop", "h1", "--timeout", "20"]);
     assert_eq!(status(bed, "h1"), "STOPPED");
     bed.run(&["delete", "h1"]);
