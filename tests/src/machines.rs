@@ -89,7 +89,7 @@ fn tail(log: &Path) -> String {
     lines[lines.len().saturating_sub(LINES)..].join("\n")
 }
 
-/// The programs that use a machine's folder, each with its CPU time and the names of its threads.
+/// The programs that use a VM's directory, each with its CPU time and the names of its threads.
 fn programs(folder: &Path) -> Vec<String> {
     let folder = folder.display().to_string();
     let described = |pid: i32| {

@@ -61,7 +61,7 @@ fn missing_requirement(image_builder: &Path) -> Option<String> {
     file.map(|path| format!("{} is missing", path.display())).or_else(|| agent::program().err().map(|e| e.to_string()))
 }
 
-/// A state folder and a network namespace for machines. Kills the machines that a failed test leaves.
+/// A state directory and a network namespace for VMs. Kills the VMs that a failed test leaves.
 pub(crate) struct TestBed {
     pub(crate) folder: tempfile::TempDir,
     prefix: String,

@@ -1,6 +1,6 @@
 //! The encoding of commands, snapshots and messages between members: MessagePack, with the names of fields and variants.
 //!
-//! `rmp_serde` writes it, and our own reader reads it. The reader of `rmp_serde` is generated anew for each field type,
+//! `rmp_serde` writes it, and our own reader reads it. The reader of `rmp_serde` is generated again for each field type,
 //! which made it the largest part of the program.
 
 mod reader;

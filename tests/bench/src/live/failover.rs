@@ -23,7 +23,7 @@ const WATCHED: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Returns when it did so: longer leases stay in force for a while.
+/// Returns when it did so: longer leases remain valid for a while.
 pub(super) fn shorten_leases(bed: &Testbed) -> Result<Instant> {
     set_leases(bed, SHORT_LEASE).map(|()| Instant::now())
 }
@@ -47,7 +47,7 @@ pub(super) fn with_short_leases(report: &mut Report, bed: &Testbed, shortened: I
     Ok(())
 }
 
-/// One loss: nearly all of its time is the lease. Longer leases are in force from the next renewal.
+/// One loss: nearly all of its time is the lease. Longer leases apply from the next renewal.
 pub(super) fn with_default_leases(report: &mut Report, bed: &Testbed) -> Result<()> {
     set_leases(bed, DEFAULT_LEASE)?;
     let mut time = Sample::default();
