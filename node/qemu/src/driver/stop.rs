@@ -12,10 +12,12 @@ use basalt_model::InstanceId;
 
 use super::{QemuDriver, qmp_error};
 use crate::passthrough;
-use crate::qmp::{Cont, Powerdown, QueryStatus, RunState};
+use crate::qmp::{Cont, Powerdown, QmpError, QueryStatus, RunState};
 
 /// A booting guest does not react to its power button, and some guests want a second press.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
+/// How long QEMU may take from closing its sockets to exiting: it flushes its disks and releases the guest's memory.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl QemuDriver {
     /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
@@ -59,13 +61,37 @@ impl QemuDriver {
             };
             match pressed.await {
                 Ok(_) => {}
-                // The guest ended meanwhile.
-                Err(_) if !process.alive() => return Ok(()),
+                Err(error) if is_exiting(&error, process).await => return Ok(()),
                 Err(error) => return Err(qmp_error(id, "press the power button")(error)),
             }
             if process.ended_within(POWER_BUTTON_INTERVAL).await.map_err(step(id, "stop"))? {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Whether a QMP command has failed because QEMU exits. If so, it has exited on return.
+async fn is_exiting(error: &QmpError, process: Process) -> bool {
+    let is_disconnected = matches!(error, QmpError::Io(_) | QmpError::Closed);
+    !process.alive() || is_disconnected && matches!(process.ended_within(EXIT_TIMEOUT).await, Ok(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+
+    #[tokio::test]
+    #[expect(clippy::disallowed_methods, reason = "a process that stands in for QEMU")]
+    async fn a_lost_connection_is_no_error_if_qemu_exits_after_it() {
+        let mut child = std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let process = Process::find(child.id()).unwrap();
+        assert!(!is_exiting(&QmpError::Refused { command: "cont", text: String::new() }, process).await);
+        let reset = QmpError::Io(ErrorKind::ConnectionReset.into());
+        let (exits, ()) = tokio::join!(biased; is_exiting(&reset, process), async { drop(child.stdin.take()) });
+        assert!(exits);
+        child.wait().unwrap();
     }
 }
