@@ -25,7 +25,8 @@ const PROGRAMS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd"
 /// led elsewhere. Once it is the working directory, nobody can exchange it any more.
 const MOUNT: &str = r#"source=$1 place=$2 options=$3; shift 3
 cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a link" >&2; exit 1; }
-mkdir -p "$place"; mount -c --bind . "$place"; mount -c -o "remount,bind,$options" "$place"; cd /; exec "$@""#;
+mkdir -p "$place"; mount -c --bind . "$place"; mount -c --make-private "$place"
+mount -c -o "remount,bind,$options" "$place"; cd /; exec "$@""#;
 
 /// The host's program.
 pub(crate) fn program() -> Option<PathBuf> {
@@ -69,7 +70,8 @@ impl Server<'_> {
             ignore_missing(std::fs::remove_file(old)).map_err(failed)?;
         }
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let mount = ["unshare", "--mount", "/bin/sh", "-ec", MOUNT, "sh"].map(str::to_owned);
+        // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
+        let mount = ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT, "sh"].map(str::to_owned);
         let options = if self.readonly { "ro" } else { "rw" };
         let folder = [text(self.source), text(&place), options.to_owned()];
         let serve = [
