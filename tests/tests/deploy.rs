@@ -89,6 +89,13 @@ fn packages_are_installed_upgraded_and_removed() {
 
 #[test]
 #[ignore = "make deep"]
+fn packages_survive_faults_of_the_host() {
+    require!(missing());
+    run("packages.sh", "alone", &[("FAULTS", "1".as_ref())]);
+}
+
+#[test]
+#[ignore = "make deep"]
 fn programs_from_a_git_url_run_a_container() {
     require!(missing());
     let programs = tempfile::tempdir_in(host::target().unwrap()).unwrap();

@@ -1,5 +1,6 @@
 #!/bin/bash
 # The life of the packages on one machine: installation, shutdowns of the host, upgrades, removal and purge.
+# FAULTS=1 adds a broken configuration, a missing pool and a lost state.
 installed=procps available=busybox-static
 . "$(dirname "$0")/machines.sh"
 
@@ -74,36 +75,41 @@ stopped_in_order() {
     rm "$(root_of m1)/srv/log/stopped"
 }
 
-for before in true 'echo "lisen = 1" >>/etc/basalt/basaltd.toml; systemctl stop basaltd'; do
-    step "guests shut down in order with their host, and come back; before that: $before"
-    on m1 "$before"
+shutdown_after() {
+    step "guests shut down in order with their host, and come back; before that: $1"
+    on m1 "$1"
     shut_down m1
     stopped_in_order
     sed -i /^lisen/d "$(root_of m1)/etc/basalt/basaltd.toml"
     boot m1
     eventually on m1 'basalt exec db -- true && basalt exec web -- true'
-done
+}
+shutdown_after true
 
-step "a guest whose pool is missing after a boot is shown as stopped, and starts when that is back"
-on m1 'mkdir /srv/pool; basalt -q storage create late dir source=/srv/pool; basalt -q launch busybox late --storage late; sync'
-cut_power m1
-mv "$(root_of m1)"/srv/{pool,away}
-boot m1
-eventually on m1 'basalt list -f csv -c ns | grep -x late,STOPPED'
-on m1 'mv /srv/{away,pool}; systemctl restart basaltd'
-eventually on m1 'basalt exec late -- true && basalt exec db -- true && basalt exec web -- true'
+if [ -n "${FAULTS:-}" ]; then
+    shutdown_after 'echo "lisen = 1" >>/etc/basalt/basaltd.toml; systemctl stop basaltd'
 
-step "guests keep their network while the state is restored from a backup"
-has_network() { on m1 'basalt exec db -- sh -c "ping -c 1 -W 1 10.99.0.1"'; }
-eventually has_network
-guest=$(pid_of m1 db)
-on m1 'basaltd --save-state /root/state; systemctl stop basaltd; rm -r /var/lib/basalt/{raft,identity}
-    basaltd --restore-state /root/state; systemctl start basaltd' >/dev/null
-# Its answer waits for a pass over the networks, in which unknown interfaces could be taken for leftovers.
-eventually on m1 'basalt -q network set basaltbr0 dns.domain=restored'
-eventually on m1 'basalt -q recover --yes; basalt exec db -- true'
-eventually has_network
-same "the guest's process" "$guest" "$(pid_of m1 db)"
+    step "a guest whose pool is missing after a boot is shown as stopped, and starts when that is back"
+    on m1 'mkdir /srv/pool; basalt -q storage create late dir source=/srv/pool; basalt -q launch busybox late --storage late; sync'
+    cut_power m1
+    mv "$(root_of m1)"/srv/{pool,away}
+    boot m1
+    eventually on m1 'basalt list -f csv -c ns | grep -x late,STOPPED'
+    on m1 'mv /srv/{away,pool}; systemctl restart basaltd'
+    eventually on m1 'basalt exec late -- true && basalt exec db -- true && basalt exec web -- true'
+
+    step "guests keep their network while the state is restored from a backup"
+    has_network() { on m1 'basalt exec db -- sh -c "ping -c 1 -W 1 10.99.0.1"'; }
+    eventually has_network
+    guest=$(pid_of m1 db)
+    on m1 'basaltd --save-state /root/state; systemctl stop basaltd; rm -r /var/lib/basalt/{raft,identity}
+        basaltd --restore-state /root/state; systemctl start basaltd' >/dev/null
+    # Its answer waits for a pass over the networks, in which unknown interfaces could be taken for leftovers.
+    eventually on m1 'basalt -q network set basaltbr0 dns.domain=restored'
+    eventually on m1 'basalt -q recover --yes; basalt exec db -- true'
+    eventually has_network
+    same "the guest's process" "$guest" "$(pid_of m1 db)"
+fi
 
 step "a removal shuts the guests down, whatever the policy of the host, and keeps everything"
 on m1 'printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d
