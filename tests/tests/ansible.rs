@@ -28,7 +28,7 @@ fn play(client: &Cli, book: &str, variables: &serde_json::Value) -> u32 {
     // The modules trust only certificates that the system trusts, and check host names. An administrator would edit
     // /etc/hosts; here a mount namespace limits that to this process.
     let script = "mount --bind hosts /etc/hosts && exec \"$@\"";
-    let shell = ["unshare", "--mount", "sh", "-ec", script, "sh"];
+    let shell = ["unshare", "--mount", "--propagation=slave", "sh", "-ec", script, "sh"];
     let ansible = ["ansible-playbook", "-i", "localhost,", "-e", &variables, &book];
     let mut command = client.tool(&[&shell[..], &ansible[..]].concat());
     command.env("ANSIBLE_NOCOLOR", "1").env("ANSIBLE_HOME", client.home().join("ansible"));

@@ -22,6 +22,10 @@ async fn status(driver: &QemuDriver, id: InstanceId) -> GuestStatus {
     testing::status(driver, id).await
 }
 
+async fn console_log(driver: &QemuDriver, id: InstanceId) -> String {
+    String::from_utf8_lossy(&access(driver).console_log(id).await.unwrap()).into_owned()
+}
+
 /// Checks that a failure before the guest runs leaves it stopped, and says why.
 async fn refusals(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     let mut bad = guest.clone();
@@ -219,10 +223,8 @@ async fn a_machine_from_start_to_end() {
     agent::serves(&bed, &driver, &guest).await;
     agent::keeps_its_connections(&bed, &driver, &guest).await;
 
-    limits_change(&driver, &mut guest).await;
     devices_change(&bed, &driver, &guest).await;
     folders_change(&bed, &driver, &guest).await;
-    saves_its_state(&driver, &mut guest).await;
 
     // The next agent finds the guest as it was left, and its sockets free.
     driver.pause(id).await.unwrap();
@@ -237,12 +239,18 @@ async fn a_machine_from_start_to_end() {
     access(&driver).clear_console_log(id).await.unwrap();
     type_until(&driver, id, "reboot\n", "BdsDxe").await;
     agent_answers(&driver, id).await;
+    let log = console_log(&driver, id).await;
+    assert!(log.contains("BdsDxe"), "{log}");
+
+    // After the last boot: with two emulated CPUs, Linux sometimes hangs while it boots, as one stops getting interrupts.
+    limits_change(&driver, &mut guest).await;
+    saves_its_state(&driver, &mut guest).await;
     driver.stop(id, CLEAN).await.unwrap();
     let stopped = status(&driver, id).await;
     assert_eq!((stopped.state, stopped.start, stopped.pid), (State::Stopped, guest.start, None));
     assert_eq!(stopped.failure, None);
-    let log = String::from_utf8_lossy(&access(&driver).console_log(id).await.unwrap()).into_owned();
-    assert!(log.contains("BdsDxe") && log.contains("ower"), "{log}");
+    let log = console_log(&driver, id).await;
+    assert!(log.contains("ower"), "{log}");
 
     needs_its_machine_type(&driver, &guest).await;
     guest.start += 1;

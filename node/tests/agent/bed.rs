@@ -281,6 +281,9 @@ impl Node {
 impl Node {
     /// Opens the pool `default` like the agent, which must be down.
     pub(crate) async fn store(&self) -> Store {
+        // Unlike a killed process, the agent here finishes its blocking work. Opening the pool would remove the same files.
+        let temporary = self.dir.path().join("storage-pools/default/tmp");
+        super::custom::soon(|| std::fs::read_dir(&temporary).into_iter().flatten().next().is_none()).await;
         let (runner, member) = (Arc::new(HostRunner), MemberName::new("node1").unwrap());
         let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()

@@ -23,60 +23,35 @@ use crate::conformance::shifting::{shifted_volumes, there_and_back};
 use crate::conformance::zvols::disks;
 use crate::conformance::{host, id, is_root, noise, pool};
 
-/// Starts zfs-fuse if it is installed and nothing answers; stops it again if it was started here.
-struct Zfs {
-    started: Option<nix::unistd::Pid>,
-    _dir: tempfile::TempDir,
-    /// Tests take turns: one must not stop the daemon that another uses.
-    _turn: nix::fcntl::Flock<File>,
-}
+/// Set in the process that has a zfs-fuse to itself.
+const ISOLATED: &str = "BASALT_ISOLATED_ZFS";
 
-impl Zfs {
-    async fn start() -> Result<Self, String> {
-        let _dir = tempfile::tempdir().unwrap();
-        let _turn = tokio::task::block_in_place(|| {
-            let file = File::create(std::env::temp_dir().join("basalt-zfs-tests")).unwrap();
-            nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusive).unwrap()
-        });
-        let ping = || HostRunner.run(Invocation::new("zpool").args(["list", "-H", "-o", "name"]));
-        if !is_root() {
-            return Err("not root".into());
-        }
-        if ![Path::new("/dev/zfs"), Path::new("/dev/fuse")].iter().any(|device| device.exists()) {
-            return Err("there is no /dev/fuse, which zfs-fuse needs".into());
-        }
-        if ping().await.is_ok() {
-            return Ok(Zfs { started: None, _dir, _turn });
-        }
-        let pid = _dir.path().join("pid");
-        let started = HostRunner
-            .run(Invocation::new("zfs-fuse").args(["--no-kstat-mount", "-p"]).arg(pid.to_str().unwrap()))
-            .await;
-        started.map_err(|error| error.to_string())?;
-        for _ in 0..100 {
-            if ping().await.is_ok() {
-                let pid = std::fs::read_to_string(&pid).unwrap().trim().parse().unwrap();
-                return Ok(Zfs { started: Some(nix::unistd::Pid::from_raw(pid)), _dir, _turn });
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Err("zfs-fuse does not answer".into())
+fn missing() -> Option<&'static str> {
+    let has_zfs = || std::process::Command::new("zpool").output().is_ok();
+    if !is_root() {
+        Some("not root")
+    } else if !["/dev/zfs", "/dev/fuse"].iter().any(|device| Path::new(device).exists()) {
+        Some("there is no /dev/fuse, which zfs-fuse needs")
+    } else {
+        (!has_zfs()).then_some("zpool is not installed")
     }
 }
 
-impl Drop for Zfs {
-    fn drop(&mut self) {
-        if let Some(pid) = self.started {
-            nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
-            for _ in 0..100 {
-                if nix::sys::signal::kill(pid, None).is_err() {
-                    return;
-                }
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            println!("zfs-fuse {pid} does not end");
-        }
-    }
+/// Runs the current test in new namespaces, where the driver starts its own zfs-fuse, which ends with the test. In the host's
+/// mount namespace, each namespace that another test creates would copy the mounts of this one, and keep its datasets busy.
+fn run_isolated() {
+    // The shell stays as the init process.
+    const SCRIPT: &str =
+        r#"mount -t tmpfs none /run; mkdir -p /run/lock /var/lib/zfs; mount -t tmpfs none /var/lib/zfs; "$@"; exit"#;
+    let output = std::process::Command::new("unshare")
+        .args(["--mount", "--propagation=slave", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", SCRIPT, "sh"])
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap(), "--nocapture"])
+        .env(ISOLATED, "1")
+        .output()
+        .unwrap();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && printed.contains(" 1 passed"), "{printed}");
 }
 
 /// Destroys the zpool of a failed test.
@@ -112,13 +87,10 @@ async fn pools_survive() {
 }
 
 async fn with_pool(test: impl AsyncFnOnce(&StorageHost, &PoolName, &Config, &Path) -> Result<(), Error>) {
-    let _zfs = match Zfs::start().await {
-        Ok(zfs) => zfs,
-        Err(why) => {
-            basalt_facility::skip(module_path!(), &why);
-            return;
-        }
-    };
+    basalt_facility::require!(missing());
+    if !Path::new("/dev/zfs").exists() && std::env::var_os(ISOLATED).is_none() {
+        return run_isolated();
+    }
     let dir = tempfile::tempdir().unwrap();
     let (host, name) = (host(dir.path()), pool("tank"));
     let config = BTreeMap::from([("size".to_owned(), "256MiB".to_owned())]);

@@ -76,7 +76,7 @@ pub(crate) fn kill(pid: u32) {
 pub(crate) fn make_proc_sys_read_only() {
     unshare(CloneFlags::CLONE_NEWNS).unwrap();
     let none = None::<&str>;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none).unwrap();
     mount(Some("/proc/sys"), "/proc/sys", none, MsFlags::MS_BIND, none).unwrap();
     let read_only = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     mount(none, "/proc/sys", none, read_only, none).unwrap();
