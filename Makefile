@@ -1,6 +1,9 @@
 # The two commands of the README are `make demo` and `make test`; the rest is for developers.
 
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+ifneq ($(words $(TARGET)),1)
+$(error The path "$(TARGET)" contains a space. Move the checkout, or set CARGO_TARGET_DIR to a path without spaces)
+endif
 export CARGO := cargo
 # One selection everywhere: with `-p` or `--exclude` cargo unifies features anew, and builds most dependencies once more.
 ALL    := --workspace
@@ -24,11 +27,23 @@ new_seed = seed=$(or $(SEED),$$(shuf -i 1-4294967295 -n 1)); echo "SEED=$$seed r
 export BASALT_SKIP := $(SKIP)
 export BASALT_SKIPPED := $(TARGET)/skipped
 
-.PHONY: help demo demo-down deb test requirements check suites random deep fuzz compat bench sim
+# The lints and the record of `make deep` use git. A recipe line, as git may first have to be installed.
+need_git = git rev-parse --git-dir >/dev/null || \
+    { echo "make $@ needs git and a clone that it can read. A source archive is not enough: use git clone." >&2; exit 1; }
+
+.PHONY: help toolchain demo demo-down deb test requirements check suites random deep fuzz compat bench sim
 .NOTPARALLEL:
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1	/p' Makefile
+
+# Fails before any package is installed. Debian 12's cargo cannot parse the manifest, and so never reports the required version.
+demo deb requirements check deep bench: toolchain
+toolchain:
+	@need=$$(sed -n 's/^rust-version = "\(.*\)"$$/\1/p' Cargo.toml); have=$$($(CARGO) --version | cut -d' ' -f2); \
+	printf '%s\n' "$$need" "$$have" | sort -CV || { \
+	    echo "Basalt needs Rust $$need or newer, but PATH has $${have:-no working cargo}. Install it with rustup (https://rustup.rs)." >&2; \
+	    [ -z "$$SUDO_USER" ] || echo "sudo resets PATH: install Rust as root, and run make in the shell of 'sudo -i'." >&2; exit 1; }
 
 demo: ## three members on this host, with containers and a VM; leaves them running (root)
 	@echo "[1/3] Installing packages"
@@ -65,6 +80,7 @@ requirements:
 	    { echo "Install these, or skip the tests that need them with SKIP=1." >&2; exit 1; }
 
 check: ## format and lints; lists the parts of `make deep` that are out of date
+	@$(need_git)
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy -q $(ALL) --all-targets --keep-going -- -D warnings
 	@# After cargo, which marks the target directory only if it has created it. The tests find it by that mark.
@@ -73,7 +89,7 @@ check: ## format and lints; lists the parts of `make deep` that are out of date
 
 suites: ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter of nextest (root)
 	$(CARGO) build -q $(ALL) --bins --tests
-	@rm -rf $(TARGET)/compat $(BASALT_SKIPPED)
+	@rm -rf "$(TARGET)/compat" "$(BASALT_SKIPPED)"
 	BASALT_BIN_DIR=$(TARGET)/debug $(CARGO) nextest run $(ALL) $(if $(ONLY),-E '$(ONLY)')
 	@[ ! -s $(BASALT_SKIPPED) ] || sort -u $(BASALT_SKIPPED)
 	$(TARGET)/debug/compat check
@@ -83,6 +99,7 @@ random: requirements ## the random tests with a new seed, which it prints; SEED=
 
 deep: ## one part of the second tier of tests: PART=name, or the one that is most out of date (root)
 	tests/packages.sh run build vm test deep
+	@$(need_git)
 	$(CARGO) build -q $(ALL) --bins --tests
 	@# Release programs, as emulated hosts and the repetitions are bound by CPU time.
 	@tests/progress.sh 12 $(CARGO) build --release $(ALL) $(PROGRAMS)
