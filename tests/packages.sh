@@ -66,6 +66,9 @@ fi
 [ -n "$missing$backports$crate$virtiofsd$nextest" ] || exit 0
 [ "$(id -u)" = 0 ] || { echo "missing packages, which only root can install:$missing$backports $crate $nextest ${virtiofsd##*/}" >&2; exit 1; }
 
+# Other users must be able to read the source list and run the programs that are installed below.
+umask 022
+
 # Keeps the packages from starting services. An existing policy of the machine is not changed.
 policy=/usr/sbin/policy-rc.d
 if [ ! -e $policy ]; then
@@ -77,7 +80,8 @@ fi
 # Adds the backports suite from the mirror that this machine uses for Debian. Does nothing if the mirror is unknown.
 add_backports() {
     local suite=$release-backports mirror
-    apt-cache policy | grep -q "$suite" && return
+    # Not `grep -q`: its early exit can kill apt-cache with SIGPIPE, which fails the pipeline.
+    apt-cache policy | grep "$suite" >/dev/null && return
     # Either format of source lists may be missing.
     mirror=$(sed -nE 's|^URIs: *(\S+/debian)/? *$|\1|p; s|^deb (\[[^]]*\] )?(\S+/debian)/? .*|\2|p' \
         $(ls /etc/apt/sources.list /etc/apt/sources.list.d/*.list /etc/apt/sources.list.d/*.sources 2>/dev/null) \
@@ -88,17 +92,19 @@ add_backports() {
 }
 
 export DEBIAN_FRONTEND=noninteractive
+# On a new machine, automatic upgrades may hold the lock of dpkg for minutes.
+apt_install="apt-get -q -y --no-install-recommends -o DPkg::Lock::Timeout=600"
 [ -z "$backports" ] || [ "$release" != bookworm ] || add_backports
 [ -z "$missing$backports$virtiofsd" ] || apt-get -q update
 if [ -n "$missing" ]; then
     echo "installing:$missing"
-    apt-get -q -y --no-install-recommends install $missing
+    $apt_install install $missing
 fi
 if [ -n "$backports" ]; then
     echo "installing:$backports"
     # With backports as the default, as their dependencies must come from there too.
     suite=$([ "$release" != bookworm ] || echo "-t $release-backports")
-    apt-get -q -y --no-install-recommends $suite install $backports || unavailable=$backports
+    $apt_install $suite install $backports || unavailable=$backports
 fi
 if [ -n "$virtiofsd" ]; then
     echo "installing: virtiofsd"
