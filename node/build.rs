@@ -6,8 +6,9 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let is = |name: &str, expected: &str| var(name).is_ok_and(|value| value == expected);
     // Folding needs LLD, which rustup's toolchains use on this target unless another linker is configured.
-    let lld =
-        is("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && var("RUSTC_LINKER").is_err();
+    let other_linker =
+        var("RUSTC_LINKER").is_ok() || var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
+    let lld = is("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && !other_linker;
     if is("PROFILE", "release") && lld {
         // Packed relocations need glibc 2.36, which Debian 12 has.
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all,-z,pack-relative-relocs");
