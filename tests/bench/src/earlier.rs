@@ -99,7 +99,7 @@ fn large_state(report: &mut Report, sides: &Sides) -> Result<()> {
         let create = |n| side.api().create(&format!("s{}", turn * CREATED + n), "", None, &Value::Null).map(drop);
         side.cost(|| in_parallel(8, CREATED, create))
     })?;
-    sides.compare(report, &format!("list of {INSTANCES}, recursion 2"), FEW, |side, _| {
+    sides.compare(report, &format!("list of {INSTANCES}, recursion 2"), 3 * MANY, |side, _| {
         let mut time = 0.0;
         let cost = side.cost(|| timed_list(&side.api(), INSTANCES).map(|took| time = took))?;
         Ok(Cost { time, ..cost })
@@ -146,7 +146,7 @@ fn client_start(report: &mut Report, sides: &Sides) -> Result<()> {
 fn agent_start(report: &mut Report, sides: &Sides) -> Result<()> {
     let [_, theirs] = sides.both();
     let (node, last) = (theirs.follower(), format!("/1.0/instances/s{}", FEW * CREATED - 1));
-    sides.compare(report, &format!("start of the agent, {INSTANCES} instances"), FEW, |side, _| {
+    sides.compare(report, &format!("start of the agent, {INSTANCES} instances"), 2 * MANY, |side, _| {
         node.kill();
         node.install(side.programs());
         let begun = Instant::now();
