@@ -54,7 +54,7 @@ demo: ## three members on this host, with containers and a VM; leaves them runni
 ifeq ($(INSTALLED),)
 	@echo "[2/3] Building Basalt"
 	@# Optimising the client takes a tenth of the build, and saves 4 ms of each command.
-	@tests/progress.sh 11 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin demo --config profile.release.package.basalt.opt-level=0
+	@tests/progress.sh 14 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin demo --config profile.release.package.basalt.opt-level=0
 else
 	@echo "[2/3] Building the demo, which uses basaltd and basalt of $(INSTALLED)"
 	@tests/progress.sh 3 $(CARGO) build --release -p basalt-tests --bin demo
@@ -102,7 +102,7 @@ deep: ## one part of the second tier of tests: PART=name, or the one that is mos
 	@$(need_git)
 	$(CARGO) build -q $(ALL) --bins --tests
 	@# Release programs, as emulated hosts and the repetitions are bound by CPU time.
-	@tests/progress.sh 12 $(CARGO) build --release $(ALL) $(PROGRAMS)
+	@tests/progress.sh 15 $(CARGO) build --release $(ALL) $(PROGRAMS)
 	@$(new_seed); BASALT_BIN_DIR=$(TARGET)/release tests/deep.py run $(PART)
 
 fuzz: ## any input against the devices of microVMs, for ten minutes or SECONDS=n; needs `cargo install --locked cargo-fuzz`
@@ -120,5 +120,5 @@ bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs
 	tests/packages.sh run build ovn bench
 	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true
-	@tests/progress.sh 12 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
+	@tests/progress.sh 17 $(CARGO) build --release $(ALL) $(PROGRAMS) --bin bench
 	BASALT_BIN_DIR=$(TARGET)/release $(TARGET)/release/bench $(ONLY)
