@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use basalt_tests::testbed::{Node, Options, Slot, Testbed, basalt, basaltd, sweep};
+use basalt_tests::testbed::{Node, Options, Slot, Testbed, basalt, basaltd, programs, sweep};
 use basalt_tests::{facility, host, image, wait};
 
 /// Enough for the image with the default firmware. Less memory makes the move of the VM shorter.
@@ -88,7 +88,7 @@ fn up(folder: &Path) -> Result<()> {
 
     let token = last_word(&first.basalt(&["trust", "token", "demo"])?)?;
     std::fs::write(folder.join("env"), environment(&bed, &token)).context("write env")?;
-    print_next_steps(&bed, folder);
+    print_next_steps(&bed, folder, &token);
     Ok(())
 }
 
@@ -198,6 +198,7 @@ fn fail_over(bed: &Testbed, running: usize) -> Result<()> {
     })?;
     println!("{}$ basalt launch busybox c4 --target {}", survivor.name, survivor.name);
     show(survivor, &["cluster", "list"])?;
+    println!("{} counts as offline only after 20 s (cluster.offline_threshold).", leader.name);
 
     heading("Starting its agent again, which finds the container running");
     leader.start()?;
@@ -237,6 +238,7 @@ fn machine_image(node: &Node, folder: &Path) -> Result<bool> {
 
 /// Runs a command in `v1` as soon as its agent responds: without KVM it takes a while to start.
 fn exec_in_machine(node: &Node) -> Result<()> {
+    println!("Waiting for v1 to boot, which takes about half a minute without KVM");
     wait::until_true("the agent in v1 responds", Duration::from_secs(120), || {
         Ok(node.basalt_raw(&["exec", "v1", "--", "true"])?.status.success())
     })?;
@@ -366,13 +368,13 @@ fn environment(bed: &Testbed, token: &str) -> String {
     text
 }
 
-fn print_next_steps(bed: &Testbed, folder: &Path) {
+fn print_next_steps(bed: &Testbed, folder: &Path, token: &str) {
     let first = &bed.nodes[0];
-    let program = basalt().display();
     heading("The cluster keeps running. From this machine:");
-    println!("  {program} list                 with BASALT_DIR={}", first.dir.display());
+    println!("  export PATH={}:$PATH BASALT_DIR={}", programs().display(), first.dir.display());
+    println!("  basalt list");
     if host::which("lxc").is_some() {
-        println!("  lxc remote add demo {} --accept-certificate --password TOKEN   (BASALT_TOKEN below)", first.url());
+        println!("  lxc remote add demo {} --accept-certificate --password {token}", first.url());
     }
     println!("  curl -sk {}/1.0", first.url());
     println!("  metrics: curl -s --unix-socket {}/unix.socket http://basalt/1.0/metrics", first.dir.display());
@@ -383,4 +385,7 @@ fn print_next_steps(bed: &Testbed, folder: &Path) {
     }
     println!("  for scripts: . {}/env", folder.display());
     println!("  make demo-down removes everything.");
+    println!(
+        "Each member has its own bridge basaltbr0: instances on different members need an OVN network to reach each other."
+    );
 }
