@@ -156,6 +156,15 @@ async fn saves_its_state(driver: &QemuDriver, guest: &mut GuestSpec) {
     assert_eq!(boot(guest.id).await, before);
 }
 
+/// Checks that the guest's agent answers again after a reboot from inside.
+async fn reboots(driver: &QemuDriver, id: InstanceId) {
+    access(driver).clear_console_log(id).await.unwrap();
+    type_until(driver, id, "reboot\n", "BdsDxe").await;
+    agent_answers(driver, id).await;
+    let log = console_log(driver, id).await;
+    assert!(log.contains("BdsDxe"), "{log}");
+}
+
 /// Gives a machine another disk, or a CD, on this bus.
 fn add_disk(bed: &TestBed, guest: &mut GuestSpec, file: &str, bus: DiskBus) {
     let source = bed.folder.path().join(file);
@@ -235,12 +244,7 @@ async fn a_machine_from_start_to_end() {
     driver.resume(id).await.unwrap();
     driver.prepare(&guest).await.unwrap();
 
-    // A reboot from inside keeps the process, and the guest's agent answers again.
-    access(&driver).clear_console_log(id).await.unwrap();
-    type_until(&driver, id, "reboot\n", "BdsDxe").await;
-    agent_answers(&driver, id).await;
-    let log = console_log(&driver, id).await;
-    assert!(log.contains("BdsDxe"), "{log}");
+    reboots(&driver, id).await;
 
     // After the last boot: with two emulated CPUs, Linux sometimes hangs while it boots, as one stops getting interrupts.
     limits_change(&driver, &mut guest).await;

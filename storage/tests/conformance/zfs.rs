@@ -27,7 +27,7 @@ use crate::conformance::{host, id, is_root, noise, pool};
 const ISOLATED: &str = "BASALT_ISOLATED_ZFS";
 
 fn missing() -> Option<&'static str> {
-    let has_zfs = || std::process::Command::new("zpool").output().is_ok();
+    let has_zfs = || std::env::split_paths(&std::env::var_os("PATH").unwrap()).any(|dir| dir.join("zpool").exists());
     if !is_root() {
         Some("not root")
     } else if !["/dev/zfs", "/dev/fuse"].iter().any(|device| Path::new(device).exists()) {
@@ -39,6 +39,7 @@ fn missing() -> Option<&'static str> {
 
 /// Runs the current test in new namespaces, where the driver starts its own zfs-fuse, which ends with the test. In the host's
 /// mount namespace, each namespace that another test creates would copy the mounts of this one, and keep its datasets busy.
+#[expect(clippy::disallowed_methods, reason = "it runs this test program, not a command of the product")]
 fn run_isolated() {
     // The shell stays as the init process.
     const SCRIPT: &str =
