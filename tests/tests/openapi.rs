@@ -114,17 +114,19 @@ fn summary(output: &str) -> String {
 
 #[test]
 fn every_response_is_described_by_the_document() {
-    fuzz("30");
+    // No time limit: on a busy host, it would end the run before it has reached every operation.
+    fuzz(&["--phases", "coverage,fuzzing", "--max-examples", "3"]);
 }
 
 #[test]
 #[ignore = "make deep"]
 fn every_response_of_a_long_run_is_described() {
-    fuzz("120");
+    let seconds = std::env::var("SCHEMATHESIS_SECONDS").unwrap_or_else(|_| "120".into());
+    fuzz(&["--phases", "coverage,fuzzing,stateful", "--max-examples", "20", "--max-time", &seconds]);
 }
 
-/// Sends requests for that many seconds, unless `SCHEMATHESIS_SECONDS` gives another duration.
-fn fuzz(seconds: &str) {
+/// Runs schemathesis with these options for the extent of the run.
+fn fuzz(extent: &[&str]) {
     require!(facility::testbed().or_else(missing));
     let program = match python::with(SCHEMATHESIS) {
         Ok(python) => python.with_file_name("st"),
@@ -154,7 +156,6 @@ fn fuzz(seconds: &str) {
     assert!(packed.len() < whole.len() / 8, "{} of {}", packed.len(), whole.len());
 
     let seed = std::env::var("SCHEMATHESIS_SEED").unwrap_or_else(|_| SEED.into());
-    let seconds = std::env::var("SCHEMATHESIS_SECONDS").unwrap_or_else(|_| seconds.into());
     println!("SCHEMATHESIS_SEED={seed}");
     let report = bed.dir().join("report.json");
     let config = bed.dir().join("schemathesis.toml");
@@ -170,8 +171,8 @@ fn fuzz(seconds: &str) {
         .arg(&file)
         .args(["--url", &node.url(), "--tls-verify", "false", "--request-cert"])
         .arg(&certificate)
-        .args(["--exclude-deprecated", "--phases", "coverage,fuzzing,stateful", "--continue-on-failure"])
-        .args(["--checks", CHECKS, "--seed", &seed, "--max-time", &seconds, "--max-examples", "20", "--no-shrink"])
+        .args(extent)
+        .args(["--exclude-deprecated", "--continue-on-failure", "--checks", CHECKS, "--seed", &seed, "--no-shrink"])
         .args(["--request-timeout", "20", "--generation-database", "none", "--suppress-health-check", "all"])
         .args(["--warnings", "off", "--report", "json", "--report-json-path"])
         .arg(&report)
