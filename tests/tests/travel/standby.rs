@@ -71,11 +71,12 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     let (before, begun) = (count(&api).unwrap(), Instant::now());
     relocate(&api, "c", &keeper.name, None).unwrap();
     assert!(begun.elapsed() < 90 * SECOND, "{:?}", begun.elapsed());
+    limit("");
     assert_eq!(home(&api, "c").unwrap(), keeper.name);
     wait::until_true("the counter goes on", 30 * SECOND, || Ok(count(&api)? > before)).unwrap();
-    limit("");
 
-    wait::until_true("another member keeps a copy", 90 * SECOND, || {
+    // The next copy may have begun under the limit, and then takes more than two minutes.
+    wait::until_true("another member keeps a copy", 240 * SECOND, || {
         Ok(copy(&bed)?.is_some_and(|(node, _)| node.name != keeper.name))
     })
     .unwrap();
