@@ -94,7 +94,7 @@ def run_steps(part: Part, stamps: Path) -> tuple[str, float]:
     tests = ignored_tests(part.tests) if part.tests else []
     steps = [[CARGO, "nextest", "run", *SELECTION, "--no-capture", "-E", test] for test in tests]
     skipped = stamps / "skipped"
-    env = {**os.environ, "BASALT_SKIPPED": str(skipped)}
+    env = {**os.environ, "CARGO": CARGO, "BASALT_SKIPPED": str(skipped)}
     result, seconds = "passed", 0.0
     for step in steps or [["sh", "-ec", part.command or "echo no test matches; false"]]:
         stamp = stamps / hashlib.sha256(step[-1].encode()).hexdigest()
