@@ -23,6 +23,7 @@ use crate::table::Table;
 const KEY: usize = 32;
 
 #[derive(Debug, Subcommand)]
+#[allow(rustdoc::broken_intra_doc_links, reason = "the comments are help texts, where brackets mark optional parts")]
 pub(crate) enum Command {
     /// Manage backup targets: folders and S3 stores
     #[command(subcommand)]
