@@ -250,6 +250,9 @@ impl Host {
             master: None,
             up: !link.up,
         };
+        if change.mac.is_some() {
+            sysctl::announce_mac(name);
+        }
         if change.mac.is_some() || change.mtu.is_some() || change.alias.is_some() || change.up {
             netlink::change(link.index, change).await.map_err(failed(name, "change it"))?;
         }

@@ -39,6 +39,12 @@ pub(crate) fn answer_for_others(interface: &IfName) {
     prefer(interface, &format!("ipv6/conf/{interface}/proxy_ndp"), "1");
 }
 
+/// Makes the kernel announce a new MAC address of the bridge, so that guests do not lose their gateway meanwhile.
+pub(crate) fn announce_mac(bridge: &IfName) {
+    prefer(bridge, &format!("ipv4/conf/{bridge}/arp_notify"), "1");
+    prefer(bridge, &format!("ipv6/conf/{bridge}/ndisc_notify"), "1");
+}
+
 /// A forwarding host ignores router advertisements on interfaces whose `accept_ra` is 1, and would lose its own default
 /// route. With 2 it accepts them even when forwarding.
 fn keep_router_advertisements(bridge: &IfName) {

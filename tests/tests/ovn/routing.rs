@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use basalt_tests::wait;
+use basalt_tests::{host, wait};
 use serde_json::json;
 
 use super::endpoint::{Case, Endpoint, Expected, Kind, expect_all};
@@ -140,4 +140,25 @@ pub(super) fn a_managed_bridge_can_be_the_uplink(world: &World) {
     }
     // The bridge's DNS server resolves names of instances.
     world.wait_output("a", "nslookup b.basalt 2>&1 || true", &["10.200.5."]);
+
+    // The router keeps the MAC address of its next hop when another member becomes its gateway.
+    for node in &world.bed.nodes {
+        world.first().basalt(&["cluster", "role", "add", &node.name, "ovn-chassis"]).unwrap();
+        wait::until_true(&format!("{} is the gateway", node.name), TIMEOUT, || {
+            Ok(wait_response(&world.endpoint("b"), gateway, "outside") == IpAddr::V4(node.address))
+        })
+        .unwrap();
+        world.first().basalt(&["cluster", "role", "remove", &node.name, "ovn-chassis"]).unwrap();
+    }
+
+    // After an upgrade, the router may have the address that the bridge of one member had before.
+    let central = world.bed.central().unwrap();
+    let binding = central.sbctl(&["--bare", "--columns=_uuid", "find", "mac_binding", "ip=10.201.0.1"]).unwrap();
+    central.sbctl(&["set", "mac_binding", binding.trim(), r#"mac="00:16:3e:00:00:99""#]).unwrap();
+    central.nbctl(&["--wait=hv", "sync"]).unwrap();
+    for node in &world.bed.nodes {
+        host::run(&["ip", "-n", &node.netns, "neighbour", "flush", "dev", "home0"]).unwrap();
+    }
+    world.run("PATCH", "/1.0/networks/home0", &json!({"config": {"user.pass": "again"}}));
+    world.reaches("b", ip("10.201.0.1"));
 }

@@ -19,7 +19,7 @@ table! {
     BRIDGE_EXTERNAL_INTERFACES: OptionalKey<String> = "bridge.external_interfaces", TEXT, "none",
         "Comma-separated interfaces of every member that become ports of the bridge. They must have no address; \
          `NAME/PARENT/VLAN` creates one for a VLAN (`eth1,lab5/eth2/5`).", live, since(MACHINES_LEVEL);
-    BRIDGE_HWADDR: OptionalKey<Mac> = "bridge.hwaddr", MAC, "generated once by each member",
+    BRIDGE_HWADDR: OptionalKey<Mac> = "bridge.hwaddr", MAC, "generated once by each member; one for all members if it is an uplink",
         "Hardware address of the bridge, the same on all members.", live, since(MACHINES_LEVEL);
     BRIDGE_MTU: Key<u64> = "bridge.mtu", number(576, 65_535), "1500",
         "MTU of the bridge; 1400 by default if it has tunnels.", live;

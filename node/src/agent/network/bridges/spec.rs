@@ -10,6 +10,7 @@ use basalt_model::network::{Network, tunnel};
 use basalt_model::{NetworkName, NodeId, StateView};
 use basalt_net::{BridgeSpec, DnsName, ExternalPort, HwAddr, IfName, NatOrder, StaticLease};
 use ipnet::IpNet;
+use sha2::{Digest, Sha256};
 
 use crate::agent::network::{acl, filter};
 
@@ -34,7 +35,7 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     let config = &network.config;
     let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::chain(&e))?;
     let mut spec = BridgeSpec::new(name);
-    spec.mac = bridge::BRIDGE_HWADDR.of(config).map(|mac| HwAddr(mac.0));
+    spec.mac = bridge::BRIDGE_HWADDR.of(config).map(|mac| HwAddr(mac.0)).or_else(|| uplink_mac(network, view));
     spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
     spec.ipv4 = network.subnet4();
     spec.ipv6 = network.subnet6();
@@ -82,6 +83,15 @@ fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, S
     spec.nic_acls = guards.filter(|(on, _)| *on == network.name).map(|(_, guard)| guard).collect();
     spec.forwards = acl::forwards(network);
     Ok(spec)
+}
+
+/// Returns one MAC address for all members if the bridge is an uplink: a logical router keeps that of its next hop when
+/// another member becomes its gateway.
+fn uplink_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
+    view.networks.values().filter_map(Network::uplink).find(|uplink| uplink.name == network.name)?;
+    let digest = Sha256::new().chain_update(view.cluster_id).chain_update(network.name.as_str()).finalize();
+    // Locally administered, and unlike those of routers.
+    Some(HwAddr([0x06, digest[0], digest[1], digest[2], digest[3], digest[4]]))
 }
 
 fn nat_order(word: Option<&str>) -> NatOrder {

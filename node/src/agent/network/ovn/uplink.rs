@@ -9,6 +9,7 @@
 //! The name of our bridge is `bsu` and a digest of the network's name; the veth pair is `bsa` (Linux bridge) and `bsb`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
 use basalt_model::keys;
@@ -23,6 +24,8 @@ use sha2::{Digest, Sha256};
 use super::{Context, Overlay, datapath};
 
 const BRIDGE: &str = "bsu";
+/// UDP port of the discard service (RFC 863).
+const DISCARD: u16 = 9;
 /// How long the switch may take to create a bridge.
 const MADE: Duration = Duration::from_secs(10);
 
@@ -57,6 +60,9 @@ impl Overlay {
                 Ok(uplink) => self.lead_out(name, &uplink, by).await,
                 Err(why) => Err(why),
             };
+            if made.is_ok() && network.kind == NetworkKind::Bridge {
+                refresh_next_hop(view, name);
+            }
             failed.extend(made.err().map(|why| format!("network {name}: {why}")));
         }
         let kept: BTreeSet<String> = wanted.keys().map(|name| own(BRIDGE, name)).collect();
@@ -144,6 +150,21 @@ fn wanted(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
         NetworkKind::Ovn => false,
     };
     view.networks.values().filter(leads).map(|n| (n.name.clone(), n.clone())).collect()
+}
+
+/// Makes the kernel resolve the routers behind a bridge, which learn the bridge's MAC address from the request. OVN never
+/// expires the one that it has learnt, such as that of another member before an upgrade.
+fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
+    let behind = view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
+    for router in behind.map(|network| &network.router) {
+        let v4 = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
+        let v6 = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
+        for (any, address) in v4.into_iter().chain(v6) {
+            if let Err(error) = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD))) {
+                tracing::debug!(%bridge, %address, %error, "cannot resolve a router");
+            }
+        }
+    }
 }
 
 fn uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>) -> Result<Uplink, String> {
