@@ -3,6 +3,7 @@
 
 mod batch;
 mod campaign;
+mod reads;
 mod removals;
 mod size;
 mod status;
@@ -15,9 +16,8 @@ use std::time::{Duration, Instant};
 
 use basalt_model::{NodeId, StateView, Version};
 use openraft::Config;
-use openraft::ReadPolicy;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
-use openraft::errors::{ForwardReason, LinearizableReadError, RaftError};
+use openraft::errors::ForwardReason;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -27,7 +27,6 @@ use crate::store::machine::Snapshots;
 use crate::store::{Channels, Log, Machine, recovery};
 use crate::transport::client::NetworkFactory;
 use crate::transport::dialer::Dialer;
-use crate::transport::proto::{ReadIndexReply, read_index_reply};
 use crate::types::TypeConfig;
 use crate::{Error, NodeIdentity, Options, tls, transport};
 
@@ -76,11 +75,9 @@ pub(crate) struct Core {
     metrics: Metrics,
     /// Last contact with a leader, on a follower.
     leader_contact: Mutex<Option<Instant>>,
-    /// What was committed when this follower began to hear a leader, after its start or a silence; `None` until one tells.
-    missed: Mutex<Option<Version>>,
+    /// The read index since this follower hears a leader again, after its start or a silence; `None` until the leader answers.
+    missed: watch::Sender<Option<Version>>,
 }
-
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Core {
     pub(crate) async fn start(
@@ -122,7 +119,7 @@ impl Core {
             published: published.clone(),
             metrics: metrics.clone(),
             leader_contact: Mutex::default(),
-            missed: Mutex::default(),
+            missed: watch::Sender::default(),
         }))
     }
 
@@ -138,34 +135,42 @@ impl Core {
         }
     }
 
-    /// Records contact with a leader.
-    pub(crate) fn record_leader_contact(&self) {
-        *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-    }
-
-    /// Records what a leader has committed. Call it before [`Core::record_leader_contact`].
-    pub(crate) fn record_committed(&self, committed: Option<Version>) {
-        let was_silent = self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max);
-        let mut missed = self.missed.lock().unwrap_or_else(PoisonError::into_inner);
-        if was_silent || missed.is_none() {
-            *missed = committed;
-        }
-    }
-
-    /// Whether this follower still lacks changes from the time in which it heard no leader. Heartbeats arrive before them.
-    fn is_catching_up(&self) -> bool {
-        let missed = *self.missed.lock().unwrap_or_else(PoisonError::into_inner);
-        missed.is_none_or(|missed| *self.published.state.applied.borrow() < missed)
-    }
-
     /// When a leader was last heard.
     fn leader_contact(&self) -> Option<Instant> {
         *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn leader_is_silent(&self) -> bool {
+        self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max)
+    }
+
     /// The current leader, as far as the engine knows.
     pub(crate) fn leader(&self) -> Option<u64> {
         self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Waits for `call` as long as `leader` leads: a frozen leader would never answer.
+    pub(crate) async fn while_leads<T>(
+        &self,
+        leader: u64,
+        limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        let mut seen = self.raft.server_metrics();
+        let replaced = async {
+            while seen.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
+                if seen.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        // The call may be dropped: its outcome is then unknown, and reported as such.
+        tokio::select! {
+            answered = tokio::time::timeout(limit, call) => {
+                answered.map_err(|_| format!("the leader, member {leader}, gave no answer within {limit:?}"))
+            }
+            () = replaced => Err(format!("the leader, member {leader}, was replaced before it answered")),
+        }
     }
 
     /// The address that a member had when it was added to the group.
@@ -239,33 +244,10 @@ impl Core {
             return;
         }
         let membership = seen.membership_config.membership();
-        let silent = self.leader_contact().is_none_or(|at| at.elapsed() > self.election_max);
+        let silent = self.leader_is_silent();
         let voters = membership.voter_ids().filter(|id| silent || Some(*id) != seen.current_leader);
         let known = |id: u64| (id, membership.get_node(&id).map(|n| n.addr.clone()).unwrap_or_default());
         self.dialer.preconnect(voters.map(known)).await;
-    }
-
-    /// On the leader: the index that a linearizable read must have applied.
-    pub(crate) async fn read_index(&self) -> Result<u64, String> {
-        let asked = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(READ_TIMEOUT, asked).await {
-            Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            // The engine's own texts list its data structures.
-            Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
-                Err("the leader does not reach a majority of the voters".into())
-            }
-            Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
-            Err(_) => Err(format!("no quorum answered within {READ_TIMEOUT:?}")),
-        }
-    }
-
-    pub(crate) async fn read_index_reply(&self) -> ReadIndexReply {
-        let outcome = match self.read_index().await {
-            Ok(index) => read_index_reply::Outcome::Index(index),
-            Err(why) => read_index_reply::Outcome::Refused(why),
-        };
-        ReadIndexReply { outcome: Some(outcome) }
     }
 }
 

@@ -111,7 +111,6 @@ fn append_request(core: &Core, message: &Message) -> Result<AppendRequest, Statu
     if history::is_former_leader(&rpc, applied(core)) {
         return Err(former());
     }
-    core.record_committed(rpc.leader_commit.map(|id| Version(id.index())));
     if !rpc.entries.is_empty() {
         // Refused before the engine sees it: a failed write would stop the engine.
         core.log.admit_reserved().map_err(Status::resource_exhausted)?;

@@ -17,7 +17,8 @@ impl Core {
     /// Publishes the leader, updates the metrics, and campaigns when the leader is silent. Returns why the engine stopped,
     /// or `None` if it was asked to.
     pub(crate) async fn watch(self: &Arc<Self>) -> Option<String> {
-        let (watcher, candidate) = (Arc::clone(self), Arc::clone(self));
+        let (watcher, candidate, follower) = (Arc::clone(self), Arc::clone(self), Arc::clone(self));
+        let _missed = basalt_runtime::spawn("raft-missed", async move { follower.track_missed().await });
         // On the engine's thread, because its metrics change several times per commit.
         let _campaign = self.thread.spawn("raft-campaign", async move { candidate.campaign().await });
         let watching = self.thread.spawn("raft-status", async move { watcher.follow_engine().await });

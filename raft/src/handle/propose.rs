@@ -5,11 +5,9 @@
 //! with an answer or with `Unknown`.
 
 use std::error::Error as _;
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 use basalt_model::{Applied, Command, ProposeError, ReadError, Rejected, StateView, Version, codec};
-use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -18,9 +16,7 @@ use super::RaftCluster;
 use crate::core::{Core, Refusal, not_leading};
 use crate::store::log::MAX_COMMAND;
 use crate::transport::Purpose;
-use crate::transport::proto::{
-    NotLeader, ProposeReply, ProposeRequest, ReadIndexRequest, propose_reply, read_index_reply,
-};
+use crate::transport::proto::{NotLeader, ProposeReply, ProposeRequest, propose_reply};
 use crate::types::{Outcome, Request};
 
 /// Result of one attempt.
@@ -129,7 +125,7 @@ impl RaftCluster {
         let message =
             ProposeRequest { from: core.identity.node_id.0, command: request.as_bytes().clone(), feature_level: level };
         let call = async move { client.propose(message).await };
-        match while_leads(core, leader, self.options.commit_wait + GRACE, call).await {
+        match core.while_leads(leader, self.options.commit_wait + GRACE, call).await {
             Ok(Ok(reply)) => from_reply(reply.into_inner()),
             Ok(Err(status)) => {
                 core.dialer.note(leader, &status);
@@ -183,51 +179,13 @@ impl RaftCluster {
         loop {
             leadership.mark_unchanged();
             let core = self.core().map_err(|refusal| ReadError(refusal.to_string()))?;
-            match self.read_index(&core).await {
+            match core.ask_read_index(self.options.commit_wait).await {
                 Ok(index) => return self.applied(Version(index)).await.map_err(ReadError),
                 Err(why) if Instant::now() + PAUSE > deadline => return Err(ReadError(why)),
                 // A timeout is the normal case; the sender lives in self.
                 Err(_) => drop(timeout(PAUSE, leadership.changed()).await),
             }
         }
-    }
-
-    async fn read_index(&self, core: &Core) -> Result<u64, String> {
-        let leader = core.leader().ok_or("no leader is known")?;
-        if leader == core.identity.node_id.0 {
-            return core.read_index().await;
-        }
-        let address = core.address(leader);
-        let asked = ReadIndexRequest { from: core.identity.node_id.0 };
-        let call = async {
-            let mut client = core.dialer.client(leader, &address, Purpose::Proposal)?;
-            client.read_index(asked).await
-        };
-        let reply = while_leads(core, leader, self.options.commit_wait, call).await?;
-        match reply.map_err(|status| status.message().to_owned())?.into_inner().outcome {
-            Some(read_index_reply::Outcome::Index(index)) => Ok(index),
-            Some(read_index_reply::Outcome::Refused(why)) => Err(why),
-            None => Err("the leader's answer is empty".into()),
-        }
-    }
-}
-
-/// Waits for `call` as long as `leader` leads: a frozen leader would never answer.
-async fn while_leads<T>(core: &Core, leader: u64, limit: Duration, call: impl Future<Output = T>) -> Result<T, String> {
-    let mut seen = core.raft.server_metrics();
-    let replaced = async {
-        while seen.borrow_and_update().current_leader.is_none_or(|now| now == leader) {
-            if seen.changed().await.is_err() {
-                return;
-            }
-        }
-    };
-    // The call may be dropped: its outcome is then unknown, and reported as such.
-    tokio::select! {
-        answered = timeout(limit, call) => {
-            answered.map_err(|_| format!("the leader, member {leader}, gave no answer within {limit:?}"))
-        }
-        () = replaced => Err(format!("the leader, member {leader}, was replaced before it answered")),
     }
 }
 

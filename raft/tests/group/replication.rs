@@ -98,3 +98,29 @@ async fn commands_that_are_committed_together_get_their_own_answers() {
         assert!(pair.iter().any(Result::is_ok) && pair.iter().filter(refused).count() == 1, "{pair:?}");
     }
 }
+
+/// The engine composes a message before its pause of 200 ms after a failure, so the first message that a member gets may
+/// name an old commit index. The members here return around the end of that pause.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_returns_is_stale_until_it_has_what_it_missed() {
+    logging();
+    let mut nodes = group(3).await;
+    for away in (100..220).step_by(10) {
+        let mut member = nodes.remove((leader(&nodes).await + 1) % 3);
+        member.stop().await;
+        let name = format!("missed{away}");
+        for name in [format!("{name}-first"), name.clone()] {
+            write_with_retry(&nodes[0].cluster, &name).await;
+        }
+        tokio::time::sleep(Duration::from_millis(away)).await;
+        let member = member.restart().await;
+        let current = async {
+            while member.cluster.standing().stale {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, current).await.unwrap();
+        assert!(has(&member.cluster, &name), "{name}");
+        nodes.push(member);
+    }
+}
