@@ -80,7 +80,7 @@ async fn changes_to_our_rows_are_undone_and_foreign_rows_are_kept() {
     let made = facts_of(&live, OURS);
 
     // A foreign NAT rule on our router, which must stay.
-    central.nb(&["lr-nat-add", "basalt-net7-lr", "dnat_and_snat", "192.0.2.77", "10.7.0.77"]);
+    edit(&central, &live, &["lr-nat-add", "basalt-net7-lr", "dnat_and_snat", "192.0.2.77", "10.7.0.77"]).await;
     let lr = "basalt-net7-lr";
     let tag = format!("external_ids:basalt_owner={OURS}");
     let changes: &[(&[&str], &[Fault])] = &[
