@@ -15,9 +15,11 @@ use crate::hardware::{Device, FileSystem, guest_name};
 
 /// A script that takes longer is killed, and nothing repeats it. On a busy host, loading the guest's driver takes many seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The arguments are the source, the path and the options.
-const MOUNT: &str =
-    r#"grep -qF -- "$1 /" /proc/self/mounts || { mkdir -p "$2" && mount -t virtiofs -o "$3" "$1" "$2"; }"#;
+/// The arguments are the source, the path and the options. The mount fails until the guest has bound a hot-plugged device.
+const MOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
+    mkdir -p "$2" || exit
+    for try in 1 2 3 4 5 6 7 8 9 10; do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
+    mount -t virtiofs -o "$3" "$1" "$2""#;
 /// Something else may be mounted there, if the guest could not mount the folder.
 const UNMOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
 

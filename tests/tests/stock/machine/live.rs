@@ -59,11 +59,18 @@ pub(super) fn devices(bed: &Bed) {
     succeeds(bed, "[ $(ls /sys/class/net | grep -c ^enp) = 1 ]");
 }
 
+/// Makes the guest bind its next virtio device only some time after the mount point has been created.
+const BIND_LATE: &str = "cd /sys/bus/virtio; echo 0 >drivers_autoprobe; (
+    until [ -d /srv/files ]; do sleep 1; done; sleep 2
+    echo 1 >drivers_autoprobe; for device in $(ls devices); do echo $device >drivers_probe; done
+) </dev/null >/dev/null 2>&1 &";
+
 pub(super) fn folder(bed: &Bed) {
     ready(bed);
     let folder = bed.home().join("shared");
     std::fs::create_dir_all(&folder).unwrap();
     let source = format!("source={}", folder.display());
+    guest(bed, BIND_LATE);
     bed.run(&["config", "device", "add", "v1", "files", "disk", &source, "path=/srv/files"]);
     guest(bed, "printf hello >/srv/files/note");
     assert_eq!(std::fs::read(folder.join("note")).unwrap(), b"hello");
