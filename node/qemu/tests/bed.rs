@@ -195,7 +195,8 @@ pub(crate) fn access(driver: &QemuDriver) -> &dyn GuestAccess {
     driver.access().unwrap()
 }
 
-/// Types `line` at the guest's console until `mark` appears. `line` must not contain `mark` itself.
+/// Types `line` at the guest's console until `mark` appears. `line` must not contain `mark` itself, nor quotes or
+/// parentheses: a booting guest drops parts of its input, and its shell would wait forever for the other half of a pair.
 pub(crate) async fn type_until(driver: &QemuDriver, id: InstanceId, line: &'static str, mark: &'static str) {
     let (GuestIo::Terminal(console), _process) = access(driver).console(id).await.unwrap() else {
         panic!("a console is a terminal")
@@ -208,7 +209,8 @@ pub(crate) async fn type_until(driver: &QemuDriver, id: InstanceId, line: &'stat
         let mut console = File::from(std::os::fd::OwnedFd::from(console));
         let mut seen = String::new();
         while !seen.contains(mark) {
-            deadline.check(format_args!("no {mark} in {seen:?}"));
+            // CI cuts long lines, and the end says most.
+            deadline.check(format_args!("no {mark} in\n{}", seen.replace('\x1b', "")));
             let mut buffer = [0; 4096];
             match console.read(&mut buffer) {
                 Ok(0) => panic!("the console closed after {seen:?}"),

@@ -215,8 +215,7 @@ async fn a_machine_from_start_to_end() {
     driver.start(&guest).await.unwrap();
     assert_eq!(status(&driver, id).await, running, "the second start did nothing");
     assert!(run("ip", &["link", "show", "master", "br0", "up"]).await.contains("tapbasalt0"));
-    // The boot loader may swallow the beginning of a line: half of this one must not produce the mark.
-    type_until(&driver, id, "echo re''ady $(ls /sys/class/net)\n", "ready enp5s0").await;
+    type_until(&driver, id, "echo /sys/class/net/e*\n", "/sys/class/net/enp5s0").await;
     assert!(driver.screens().unwrap().screenshot(id).await.unwrap().starts_with(b"\x89PNG"));
     let usage = driver.usage(id).await.unwrap();
     assert!(usage.cpu_ns > 0 && usage.memory > 64 << 20 && usage.memory_total == MEMORY, "{usage:?}");
