@@ -276,6 +276,9 @@ fn config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Config>, Err
         replication_lag_threshold: options.snapshot_every + options.keep_entries,
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
+        // A leader sends entries before it has written them. If it continued its term after a crash, it could give their log
+        // ids to other commands, and the replicas would diverge.
+        enable_leader_restore: Some(false),
         ..Config::default()
     };
     config.validate().map(Arc::new).map_err(|e| Error::Engine(e.to_string()))

@@ -14,10 +14,10 @@
 //!   (segments, CRC)  (apply, snapshot)
 //! ```
 //!
-//! **Invariants.** Votes and entries are on disk before they are acknowledged. A refusal by apply is an answer, not a
-//! failure. One snapshot of the state is published per applied batch. A damaged log or snapshot is never served. Files
-//! with private parts of the state have mode 0600. A member has lost its vote before its removal enters the log.
-//! openraft's generic types stay inside this crate.
+//! **Invariants.** Votes and entries are on disk before they are acknowledged. A term ends when its leader restarts.
+//! A refusal by apply is an answer, not a failure. One snapshot of the state is published per applied batch. A damaged
+//! log or snapshot is never served. Files with private parts of the state have mode 0600. A member has lost its vote
+//! before its removal enters the log. openraft's generic types stay inside this crate.
 //!
 //! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free it.
 //! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was

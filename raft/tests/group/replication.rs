@@ -8,6 +8,7 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::group::harness::*;
+use crate::group::{restore, segments};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_without_frames_are_served_by_grpc() {
@@ -122,5 +123,35 @@ async fn a_member_that_returns_is_stale_until_it_has_what_it_missed() {
         tokio::time::timeout(PATIENCE, current).await.unwrap();
         assert!(has(&member.cluster, &name), "{name}");
         nodes.push(member);
+    }
+}
+
+/// A leader sends an entry while it writes it, so a kill can leave the entry only in the logs of the others. In its old
+/// term it would give another command the same log id, which the others would take for the one that they have.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_agree_after_the_leader_was_killed_before_it_wrote_an_entry() {
+    logging();
+    let mut nodes = group(3).await;
+    let leading = leader(&nodes).await;
+    nodes.swap(0, leading);
+    write_with_retry(&nodes[0].cluster, "before").await;
+    let log = nodes[0].dir.path().join("raft");
+    let written = segments(&log);
+    write_with_retry(&nodes[0].cluster, "unwritten").await;
+    until("all have it", || nodes.iter().all(|node| has(&node.cluster, "unwritten"))).await;
+    for node in nodes.iter_mut().rev() {
+        node.stop().await;
+    }
+    restore(&log, &written);
+
+    let mut restarted = Vec::new();
+    for node in nodes {
+        restarted.push(node.restart().await);
+    }
+    write_with_retry(&restarted[0].cluster, "after").await;
+    for node in &restarted {
+        node.cluster.linearizable().await.unwrap();
+        let found = ["before", "unwritten", "after"].map(|name| has(&node.cluster, name));
+        assert_eq!(found, [true; 3], "member {}", node.id());
     }
 }
