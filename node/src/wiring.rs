@@ -41,6 +41,10 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let Built { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
     let (cluster, drivers) = (services.cluster.clone(), services.drivers.clone());
+    // The first request may have to be forwarded, before the member's tasks have started.
+    if let Some(identity) = raft.identity() {
+        services.peers.identify(basalt_raft::tls::client_config(&identity)?);
+    }
     let listeners = listen::open(&config, &api, &raft, &services).await?;
     guest_api::answer(&api, &services);
     hand_over_when_unheard(&raft, &services);
