@@ -427,6 +427,7 @@ fn run_and_kill(bed: &Testbed, victim: &basalt_tests::testbed::Node, step: &Step
 
 /// Repeats the request until it is done, from any state that the kill may have left.
 fn complete(api: &Api, step: &Step<'_>) {
+    let mut printed = String::new();
     wait::until_true(step.name, 120 * SECOND, || {
         if (step.done)(api).unwrap_or(false) {
             return Ok(true);
@@ -434,8 +435,11 @@ fn complete(api: &Api, step: &Step<'_>) {
         if step.name == "copy" && api.status("b").is_ok_and(|status| status == "Error") {
             let _ = api.delete("b");
         }
-        if let Err(error) = (step.request)(api) {
-            println!("{}: {error:#}", step.name);
+        if let Err(error) = (step.request)(api).map_err(|error| format!("{error:#}"))
+            && error != printed
+        {
+            println!("{}: {error}", step.name);
+            printed = error;
         }
         Ok(false)
     })
