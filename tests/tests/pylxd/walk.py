@@ -149,7 +149,9 @@ def codes():
 
 def identity():
     i = client().instances.get("p1")
-    done = i.execute(["sh", "-c", "id -u; id -g; pwd; echo $X"], {"X": "y z"}, user=1000, group=1001, cwd="/tmp")
+    # One write: once the operation has ended, pylxd returns after the next message, even if more are waiting.
+    script = 'echo "$(id -u; id -g; pwd; echo $X)"'
+    done = i.execute(["sh", "-c", script], {"X": "y z"}, user=1000, group=1001, cwd="/tmp")
     assert done.stdout == "1000\n1001\n/tmp\ny z\n", done
 
 
