@@ -103,7 +103,7 @@ async fn attached(guests: &dyn Guests, session: Session) -> Result<(), Error> {
     // Stock clients detach by closing the control socket, and leave the other one to the server.
     let control = exec::control(session.control, gone.clone());
     let through = CancellationToken::new();
-    let output = socket::pump_out(terminal.clone(), sink, CancellationToken::new(), &through);
+    let output = socket::pump_out(terminal.clone(), sink, CancellationToken::new(), &through, None);
     let input = socket::pump_in(stream, terminal);
     tokio::pin!(output, input);
     let mut control = Controlled::new(control);

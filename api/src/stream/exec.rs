@@ -203,7 +203,7 @@ impl Streams {
             socket::linger(from).await;
         });
         self.spawn("exec terminal out", async move {
-            if socket::pump_out(terminal, sink, exited, &through).await == Ended::Lost {
+            if socket::pump_out(terminal, sink, exited, &through, None).await == Ended::Lost {
                 gone_out.cancel();
             }
             let _ = done.send(());
@@ -240,20 +240,22 @@ impl Streams {
 
     /// Connects an output stream. Losing the socket kills the program.
     fn output(&mut self, from: Arc<Fd>, socket: WebSocket) {
-        let (sink, mut stream) = socket::split(socket);
+        let (sink, stream) = socket::split(socket);
         let (done, finished) = oneshot::channel();
         let (gone, exited) = (self.gone.clone(), self.exited.clone());
         let through = CancellationToken::new();
         let (lost, known) = (gone.clone(), through.clone());
+        // pylxd discards the output that it has not read when the operation ends.
+        let ack = CancellationToken::new();
+        let reader = socket::read_ack(stream, ack.clone());
         self.spawn("exec output socket", async move {
-            // Reading answers pings, and detects that the client has disconnected.
-            let _ = socket::drain(&mut stream).await;
+            reader.await;
             if !known.is_cancelled() {
                 lost.cancel();
             }
         });
         self.spawn("exec output", async move {
-            if socket::pump_out(from, sink, exited, &through).await == Ended::Lost {
+            if socket::pump_out(from, sink, exited, &through, Some(&ack)).await == Ended::Lost {
                 gone.cancel();
             }
             let _ = done.send(());

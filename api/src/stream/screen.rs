@@ -78,7 +78,7 @@ async fn connect(screen: PathBuf, socket: WebSocket) {
     };
     let through = CancellationToken::new();
     tokio::select! {
-        _ = socket::pump_out(guest.clone(), sink, CancellationToken::new(), &through) => {}
+        _ = socket::pump_out(guest.clone(), sink, CancellationToken::new(), &through, None) => {}
         _ = socket::pump_in(stream, guest) => {}
     }
 }

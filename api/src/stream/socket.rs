@@ -23,6 +23,12 @@ const CHUNK: usize = 64 * 1024;
 /// Time that a closed socket waits for the client to close its side. Closing at once with unread data would reset the
 /// connection, and the client could lose the end of the output.
 const LINGER: Duration = Duration::from_secs(3);
+/// Payload of the ping that follows the last output. Its pong shows that the client has read all of it.
+const LAST_PING: Bytes = Bytes::from_static(b"end");
+/// Interval between such pings. Over TLS, pylxd processes the rest of a record only when another one arrives.
+const ACK_INTERVAL: Duration = Duration::from_millis(20);
+/// Limits the delay for a client that reads the output only after the operation has ended.
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn split(socket: WebSocket) -> (Sink, Stream) {
     socket.split()
@@ -41,12 +47,16 @@ pub(crate) enum Ended {
 ///
 /// Cancels `through` before that: a client may close the socket as soon as it sees the end, long before the program
 /// exits. This does not count as disconnecting.
+///
+/// With `ack`, which [`read_ack`] cancels, the direction ends only after the client has read the output.
 pub(crate) async fn pump_out(
     from: Arc<Fd>,
     mut to: impl futures_util::Sink<Message> + Unpin,
     exited: CancellationToken,
     through: &CancellationToken,
+    ack: Option<&CancellationToken>,
 ) -> Ended {
+    let mut sent = false;
     let mut output = Output::new(from, exited);
     let mut buffer = vec![0u8; CHUNK];
     let mut ping = tokio::time::interval_at(tokio::time::Instant::now() + PING, PING);
@@ -67,11 +77,32 @@ pub(crate) async fn pump_out(
                 if to.send(Message::Binary(Bytes::copy_from_slice(&buffer[..count]))).await.is_err() {
                     return Ended::Lost;
                 }
+                sent = true;
             }
         }
     }
     through.cancel();
+    if sent && let Some(ack) = ack {
+        let pings = async {
+            while to.send(Message::Ping(LAST_PING)).await.is_ok() {
+                tokio::time::sleep(ACK_INTERVAL).await;
+            }
+        };
+        ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, pings)).await;
+    }
     finish(&mut to).await
+}
+
+/// Reads an output socket until the client has disconnected. Cancels `ack` when it has read all output, or is gone.
+pub(crate) async fn read_ack(mut from: Stream, ack: CancellationToken) {
+    while let Some(Ok(message)) = from.next().await {
+        match message {
+            Message::Pong(payload) if payload == LAST_PING => ack.cancel(),
+            Message::Close(_) => break,
+            _ => {}
+        }
+    }
+    ack.cancel();
 }
 
 /// Ends a direction: sends the barrier, then closes.
@@ -108,7 +139,7 @@ pub(crate) async fn pump_in(mut from: Stream, to: Arc<Fd>) -> Ended {
 }
 
 /// Reads and discards messages until the client has disconnected.
-pub(crate) async fn drain(from: &mut Stream) -> Ended {
+async fn drain(from: &mut Stream) -> Ended {
     while let Some(Ok(message)) = from.next().await {
         if matches!(message, Message::Close(_)) {
             break;
@@ -153,7 +184,7 @@ mod tests {
             std::future::ready(Ok::<_, std::io::Error>(heard))
         });
         let from = Arc::new(Fd::new(output.into()).unwrap());
-        let ended = pump_out(from, Box::pin(client), CancellationToken::new(), &through).await;
+        let ended = pump_out(from, Box::pin(client), CancellationToken::new(), &through, None).await;
         assert_eq!((ended, through.is_cancelled()), (Ended::Done, true));
     }
 }

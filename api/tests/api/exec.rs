@@ -109,6 +109,16 @@ async fn big_output_arrives_whole() {
 }
 
 #[tokio::test]
+async fn a_client_that_reads_after_the_end_of_the_operation_gets_the_output() {
+    let world = World::of(1).await;
+    world.create("c1", true).await;
+    let run = Running::start(world.client(), pipes(&["echo", "late"])).await;
+    let (_stdin, stdout, _stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
+    assert_eq!(run.code().await, 0);
+    assert_eq!(read_all(stdout).await, b"late\n");
+}
+
+#[tokio::test]
 async fn codes_of_signals_and_of_what_is_not_there() {
     let world = World::of(1).await;
     world.create("c1", true).await;

@@ -138,6 +138,11 @@ def pipes():
     lines = []
     i.execute(["sh", "-c", "echo one; echo two"], stdout_handler=lines.append)
     assert "".join(lines) == "one\ntwo\n"
+    # pylxd stops reading when the operation ends, so the operation must wait for a reader that is behind.
+    lines = []
+    script = "for n in 1 2 3 4; do echo $n; usleep 20000; done"
+    i.execute(["sh", "-c", script], stdout_handler=lambda text: (lines.append(text), time.sleep(0.3)))
+    assert "".join(lines) == "1\n2\n3\n4\n", lines
 
 
 def codes():
@@ -149,9 +154,7 @@ def codes():
 
 def identity():
     i = client().instances.get("p1")
-    # One write: once the operation has ended, pylxd returns after the next message, even if more are waiting.
-    script = 'echo "$(id -u; id -g; pwd; echo $X)"'
-    done = i.execute(["sh", "-c", script], {"X": "y z"}, user=1000, group=1001, cwd="/tmp")
+    done = i.execute(["sh", "-c", "id -u; id -g; pwd; echo $X"], {"X": "y z"}, user=1000, group=1001, cwd="/tmp")
     assert done.stdout == "1000\n1001\n/tmp\ny z\n", done
 
 
