@@ -21,6 +21,13 @@ pub struct Unplaceable {
     pub reasons: Vec<(MemberName, Reason)>,
 }
 
+impl Unplaceable {
+    /// Whether a reason may be gone in a few seconds, so that the proposer may wait.
+    pub fn passing(&self) -> bool {
+        self.reasons.iter().any(|(_, reason)| reason.passing())
+    }
+}
+
 /// Member that was chosen for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Choice {
@@ -122,11 +129,9 @@ pub fn next_placements_with(
             board.book(at, request);
             Decision::Place { id: instance.id, node: board.seats[at].member.id }
         }
-        Err(unplaceable) => Decision::Refuse {
-            id: instance.id,
-            passing: unplaceable.reasons.iter().any(|(_, reason)| reason.passing()),
-            reason: unplaceable.to_string(),
-        },
+        Err(unplaceable) => {
+            Decision::Refuse { id: instance.id, passing: unplaceable.passing(), reason: unplaceable.to_string() }
+        }
     };
     waiting.iter().zip(&requests).map(decide).collect()
 }
@@ -155,9 +160,13 @@ fn near(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
 
 /// Chooses the next home of an instance that is moving and has no destination yet. Returns `None` if there is nothing to
 /// choose.
-pub fn next_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<Result<NodeId, String>> {
+pub fn next_home(
+    view: &ClusterState,
+    liveness: &dyn Liveness,
+    instance: &Instance,
+) -> Option<Result<NodeId, Unplaceable>> {
     let request = departure(view, instance)?;
-    Some(place(view, liveness, &request).map_err(|unplaceable| unplaceable.to_string()))
+    Some(place(view, liveness, &request))
 }
 
 /// Returns the request of an instance that is moving and has no destination yet: a member other than its present home,

@@ -389,7 +389,7 @@ fn machines_go_where_they_can_run_well() {
     let (plan, from, live) = (MovePlan { target, project, name, spec }, NodeId(3), Some(Live::begun(None, false)));
     let (epoch, target_epoch) = (Epoch(1), Epoch(2));
     machine.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
-    let refused = next_home(&state, &Heard::default(), &machine).unwrap().unwrap_err();
+    let refused = next_home(&state, &Heard::default(), &machine).unwrap().unwrap_err().to_string();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");
 }
 

@@ -1,5 +1,6 @@
 //! Tasks of a node that is part of a cluster: the agent, the controllers, heartbeats.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_api::serve::TlsSlot;
@@ -234,7 +235,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
         ledger: Default::default(),
     };
     start.controller("placement", placement);
-    start.controller("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats() });
+    start.controller("moves", InstanceMoves { cluster: cluster(), heartbeats: heartbeats(), waiting: BTreeMap::new() });
     let destinations = Destinations::default();
     let evacuations = Evacuations { cluster: cluster(), heartbeats: heartbeats(), clock: clock(), destinations };
     start.controller("evacuation", evacuations);

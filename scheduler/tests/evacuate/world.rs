@@ -126,7 +126,9 @@ impl World {
                     },
                     None => match next_home(&self.0, &Idle, &instance).unwrap() {
                         Ok(node) => InstanceCommand::AssignMove { id, target_epoch: m.target_epoch, node },
-                        Err(reason) => InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason },
+                        Err(why) => {
+                            InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: why.to_string() }
+                        }
                     },
                 },
                 Placement::On { node, epoch } if !instance.settled() => {

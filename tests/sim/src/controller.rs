@@ -41,7 +41,7 @@ fn moves(world: &mut World, leader: NodeId) {
         let (id, target_epoch) = (instance.id, on_its_way.target_epoch);
         let command = match (on_its_way.to, basalt_scheduler::next_home(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
-            (None, Some(Err(reason))) => InstanceCommand::AbortMove { id, target_epoch, reason },
+            (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() },
             (Some(node), _) if !view.online(node) => {
                 InstanceCommand::AbortMove { id, target_epoch, reason: "its new home is offline".into() }
             }

@@ -77,15 +77,7 @@ impl Run {
     pub(super) fn perform(self, subject: &Subject<'_>) {
         for attempt in 0..TRIES {
             let begun = Instant::now();
-            // After the last run's fault, the leader refuses a move to a member that it has not heard again yet.
-            let is_early = |error: &anyhow::Error| {
-                let error = format!("{error:#}");
-                error.contains("failed by itself") && error.contains("silent for")
-            };
-            let ran = wait::until("the leader hears all members", 30 * SECOND, || {
-                Ok(Some(self.once(subject, attempt)).filter(|ran| !ran.as_ref().is_err_and(is_early)))
-            });
-            let is_hit = ran.and_then(|ran| ran).unwrap_or_else(|error| panic!("{self}: {error:#}"));
+            let is_hit = self.once(subject, attempt).unwrap_or_else(|error| panic!("{self}: {error:#}"));
             println!("{self}: all is well after {:?}", begun.elapsed());
             if is_hit {
                 return;
@@ -99,6 +91,10 @@ impl Run {
     fn once(self, subject: &Subject<'_>, attempt: u32) -> Result<bool> {
         let bed = subject.bed;
         bed.wait_online(bed.nodes.len())?;
+        // The first node may have just been restarted, and not know yet that it counts as offline.
+        wait::until_true("the leader has all members online", 60 * SECOND, || {
+            Ok(bed.leader()?.api().members()?.iter().all(|member| member["status"] == "Online"))
+        })?;
         let from = bed.node(&home(&bed.leader()?.api(), subject.name())?)?;
         let guest = census::guests(from).remove(&subject.id).context("it does not run")?;
         let others: Vec<&Node> = bed.nodes.iter().filter(|node| node.name != from.name).collect();
