@@ -109,14 +109,14 @@ fuzz: ## any input against the devices of microVMs, for ten minutes or SECONDS=n
 	@# Without a sanitizer, the stable compiler will do.
 	cd node/vmm && $(CARGO) fuzz run --sanitizer none devices -- -max_total_time=$(or $(SECONDS),600) -timeout=10
 
-compat: ## writes the results of the last tests into the table of clients in api/docs/clients.md
+compat: ## writes the results of the last tests into the table of clients in node/docs/clients.md
 	@$(CARGO) build -q $(ALL) --bins --test suites
 	@$(TARGET)/debug/compat write
 
 sim: ## the simulation alone; SEED=n replays one seed
 	$(if $(SEED),SIM_SEED=$(SEED)) $(CARGO) nextest run $(ALL) --lib --no-capture -E 'package(basalt-sim)'
 
-bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes tests/docs/bench.md; ONLY=raft,front takes some parts (root)
+bench: ## measures Basalt beside bare LXC, etcd and Incus, and writes node/docs/bench.md; ONLY=raft,front takes some parts (root)
 	tests/packages.sh run build ovn bench
 	@# Where these are not available, VMs are skipped.
 	tests/packages.sh vm || true

@@ -1,5 +1,5 @@
 //! Reference of all configuration keys, generated from the registry that also validates them: for programs at `GET
-//! /1.0/metadata/configuration`, for people in `api/CONFIG.md` (a test compares; `WRITE_GOLDEN=1` rewrites it).
+//! /1.0/metadata/configuration`, for people in `node/docs/config-keys.md` (a test compares; `WRITE_GOLDEN=1` rewrites it).
 
 use std::collections::BTreeMap;
 
@@ -92,12 +92,12 @@ mod tests {
 
     #[test]
     fn the_checked_in_page_is_what_the_registry_says() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("CONFIG.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/docs/config-keys.md");
         if std::env::var_os("WRITE_GOLDEN").is_some() {
             std::fs::write(path, page()).unwrap();
         } else {
             let present = std::fs::read_to_string(path).unwrap_or_default();
-            assert!(present == page(), "api/CONFIG.md is out of date: run with WRITE_GOLDEN=1 and look at the diff");
+            assert!(present == page(), "node/docs/config-keys.md is out of date: run with WRITE_GOLDEN=1 and look at the diff");
         }
     }
 

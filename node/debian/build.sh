@@ -25,8 +25,8 @@ fi
 mkdir -p "$source/bin" "$source/doc"
 cp -r node/debian "$source"
 cp "$programs"/{basalt,basaltd,basalt-image,basalt-vmm} "$source/bin"
-cp --parents README.md {api,migration,node,ovn,storage,tests,ansible}/docs/*.md api/CONFIG.md LICENSE \
-    {ansible,ansible/roles/*,node/vmm,storage,tests}/README.md ansible/roles/monitoring/files/* "$source/doc"
+cp --parents README.md {node,tests,ansible}/docs/*.md LICENSE \
+    {ansible,ansible/roles/*,migration,node/vmm,storage,tests}/README.md ansible/roles/monitoring/files/* "$source/doc"
 cat >"$source/debian/changelog" <<END
 basalt (${DEB_VERSION:-$version}) unstable; urgency=medium
 

@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn warnings_and_docs_name_the_same_command() {
         assert!(no_vsock().ends_with(vsock::INSTALL));
-        assert!(include_str!("../../docs/machines.md").contains(vsock::INSTALL));
+        assert!(include_str!("../../docs/vms.md").contains(vsock::INSTALL));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! ```text
 //!   keys::cluster::OFFLINE_THRESHOLD.of(&config)   the typed value in effect: the configured one, or the default
 //!   keys::validate(keys::cluster::TABLE, ..)       the check by the API and apply
-//!   keys::cluster::TABLE                           source of api/CONFIG.md and `/1.0/metadata/configuration`
+//!   keys::cluster::TABLE                           source of node/docs/config-keys.md and `/1.0/metadata/configuration`
 //! ```
 //!
 //! **Invariants.** Keys with a dot are written as text only in these tables (`tests/layering` checks this).

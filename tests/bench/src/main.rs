@@ -1,5 +1,5 @@
 //! `make bench`: compares Basalt with bare LXC, etcd and Incus on this machine. Its argument names parts, separated by
-//! commas. The parts, the rules of measuring and the current figures are in `tests/docs/bench.md`.
+//! commas. The parts, the rules of measuring and the current figures are in `node/docs/bench.md`.
 
 use std::process::ExitCode;
 
