@@ -98,7 +98,6 @@ impl Writer {
             let stop = batch.stop;
             if let Err(failed) = self.commit(batch) {
                 error!(error = %failed, path = %self.current.path.display(), "the replicated log cannot be written");
-                self.spare.fail(&failed);
                 // Answers all later operations with the error.
                 refuse_all(queue, &failed);
                 return;
@@ -151,8 +150,10 @@ impl Writer {
             None if batch.payload.is_empty() => Ok(()),
             None => self.write(&batch),
         };
-        if written.is_ok() {
-            self.drop_old();
+        match &written {
+            Ok(()) => self.drop_old(),
+            // Before the callers are notified: the engine then stops, and the cause decides whether it is restarted.
+            Err(error) => self.spare.fail(error),
         }
         for caller in batch.done {
             caller.notify(written.as_ref().copied().map_err(clone_error));

@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::path::Path;
+use std::task::{Context, Wake, Waker};
 
+use futures_util::FutureExt;
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorageExt;
 use openraft::vote::RaftLeaderId;
@@ -246,6 +248,15 @@ async fn a_segment_that_was_never_written_is_dropped() {
     assert!(!unused.exists());
 }
 
+/// Reports the recorded cause of a failure at the moment when a caller is woken, on the writer's own thread.
+struct CauseAtWake(Arc<Spare>, std::sync::mpsc::Sender<Option<String>>);
+
+impl Wake for CauseAtWake {
+    fn wake(self: Arc<Self>) {
+        self.1.send(self.0.broken()).unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
     let dir = TempDir::new().unwrap();
@@ -267,9 +278,13 @@ async fn a_failed_write_is_reported_and_nothing_is_written_after_it() {
         metrics: metrics(),
     };
     let thread = std::thread::spawn(move || writer.run(&ops));
+    let (seen, causes) = std::sync::mpsc::channel();
+    let waker = Waker::from(Arc::new(CauseAtWake(Arc::clone(&spare), seen)));
     for _ in 0..2 {
-        let (reply, answer) = oneshot::channel();
+        let (reply, mut answer) = oneshot::channel();
+        assert!(answer.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
         queue.push(Op::Vote(Vote::new(1, 1), reply)).unwrap();
+        assert!(causes.recv().unwrap().is_some(), "the cause is recorded before any caller sees the error");
         answer.await.unwrap().unwrap_err();
     }
     assert!(spare.broken().is_some() && spare.admit().is_err() && !spare.out_of_space());
