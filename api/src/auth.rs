@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use basalt_model::identity::{Certificate, CertificateKind};
 use basalt_model::{Fingerprint, ProjectName, StateView};
-use basalt_tasks::secret::sha256;
+use basalt_port::secret::sha256;
+use basalt_types::event::Requestor;
 use http::HeaderMap;
 pub(crate) use lease::Lease;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::token;
-use basalt_types::event::Requestor;
 
 /// Header that carries the original caller between members.
 pub const FORWARDED: &str = "x-basalt-forwarded";

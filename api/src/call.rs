@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequestParts, Path, Query};
 use basalt_model::{Applied, Command, NodeId, ProjectName, ReadError, StateView};
-use basalt_tasks::event::Happening;
+use basalt_service::event::Happening;
 use http::request::Parts;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;

@@ -70,9 +70,9 @@ impl Error {
 }
 
 /// Converts errors of long-running work, and all errors that convert to them.
-impl<E: Into<basalt_tasks::Error>> From<E> for Error {
+impl<E: Into<basalt_service::Error>> From<E> for Error {
     fn from(error: E) -> Self {
-        use basalt_tasks::Error as Task;
+        use basalt_service::Error as Task;
         match error.into() {
             Task::Invalid { field, why } => Error::Invalid { field, why },
             Task::Refused(why) => Error::Refused(why),
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn operations_and_answers_have_the_same_texts() {
-        use basalt_tasks::Error as Task;
+        use basalt_service::Error as Task;
         let text = || "x".to_owned();
         for error in [
             Task::Invalid { field: text(), why: text() },

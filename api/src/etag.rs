@@ -1,7 +1,7 @@
 //! ETags: a hash of only the user-editable part of an object, so that background changes never make an edit fail. What
 //! may follow it after a hyphen tells versions apart that users see as equal.
 
-use basalt_tasks::secret::sha256;
+use basalt_port::secret::sha256;
 use http::HeaderMap;
 use http::header::IF_MATCH;
 use serde::Serialize;

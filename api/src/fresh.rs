@@ -11,6 +11,7 @@ use axum::extract::Request;
 use basalt_model::profile::Profile;
 use basalt_model::project::Project;
 use basalt_model::{ClusterState, Generation, MemberName, NodeId, ProfileName, ProjectName, StateView, Timestamp};
+use basalt_port::Bootstrap;
 use http::header::USER_AGENT;
 use http::{HeaderMap, Method};
 
@@ -18,7 +19,6 @@ use crate::api::Api;
 use crate::auth::Origin;
 use crate::dialect::Dialect;
 use crate::error::Error;
-use crate::port::Bootstrap;
 
 /// An address for documentation (RFC 5737), which is reached only through the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);

@@ -21,7 +21,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Config, Instance, Kind};
 use basalt_model::keys::instance as keys;
 use basalt_model::{Command, Fingerprint, InstanceId, StateView, cloud_init};
-use basalt_tasks::event::Happening;
+use basalt_service::event::Happening;
 use basalt_types::unescaped;
 use http::StatusCode;
 use hyper::body::Incoming;

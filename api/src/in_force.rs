@@ -28,6 +28,7 @@ use basalt_model::level::IN_FORCE_LEVEL;
 use basalt_model::member::Member;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Command, NetworkKey, NodeId, StateView, Version};
+use basalt_port::HostPart;
 use basalt_types::Map;
 use basalt_types::envelope::Envelope;
 use futures_util::future::join_all;
@@ -40,7 +41,6 @@ use crate::api::Api;
 use crate::call::Call;
 use crate::error::Error;
 use crate::pending::What;
-use crate::port::HostPart;
 use crate::reply::{Reply, warned};
 
 /// Time that a response waits for members to apply a change to their networks, zones or guests.

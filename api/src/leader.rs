@@ -5,10 +5,10 @@ use axum::response::Response;
 use basalt_model::NodeId;
 use basalt_model::level::LIVE_LEVEL;
 use basalt_model::port::{Liveness, Load};
+use basalt_port::Telemetry;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::Telemetry;
 
 /// The load of members, as far as this one knows it.
 pub(crate) struct Loads<'a>(Option<&'a dyn Telemetry>);

@@ -97,7 +97,10 @@ mod tests {
             std::fs::write(path, page()).unwrap();
         } else {
             let present = std::fs::read_to_string(path).unwrap_or_default();
-            assert!(present == page(), "node/docs/config-keys.md is out of date: run with WRITE_GOLDEN=1 and look at the diff");
+            assert!(
+                present == page(),
+                "node/docs/config-keys.md is out of date: run with WRITE_GOLDEN=1 and look at the diff"
+            );
         }
     }
 

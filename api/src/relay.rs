@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use basalt_model::{Cluster, NodeId, StateView, Version};
-use basalt_tasks::Spawner;
-use basalt_tasks::event::EventHub;
+use basalt_service::Spawner;
+use basalt_service::event::EventHub;
 use futures_util::StreamExt;
 use http::header::{CONNECTION, HOST, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE};
 use http::{Request, StatusCode};
@@ -32,7 +32,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::sync::CancellationToken;
 
 use crate::applied;
-use crate::port::Peers;
+use crate::peers::Peers;
 
 /// Parameter that also requests the ends of recent operations. Clients of a member that was cut off may wait for them.
 pub(crate) const MISSED: &str = "missed";

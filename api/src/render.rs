@@ -5,19 +5,15 @@ use std::net::IpAddr;
 
 use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Kind, Phase};
-use basalt_model::keys;
 use basalt_model::level::IN_FORCE_LEVEL;
 use basalt_model::member::Health;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId};
-use basalt_tasks::clock;
-
-use crate::port::{LiveInterface, LiveState};
-use basalt_types::Map;
-use basalt_types::instance as wire;
+use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId, keys};
+use basalt_port::{LiveInterface, LiveState, clock};
 use basalt_types::migration::{Guest, Plan};
 use basalt_types::operation::Status;
 use basalt_types::state::{Address, Counters, Cpu, Disk, Interface, Memory, State};
+use basalt_types::{Map, instance as wire};
 
 /// Live states of guests.
 pub(crate) type Live = BTreeMap<InstanceId, LiveState>;

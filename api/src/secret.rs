@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use basalt_model::{Fingerprint, ImageKey, NodeId};
-use basalt_tasks::operation;
-use basalt_tasks::pull::ImageOptions;
-use basalt_tasks::secret::random_secret;
+use basalt_port::secret::random_secret;
+use basalt_service::operation;
+use basalt_service::pull::ImageOptions;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::Error;
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test]
     async fn good_once_and_only_while_it_is_waited_for() {
         let secrets = Secrets::default();
-        let image = ImageKey::in_default(basalt_tasks::secret::sha256(b"x"));
+        let image = ImageKey::in_default(basalt_port::secret::sha256(b"x"));
         let pending = secrets.make(NodeId(3), Purpose::Download(image.clone())).unwrap();
         assert_eq!(owner(&pending.text), Some(NodeId(3)));
         assert!(matches!(secrets.look(&pending.text), Some(Purpose::Download(f)) if f == image));

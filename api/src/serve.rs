@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::body::Body;
-use basalt_tasks::Spawner;
+use basalt_service::Spawner;
+use basalt_types::envelope::Envelope;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -41,7 +42,6 @@ use tower::ServiceExt;
 use self::crowd::{Crowd, Place};
 use self::tap::Tap;
 use crate::auth::{Origin, PeerCertificate};
-use basalt_types::envelope::Envelope;
 
 /// Connections beyond the limit that are sent a 503 at the same time. Any more are closed without a response.
 const REFUSED: usize = 16;

@@ -6,7 +6,4 @@ mod fd;
 pub(crate) mod files;
 mod output;
 pub(crate) mod screen;
-mod sftp;
 pub(crate) mod socket;
-
-pub use sftp::client::ServedFiles;

@@ -1,7 +1,7 @@
 //! One-time tokens as users see them: `<token id>:<secret>` inside base64 of JSON. The state stores only a hash.
 
 use basalt_model::{ClusterState, Fingerprint, TokenId};
-use basalt_tasks::secret::sha256;
+use basalt_port::secret::sha256;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use serde::Serialize;
@@ -64,9 +64,10 @@ pub fn pem_der(pem: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use basalt_tasks::secret::random_secret;
+    use basalt_port::secret::random_secret;
     use basalt_types::cluster::JoinToken;
+
+    use super::*;
 
     #[test]
     fn tokens_round_trip_and_forgive_blanks() {

@@ -1,281 +1,70 @@
-//! Leases: until when a member may run the guests that others take over from it.
+//! This member's lease on the guests that others may take over, and the leases that it grants while it leads. The rules are
+//! those of [`crate::lease::rules`].
 //!
 //! ```text
-//!  member: Lease                              leader: Grants
-//!   asks, once a second --------------------> a quorum has confirmed the leader a moment ago
-//!   counts from when it asked <---- Grant --- counts from now
-//!   ends its guests before that is over       takes over once that is over
+//!  peer::heartbeat --grant, renew--> Leases <--permission-- agent::guarded --orders--> guard, a process of its own
+//!  controller::failover ---take, allow--^
 //! ```
-//! **Invariant.** When [`Grants::take`] says that a lease has ended, the member has ended its guests, and starts none before it
-//! knows what was decided meanwhile. Nobody compares clocks: both sides measure a time span that begins earlier at the member.
-//! The cluster's state has the longest lease that its leader may grant. A new leader waits for that long before it takes over
-//! anything.
-//!
-//! **Failure.** A member that was suspended with all its programs goes on with its guests for a moment when it wakes up: only a
-//! hardware watchdog prevents that.
 
-use std::collections::BTreeMap;
+pub mod guard;
+pub mod rules;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use basalt_model::port::Standing;
 use basalt_model::{NodeId, Version};
-use serde::{Deserialize, Serialize};
+use basalt_runtime::host_info;
 
-/// Longest lease.
-pub const LONGEST: Duration = Duration::from_secs(20);
+use crate::lease::rules::{Grant, Grants, Lease, Permission};
 
-/// Clocks of different machines do not run at quite the same rate, and a guest does not end at once.
-const MARGIN: Duration = Duration::from_millis(500);
-
-/// Returns how long leases last in a cluster that declares a member offline after `threshold`.
-pub fn length(threshold: Duration) -> Duration {
-    threshold.min(LONGEST)
-}
-
-/// A lease, as told to a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grant {
-    /// From the moment at which the member has asked.
-    pub lease_ms: u64,
-    /// How long leases last now. The guests end some time before that, which depends on it.
-    pub length_ms: u64,
-    /// The member starts no guest under the lease before it has applied this.
-    pub version: Version,
-}
-
-/// The leader's side. Every member has it, and only the leader grants.
+/// The lease of this member, and those of the others.
 #[derive(Debug)]
-pub struct Grants {
-    /// As configured, and since when.
-    length: Duration,
-    changed: Instant,
-    term: Option<Term>,
+pub struct Leases {
+    grants: Mutex<Grants>,
+    own: Mutex<Lease>,
 }
 
-#[derive(Debug)]
-struct Term {
-    number: u64,
-    since: Instant,
-    /// Longest lease that a former leader may have granted.
-    former: Duration,
-    /// Longest lease that this one may grant: the next leader waits for it.
-    recorded: Duration,
-    version: Version,
-    members: BTreeMap<NodeId, Granted>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Granted {
-    until: Instant,
-    /// Whether instances are being taken over from the member.
-    closed: bool,
-}
-
-impl Grants {
-    pub fn new(now: Instant) -> Self {
-        Grants { length: LONGEST, changed: now, term: None }
-    }
-
-    /// Takes over the length of leases from the configuration.
-    pub fn follow(&mut self, length: Duration, now: Instant) {
-        if length != self.length {
-            (self.length, self.changed) = (length, now);
-        }
-    }
-
-    /// Returns the longest lease that the leader of `term` has to record before it goes on, if that is another one than
-    /// before. A shorter one is due once all longer ones have ended.
-    pub fn due(&mut self, term: u64, now: Instant) -> Option<Duration> {
-        let Some(held) = self.term.as_mut().filter(|held| held.number == term) else { return Some(self.length) };
-        let ended = (held.since + held.former).max(self.changed + held.recorded) + MARGIN;
-        let is_due = self.length > held.recorded || self.length < held.recorded && now > ended;
-        if is_due {
-            // A shorter one may be recorded even if the leader never learns that.
-            held.recorded = held.recorded.min(self.length);
-        }
-        is_due.then_some(self.length)
-    }
-
-    /// Begins to grant leases of `recorded` at most, or goes on with that: all decisions of earlier rounds are known or refused.
-    pub fn begin(&mut self, term: u64, recorded: Duration, version: Version, now: Instant) {
-        match self.term.as_mut().filter(|held| held.number == term) {
-            Some(held) => {
-                (held.recorded, held.version) = (recorded, held.version.max(version));
-                held.members.values_mut().for_each(|member| member.closed = false);
-            }
-            None => {
-                let (former, members) = (recorded, BTreeMap::new());
-                self.term = Some(Term { number: term, since: now, former, recorded, version, members });
-            }
-        }
-    }
-
-    /// This member does not lead any more.
-    pub fn end(&mut self) {
-        self.term = None;
-    }
-
-    /// Grants a lease, as the leader of `term` that a quorum has confirmed `age` ago.
-    pub fn grant(&mut self, node: NodeId, term: u64, age: Duration, now: Instant) -> Option<Grant> {
-        let held = self.term.as_mut().filter(|held| held.number == term)?;
-        let length = self.length.min(held.recorded);
-        let left = length.checked_sub(age)?;
-        let member = held.members.entry(node).or_insert(Granted { until: now, closed: false });
-        if member.closed {
-            return None;
-        }
-        member.until = member.until.max(now + left);
-        let [lease_ms, length_ms] = [left, length].map(millis);
-        Some(Grant { lease_ms, length_ms, version: held.version })
-    }
-
-    /// Whether the member's last lease has ended. It gets no other one until [`Grants::allow`].
-    pub fn take(&mut self, node: NodeId, now: Instant) -> bool {
-        let Some(held) = &mut self.term else { return false };
-        let former = held.since + held.former;
-        let member = held.members.entry(node).or_insert(Granted { until: former, closed: false });
-        let has_ended = now > member.until.max(former) + MARGIN;
-        member.closed |= has_ended;
-        has_ended
-    }
-
-    /// The member may have a lease again: what was decided about its instances is part of `version`.
-    pub fn allow(&mut self, node: NodeId, version: Version) {
-        let Some(held) = &mut self.term else { return };
-        held.version = held.version.max(version);
-        if let Some(member) = held.members.get_mut(&node) {
-            member.closed = false;
-        }
+impl Default for Leases {
+    fn default() -> Self {
+        Leases { grants: Mutex::new(Grants::new(Instant::now())), own: Mutex::default() }
     }
 }
 
-/// A lease is never longer than what it is written as.
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(0)
-}
-
-/// What a member may do with the guests that others can take over from it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Permission {
-    /// Nobody knows: this program has just started. What runs goes on, and nothing is started.
-    Unknown,
-    /// They run, and may be started by a member that has applied this.
-    Run(Version),
-    /// They are stopped now, as there is little time left.
-    Stop,
-    /// They are killed.
-    Kill,
-}
-
-/// The member's side. Times are counted since the host's boot, and include those during which it was suspended.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lease {
-    until: Option<Duration>,
-    length: Duration,
-    version: Version,
-}
-
-impl Lease {
-    /// Takes over a lease that the member has asked for at `asked`.
-    pub fn renew(&mut self, grant: Grant, asked: Duration) {
-        let until = asked + Duration::from_millis(grant.lease_ms);
-        let length = Duration::from_millis(grant.length_ms);
-        *self = Lease { until: self.until.max(Some(until)), length, version: grant.version };
+impl Leases {
+    pub fn grants(&self) -> MutexGuard<'_, Grants> {
+        self.grants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When guests have to be dead, if that is known.
-    pub fn killed_at(&self) -> Option<Duration> {
-        self.until.map(|until| until.saturating_sub(self.length / 10))
+    fn own(&self) -> MutexGuard<'_, Lease> {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn permission(&self, now: Duration) -> Permission {
-        let (Some(until), Some(killed_at)) = (self.until, self.killed_at()) else { return Permission::Unknown };
-        match now {
-            now if now >= killed_at => Permission::Kill,
-            now if now + self.length / 3 >= until => Permission::Stop,
-            _ => Permission::Run(self.version),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NODE: NodeId = NodeId(2);
-    const LENGTH: Duration = Duration::from_secs(10);
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// A leader that begins now, after one that has granted leases of the same length.
-    fn leader() -> (Grants, Instant) {
-        let now = Instant::now();
-        let mut grants = Grants::new(now);
-        grants.follow(LENGTH, now);
-        assert_eq!(grants.due(1, now), Some(LENGTH));
-        grants.begin(1, LENGTH, Version(7), now);
-        (grants, now)
+    /// Grants a lease to a member, if this one leads.
+    pub fn grant(&self, node: NodeId, standing: &Standing) -> Option<Grant> {
+        let leads = standing.leader == Some(standing.me);
+        let age = standing.last_contact.filter(|_| leads)?;
+        self.grants().grant(node, standing.term, age, Instant::now())
     }
 
-    #[test]
-    fn a_member_is_lost_once_its_last_lease_has_ended() {
-        let (mut grants, now) = leader();
-        assert!(!grants.take(NODE, now + LENGTH), "the former leader may have granted one");
-        let granted = grants.grant(NODE, 1, SECOND, now + LENGTH).unwrap();
-        assert_eq!(granted, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(7) });
-        let end = now + LENGTH + Duration::from_secs(9);
-        assert!(!grants.take(NODE, end + MARGIN));
-        assert!(grants.grant(NODE, 1, LENGTH * 2, end).is_none(), "nobody has confirmed this leader");
-        assert!(grants.grant(NODE, 2, Duration::ZERO, end).is_none(), "it has not begun in that term");
-        assert!(grants.take(NODE, end + MARGIN + SECOND));
-        assert!(grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).is_none(), "its instances are being taken over");
-        grants.allow(NODE, Version(9));
-        let granted = grants.grant(NODE, 1, Duration::ZERO, end + LENGTH).unwrap();
-        assert_eq!(granted.version, Version(9), "it must know of that");
-        assert!(!grants.take(NODE, end + LENGTH * 2));
+    /// Takes over this member's lease, which it has asked for when the host was up for so long.
+    pub fn renew(&self, grant: Grant, asked: Duration) {
+        self.own().renew(grant, asked);
     }
 
-    #[test]
-    fn the_next_leader_knows_how_long_leases_may_last() {
-        let (mut grants, now) = leader();
-        let lease = |grants: &mut Grants, at: Instant| grants.grant(NODE, 1, Duration::ZERO, at).unwrap().lease_ms;
-        assert_eq!(grants.due(1, now + SECOND), None);
-        grants.follow(LENGTH * 2, now + SECOND);
-        assert_eq!(lease(&mut grants, now + SECOND), 10_000, "longer ones are not recorded yet");
-        assert_eq!(grants.due(1, now + SECOND), Some(LENGTH * 2));
-        grants.begin(1, LENGTH * 2, Version(8), now + SECOND);
-        assert_eq!(lease(&mut grants, now + SECOND), 20_000);
-        grants.follow(SECOND, now + SECOND * 2);
-        assert_eq!(lease(&mut grants, now + SECOND * 2), 1000);
-        assert_eq!(grants.due(1, now + SECOND * 22), None, "a long one may not have ended");
-        assert_eq!(grants.due(1, now + SECOND * 23), Some(SECOND));
-        grants.follow(LENGTH * 2, now + SECOND * 23);
-        assert_eq!(lease(&mut grants, now + SECOND * 23), 1000, "the short one may be recorded");
-        let mut next = Grants::new(now);
-        next.follow(SECOND, now);
-        next.begin(2, LENGTH * 2, Version(9), now);
-        assert!(!next.take(NODE, now + LENGTH * 2) && next.take(NODE, now + LENGTH * 2 + SECOND));
+    /// Sets a short time limit, for a program that does not know how long its last lease was. Nothing starts meanwhile.
+    pub(crate) fn assume(&self, limit: Duration) {
+        let lease_ms = u64::try_from(limit.as_millis()).unwrap_or(0);
+        self.own().renew(Grant { lease_ms, length_ms: lease_ms, version: Version(u64::MAX) }, host_info::uptime());
     }
 
-    #[test]
-    fn guests_are_down_before_the_lease_ends() {
-        let (asked, grant) = (SECOND * 100, Grant { lease_ms: 9000, length_ms: 10_000, version: Version(3) });
-        let mut lease = Lease::default();
-        assert_eq!(lease.permission(asked), Permission::Unknown);
-        lease.renew(grant, asked);
-        let at = |ms: u64| lease.permission(asked + Duration::from_millis(ms));
-        assert_eq!([at(0), at(5600)], [Permission::Run(Version(3)); 2]);
-        assert_eq!([at(5700), at(7900)], [Permission::Stop; 2]);
-        assert_eq!([at(8000), at(60_000)], [Permission::Kill; 2]);
-        lease.renew(Grant { lease_ms: 1000, ..grant }, asked);
-        assert_eq!(lease.permission(asked + SECOND), Permission::Run(Version(3)), "the leader counts the longest one");
+    /// What this member may do now with guests that others may take over.
+    pub(crate) fn permission(&self) -> Permission {
+        self.own().permission(host_info::uptime())
     }
 
-    #[test]
-    fn guests_run_on_when_leases_get_longer() {
-        let (mut grants, now) = leader();
-        grants.follow(LENGTH * 4, now);
-        let granted = grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
-        let mut lease = Lease::default();
-        lease.renew(granted, SECOND);
-        assert_eq!(lease.permission(SECOND * 2), Permission::Run(Version(7)), "a third of a short one is short, too");
+    /// How long the host is up when those guests have to be dead.
+    pub(crate) fn killed_at(&self) -> Option<Duration> {
+        self.own().killed_at()
     }
 }

@@ -1,54 +1,30 @@
-//! Volumes on their way from one pool to another, on the same member or between two.
+//! Live migration, standby copies and failover: everything that gives an instance another member. `migration/README.md`
+//! explains the sequence.
 //!
 //! ```text
-//!  receiver: fetch                                             sender: Sessions
-//!    asks, describes what it has ---+                      +--- Library: checks and locks the volume
-//!    Build <--states, one by one----+--- Session ~~~~~~~~~ Session ---+--- compares, or asks its file system
-//!                                        |    connections come and go |
-//!                                        +--- Link::open              +--- Sessions::accept
+//!   source --precopy rounds, then the cutover--> target      downtime: measures the cutover
+//!   standby: keeps copies on other members --> failover: takes over once the owner's lease has expired
+//!   all of them --Agent--> the agent of this member;  --basalt_transfer--> the data of volumes
 //! ```
 //!
-//! Only what the receiver lacks is sent. States are known by their [`Guid`](basalt_storage::Guid), which every copy
-//! keeps: a refresh begins with the newest one that both have, and each snapshot with the one before. Without a common
-//! state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends keep those of their
-//! volumes, and only read what has changed. Pools of the same kind use the streams of their file system.
+//! **Invariants.** The replicated state has the stage of each migration, and one command commits it. Until then the source
+//! owns the instance. Every step names an epoch, so a late or repeated one changes nothing.
 //!
-//! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
-//! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are
-//! compressed if the [`Loan`] asks for it and the receiver has said that it can read them.
+//! **Failure.** The agent may be killed at any point. Its next pass continues the migration, or aborts it.
 //!
-//! **Failure.** A session survives its connection: the receiver tries to connect for four minutes. If the sender was
-//! restarted meanwhile, the receiver describes what has come so far; a stream of a file system begins again. If the receiver
-//! is killed, its pool removes what it had, and its next session ends the one before, which may hold the volume's lock.
-//! Snapshots that only a transfer needs are noted first: see [`Scratch`].
-//!
-//! Other servers have a protocol of their own: see [`servers`]. [`lease`] decides when others may take over instances.
-//!
-//! **Not here.** Who may have which volume, and how members are reached: both are the node's.
+//! **Not here.** The leader's decisions are in `basalt_controller`. Copies to and from other servers are in
+//! `basalt_lxd_migration`.
 
-mod dial;
-mod error;
-mod fetch;
-mod frame;
+mod context;
+pub mod downtime;
+pub mod failover;
 pub mod lease;
-mod lend;
-mod limit;
-mod link;
-mod pack;
-mod pipe;
-mod request;
-mod rounds;
-mod scratch;
-pub mod servers;
-mod session;
-mod sessions;
-mod window;
+pub mod metrics;
+mod pause_lock;
+mod precopy;
+pub mod source;
+pub mod standby;
+pub mod target;
+pub mod vm_transport;
 
-pub use error::Error;
-pub use fetch::{Target, Way, fetch};
-pub use lend::{Freeze, Library, Loan};
-pub use link::{Connection, Link};
-pub use request::{Refusal, Request, Wish};
-pub use rounds::{Next, Rounds};
-pub use scratch::Scratch;
-pub use sessions::{Here, Sessions};
+pub use context::{Agent, Context};

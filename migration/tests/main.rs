@@ -1,6 +1,3 @@
 //! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
 
-mod cuts;
 mod lease;
-mod native;
-mod recall;

@@ -13,10 +13,9 @@ use basalt_model::instance::Kind;
 use basalt_model::level::{FEATURE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, OFFER_LEVEL};
 use basalt_model::member::{Announcement, Offer};
 use basalt_model::{Cluster, Command, NodeId};
+use basalt_runtime::host_info::Machine;
 use basalt_runtime::{Backoff, Shutdown};
 use tokio::sync::watch;
-
-use crate::fact::Machine;
 
 /// Time between two looks at what the host offers virtual machines.
 const LOOK: Duration = Duration::from_secs(2);

@@ -21,20 +21,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_api::port::sight::{Bound, Checked, Question, Seen, Sight};
+use basalt_agent::Overlay;
+use basalt_agent::network::ovn::config::Ovn;
 use basalt_model::network::{self, Network};
 use basalt_model::{Cluster, StateView};
 use basalt_ovn::southbound::{Bindings, Monitor, Southbound};
 use basalt_ovn::topology;
 use basalt_ovn::vswitch::Switch;
+use basalt_port::PortError;
+use basalt_port::diagnostics::{Bound, Checked, Question, Seen, Sight};
 use basalt_runtime::{CommandRunner, chain};
-use basalt_tasks::port::PortError;
 use basalt_types::diagnosis::{Finding, Host, Trace};
-use tokio::time::timeout;
-
-use crate::agent::Overlay;
-use crate::config::Ovn;
 pub use connections::OvnConnections;
+use tokio::time::timeout;
 
 /// Neither the configuration nor the switch names a southbound database.
 const UNKNOWN: &str = "this member knows no southbound database: set southbound under [ovn] in its basaltd.toml, \

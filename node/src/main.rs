@@ -4,10 +4,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use basalt_lxc::proxy;
+use basalt_migration::lease::guard;
 use basalt_node::Config;
 use basalt_node::config::{Flags, Raw};
-use basalt_node::lease::guard;
-use basalt_node::remote::migrate;
 use basalt_runtime::Shutdown;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
@@ -39,8 +38,8 @@ fn start() -> anyhow::Result<()> {
         if command == guard::COMMAND {
             return basalt_node::guard(&arguments());
         }
-        if command == migrate::COMMAND {
-            match migrate::run(&arguments())? {}
+        if command == basalt_lxd_migration::COMMAND {
+            match basalt_lxd_migration::run(&arguments())? {}
         }
     }
     let flags = Flags::parse();
@@ -70,7 +69,7 @@ fn start() -> anyhow::Result<()> {
         return Ok(());
     }
     // Not earlier: the flags above may name such a file, as in `--config <(...)`.
-    basalt_node::inherited::close().context("cannot list the open files in /proc")?;
+    basalt_runtime::inherited::close().context("cannot list the open files in /proc")?;
     let _log = basalt_node::log::start(&config.log);
     rustls::crypto::ring::default_provider()
         .install_default()

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use basalt_agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_at_home, stop_guests};
+use basalt_migration::lease::guard;
 use basalt_model::{Cluster, StateView};
 use basalt_raft::RaftCluster;
 use basalt_runtime::{HostRunner, OnExit, Shutdown, Supervisor};
 
-use crate::agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_at_home, stop_guests};
 use crate::config::Config;
-use crate::lease::guard;
 use crate::peer::heartbeat::unheard;
 use build::{Built, build, raft_options};
 

@@ -7,7 +7,7 @@ mod bed;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
-use basalt_api::port::files::{FileAttributes, FileError, FileKind, Files, OpenOptions, SetAttributes};
+use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenOptions, SetAttributes};
 use bytes::Bytes;
 
 use crate::files::bed::{Bed, Sort};

@@ -3,6 +3,7 @@
 mod agent;
 mod check_config;
 mod files;
+mod metrics;
 mod network;
 mod peer;
 mod remote;

@@ -11,15 +11,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_controller::metrics::NetworkMetrics;
+use basalt_controller::network::{Connect, Findings, LogicalNetworks, Written};
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, NetworkCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, StopMode};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::testing::{self, map};
-use basalt_model::warning;
-use basalt_model::{Cluster, Command, Epoch, InstanceId, NetworkName, NodeId, Timestamp};
-use basalt_node::controller;
-use basalt_node::controller::network::{Connect, Findings, LogicalNetworks, Written};
-use basalt_node::metrics::NetworkMetrics;
+use basalt_model::{Cluster, Command, Epoch, InstanceId, NetworkName, NodeId, Timestamp, warning};
 use basalt_ovn::fake::{Availability, FakeNorthbound};
 use basalt_ovn::nb::Table;
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
@@ -60,7 +58,7 @@ impl Leader {
         let (findings, found) = watch::channel(Findings::new());
         let written = Arc::new(Written::default());
         let networks = LogicalNetworks::new(cluster.clone(), connect, metrics.clone(), findings, written.clone());
-        let running = controller::run(networks, cluster.clone(), shutdown.clone());
+        let running = basalt_controller::run(networks, cluster.clone(), shutdown.clone());
         supervisor.spawn("networks", OnExit::Fatal, running);
         Leader { cluster, northbound, metrics, found, written, shutdown }
     }

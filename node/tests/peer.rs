@@ -9,15 +9,12 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::routing::get;
-
-use basalt_api::port::Peers;
+use basalt_api::peers::Peers;
 use basalt_api::serve::Limits;
-use basalt_migration::{Library, Loan, Refusal, Scratch, Sessions, Target, Way, Wish, fetch};
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::Health;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Command, Epoch, MemberName, NodeId, Timestamp, VolumeId, testing};
-use basalt_node::agent::volume::VolumeTransport;
 use basalt_node::peer::client::PeerClient;
 use basalt_node::peer::streams;
 use basalt_node::peer::volumes::PeerVolumes;
@@ -26,6 +23,8 @@ use basalt_raft::{NodeIdentity, pki, tls};
 use basalt_runtime::{OnExit, Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::volume::VolumeTransport;
+use basalt_transfer::{Library, Loan, Refusal, Scratch, Sessions, Target, Way, Wish, fetch};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::Request;
@@ -124,7 +123,7 @@ struct Empty;
 
 #[async_trait]
 impl Library for Empty {
-    async fn lend(&self, request: &basalt_migration::Request) -> Result<Loan, Refusal> {
+    async fn lend(&self, request: &basalt_transfer::Request) -> Result<Loan, Refusal> {
         Err(Refusal { why: format!("there is no volume {}", request.source), passes: false })
     }
 }

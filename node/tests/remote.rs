@@ -8,14 +8,13 @@ use std::sync::{Arc, Mutex};
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::image::{Format, Image, Protocol, UpdateSource};
-use basalt_model::testing;
-use basalt_model::{Command, NodeId};
-use basalt_node::agent::{Fetch, ImageCache};
-use basalt_node::remote::NodeRemotes;
+use basalt_model::{Command, NodeId, testing};
+use basalt_pools::image_cache::{Fetch, ImageCache};
+use basalt_port::PortError;
+use basalt_port::remote::{Offer, RemoteImage, Remotes};
 use basalt_raft::testing::LocalCluster;
+use basalt_remote::NodeRemotes;
 use basalt_storage::image::ImageStore;
-use basalt_tasks::port::PortError;
-use basalt_tasks::port::remote::{Offer, RemoteImage, Remotes};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -33,7 +32,7 @@ impl Fetch for NoFetch {
 fn sha(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     parts.iter().for_each(|part| hash.update(part));
-    basalt_tasks::secret::hex(&hash.finalize())
+    basalt_port::secret::hex(&hash.finalize())
 }
 
 fn targz(entries: &[(&str, &[u8])]) -> Vec<u8> {
@@ -226,7 +225,7 @@ impl Host {
         self.cluster.apply(&Command::Cluster(ClusterCommand::SetConfig { set, expect: None })).unwrap();
     }
 
-    async fn pull(&self, wanted: &RemoteImage) -> Result<(Offer, basalt_tasks::port::image::ImageFacts), PortError> {
+    async fn pull(&self, wanted: &RemoteImage) -> Result<(Offer, basalt_port::image::ImageFacts), PortError> {
         let offer = self.remotes.look(wanted).await?;
         let facts = self.remotes.pull(wanted, &offer, &|_| {}).await?;
         Ok((offer, facts))

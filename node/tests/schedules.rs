@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
+use basalt_controller::Controller;
+use basalt_controller::warnings::ClusterWarnings;
 use basalt_model::command::{PoolCommand, ProjectCommand, VolumeCommand};
 use basalt_model::project::Project;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Report, Volume, VolumeSnapshot};
 use basalt_model::warning::Status;
 use basalt_model::{Cluster, Command, ProjectName, SnapshotId, SnapshotName, testing};
-use basalt_node::controller::Controller;
-use basalt_node::controller::warnings::ClusterWarnings;
-use basalt_node::fact::Clock;
 use basalt_raft::testing::LocalCluster;
+use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
 
 /// A cluster with the volume `data` in a project `lab`, each with this configuration.

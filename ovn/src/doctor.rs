@@ -9,10 +9,10 @@
 //! All functions here are pure; the caller collects the data. Whatever could not be inspected is a finding too: a
 //! network is only healthy if all of it was seen.
 
-mod bindings;
-mod hosts;
-mod rows;
-mod wanted;
+pub mod bindings;
+pub mod hosts;
+pub mod rows;
+pub mod wanted;
 
 pub use bindings::{Progress, bindings};
 pub use hosts::{Host, HostPort, hosts};

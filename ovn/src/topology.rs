@@ -26,7 +26,7 @@ mod network;
 mod outside;
 mod peers;
 mod ports;
-mod read;
+pub mod read;
 mod sets;
 
 use uuid::Uuid;

@@ -9,8 +9,8 @@
 //! steps, only in the raw text.
 
 mod names;
-mod packet;
-mod read;
+pub mod packet;
+pub mod read;
 
 use std::net::IpAddr;
 

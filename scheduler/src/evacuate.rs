@@ -4,7 +4,7 @@
 //! [`Destinations`] count. The leader calls this after every change and proposes the resulting commands. A step that was
 //! planned for another state is refused.
 
-mod forecast;
+pub(crate) mod forecast;
 mod next;
 mod room;
 mod turn;

@@ -21,6 +21,7 @@
 //! **Out of scope.** Who proposes the decision, when, and what happens after a refusal (see the node's placement
 //! controller).
 
+pub mod calendar;
 mod capacity;
 pub mod evacuate;
 pub mod explain;
@@ -33,6 +34,8 @@ pub mod request;
 mod reserve;
 mod score;
 mod size;
+pub mod snapshot_name;
+pub mod snapshot_schedule;
 mod standby;
 mod takeover;
 

@@ -13,14 +13,14 @@
 //!
 //! Needs Linux 5.15 and `mkfs.btrfs`; `btrfs` for sending.
 
-pub(crate) mod apply;
+pub mod apply;
 mod call;
 mod counted;
-mod open;
+pub(crate) mod open;
 mod receive;
 mod send;
 mod source;
-pub(crate) mod stream;
+pub mod stream;
 mod subvolumes;
 
 pub(crate) use open::{grow, open, probe, remove, take, update};

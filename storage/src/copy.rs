@@ -17,7 +17,7 @@ use crate::beneath::{Attributes, Node, NodeKind, Tree, Visit};
 /// Copies a whole volume into an empty folder, with the owner and mode of the root folder, which depend on the id map of
 /// the tree. Entries of the root folder that `exclude` names are left out. `copied` is called with the size of each file.
 /// Blocks.
-pub(crate) fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
+pub fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let (source, target) = (Tree::open(source)?, Tree::open(target)?);
     Copy { source: &source, target: &target, linked: HashMap::new(), reflink: true, exclude }.run(copied)?;
     let (from, to) = (source.node("")?, target.node("")?);

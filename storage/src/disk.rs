@@ -24,10 +24,10 @@ use crate::volume::ROOTFS;
 use crate::{Attached, Content, Error, Root, TreeView};
 
 /// The disk, in the folder of its volume or image.
-pub(crate) const DISK: &str = "root.img";
+pub const DISK: &str = "root.img";
 const ISO: &str = "root.iso";
 /// The folder for the engine's small files.
-pub(crate) const STATE: &str = "state";
+pub const STATE: &str = "state";
 /// Entries of a volume that the host opens by their paths, and whether they are folders.
 const OPENED: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
 /// Size of a disk if none is requested.
@@ -77,7 +77,7 @@ pub fn disk_of(view: &TreeView) -> io::Result<Option<PathBuf>> {
 }
 
 /// The same, with its length. Blocks.
-pub(crate) fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
+pub fn image(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
     disk_of(view)?.map(|disk| length(&disk).map(|length| (disk, length))).transpose()
 }
 

@@ -100,15 +100,15 @@ impl Error {
         }
     }
 
-    pub(crate) fn invalid(what: impl Into<String>, why: impl Into<String>) -> Self {
+    pub fn invalid(what: impl Into<String>, why: impl Into<String>) -> Self {
         Error::Invalid { what: what.into(), why: why.into() }
     }
 
-    pub(crate) fn unsupported(what: impl Into<String>, why: impl Into<String>) -> Self {
+    pub fn unsupported(what: impl Into<String>, why: impl Into<String>) -> Self {
         Error::Unsupported { what: what.into(), why: why.into() }
     }
 
-    pub(crate) fn not_found(what: impl Into<String>) -> Self {
+    pub fn not_found(what: impl Into<String>) -> Self {
         Error::NotFound { what: what.into() }
     }
 
@@ -121,7 +121,7 @@ impl Error {
     }
 
     /// Classifies a system error: a full disk and a busy object have their own variants.
-    pub(crate) fn io(place: impl Into<String>, step: impl Into<String>, source: impl Into<io::Error>) -> Self {
+    pub fn io(place: impl Into<String>, step: impl Into<String>, source: impl Into<io::Error>) -> Self {
         let (place, step, source) = (place.into(), step.into(), source.into());
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

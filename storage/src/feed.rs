@@ -15,19 +15,20 @@ const DEPTH: usize = 8;
 const SILENCE: Duration = Duration::from_secs(300);
 
 /// An empty chunk is the end.
-pub(crate) type Chunk = io::Result<Vec<u8>>;
+pub type Chunk = io::Result<Vec<u8>>;
 
 /// The blocking end of a stream.
-pub(crate) struct Feed {
+#[derive(Debug)]
+pub struct Feed {
     chunks: mpsc::Receiver<Chunk>,
     chunk: Vec<u8>,
     at: usize,
     ended: bool,
     /// Bytes that have arrived.
-    pub(crate) received: Arc<AtomicU64>,
+    pub received: Arc<AtomicU64>,
 }
 
-pub(crate) fn feed() -> (mpsc::Sender<Chunk>, Feed) {
+pub fn feed() -> (mpsc::Sender<Chunk>, Feed) {
     let (sender, chunks) = mpsc::channel(DEPTH);
     (sender, Feed { chunks, chunk: Vec::new(), at: 0, ended: false, received: Arc::default() })
 }
@@ -49,7 +50,7 @@ impl Read for Feed {
 
 /// Reads `input` into the channel. Never returns: errors go through the channel too, and the other end decides when
 /// everything is done. Cancel-safe: the next call goes on where this one was.
-pub(crate) async fn pump(
+pub async fn pump(
     input: &mut (dyn AsyncRead + Send + Unpin),
     to: &mpsc::Sender<Chunk>,
     mut passed: impl FnMut(u64),

@@ -15,21 +15,21 @@
 //! Images are untrusted. [`unpack`] says what is refused; an import reads the whole archive by the same rules, so that
 //! a bad image is refused when it is uploaded rather than when it is used.
 
-pub(crate) mod archive;
-pub(crate) mod codec;
+pub mod archive;
+pub mod codec;
 mod gzip;
 mod limits;
 mod lz4;
 mod metadata;
-pub(crate) mod pack;
-pub(crate) mod publish;
+pub mod pack;
+pub mod publish;
 mod qcow2;
-pub(crate) mod rules;
-pub(crate) mod scan;
+pub mod rules;
+pub mod scan;
 mod squashfs;
 mod store;
-pub(crate) mod tarball;
-pub(crate) mod unpack;
+pub mod tarball;
+pub mod unpack;
 
 use std::path::PathBuf;
 

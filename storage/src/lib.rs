@@ -27,15 +27,14 @@
 //! **Not here.** Which images, volumes and snapshots should exist, and the connection between members: both are the
 //! agent's.
 
-pub mod backup;
 pub mod beneath;
-mod btrfs;
+pub mod btrfs;
 mod build;
-mod copy;
+pub mod copy;
 mod dir;
-mod disk;
+pub mod disk;
 mod error;
-mod feed;
+pub mod feed;
 mod filesystem;
 mod host;
 pub mod image;
@@ -47,9 +46,8 @@ mod port;
 mod progress;
 pub mod shift;
 mod state_id;
-mod transfer;
-pub mod vault;
-mod volume;
+pub mod transfer;
+pub mod volume;
 mod zfs;
 mod zpool;
 

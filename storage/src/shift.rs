@@ -139,11 +139,11 @@ pub(crate) fn recover(root: &Path) -> Result<Option<IdMap>, Error> {
 
 /// Translates the ids of a shifted tree into those that the guest sees.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unshift(Option<Move>);
+pub struct Unshift(Option<Move>);
 
 impl Unshift {
     /// For a tree with this id map; `None` changes nothing.
-    pub(crate) fn of(map: Option<IdMap>) -> Self {
+    pub fn of(map: Option<IdMap>) -> Self {
         Unshift(map.map(|from| Move { from, to: IdMap::guest(from.size) }))
     }
 

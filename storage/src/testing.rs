@@ -7,7 +7,6 @@ mod disks;
 mod faults;
 mod native;
 mod replace;
-mod shelf;
 mod snapshots;
 mod streams;
 
@@ -21,7 +20,6 @@ use crate::image::{ImageFiles, ImageStore};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Progress, Root, Store};
 
 pub use faults::{full_pool, interrupted_builds};
-pub use shelf::shelf;
 pub use streams::transfer_between;
 
 /// A store under test, and the features that it is expected to have.
@@ -104,14 +102,14 @@ async fn part(name: &str, checks: impl Future<Output = ()>) {
     println!("{name}: {:.1} s", begun.elapsed().as_secs_f64());
 }
 
-fn ok<T>(result: Result<T, Error>) -> T {
+pub fn ok<T>(result: Result<T, Error>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => panic!("{error}: {error:?}"),
     }
 }
 
-fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
+pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
     match result {
         Ok(value) => panic!("{value:?} instead of an error"),
         Err(error) => error.kind(),

@@ -122,7 +122,7 @@ async fn fill(place: &str, build: &mut dyn Build, mut reader: block::Reader) -> 
 
 /// Whether an extended attribute is sent: those that only affect the guest, or overlay file systems that a guest
 /// mounts.
-pub(crate) fn is_sent_xattr(name: &[u8]) -> bool {
+pub fn is_sent_xattr(name: &[u8]) -> bool {
     crate::image::unpack::is_guest_xattr(name) || name.starts_with(b"trusted.overlay.")
 }
 

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::shift::IdMap;
 
 /// The folder in a volume that becomes `/`.
-pub(crate) const ROOTFS: &str = "rootfs";
+pub const ROOTFS: &str = "rootfs";
 
 /// Owner of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

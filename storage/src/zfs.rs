@@ -38,7 +38,7 @@ mod follow;
 mod images;
 mod names;
 mod native;
-mod open;
+pub(crate) mod open;
 mod parse;
 mod place;
 mod properties;

@@ -1,7 +1,5 @@
 //! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
 
-mod backup_files;
 mod conformance;
 mod disks;
 mod images;
-mod programs;

@@ -22,7 +22,7 @@ mod holder;
 mod node;
 pub mod ovn;
 mod power;
-mod programs;
+pub mod programs;
 mod slot;
 pub mod sweep;
 

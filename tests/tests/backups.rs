@@ -112,7 +112,7 @@ fn containers_of_lxd_and_incus_start_here() {
     require!(facility::containers());
     let bed = start();
     let node = &bed.nodes[0];
-    let exports = Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/tests/exports");
+    let exports = Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/backup/tests/exports");
     let busybox = basalt_tests::host::which("busybox").unwrap();
     for (number, file) in [
         "incus-6.0.4-container-dir.tar.xz",

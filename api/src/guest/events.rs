@@ -12,7 +12,7 @@ use axum::response::Response;
 use basalt_model::instance::{Config, Devices, Instance};
 use basalt_model::keys::{instance as keys, nic};
 use basalt_model::{InstanceId, StateView, cloud_init};
-use basalt_tasks::clock;
+use basalt_port::clock;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::UPGRADE;

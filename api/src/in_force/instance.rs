@@ -5,7 +5,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Instance;
 use basalt_model::keys::instance::is_editable;
 use basalt_model::{Command, Generation};
-use basalt_tasks::wait::{self, Outcome};
+use basalt_service::wait::{self, Outcome};
 
 use super::to_the_end;
 use crate::call::Call;

@@ -6,12 +6,12 @@ use basalt_model::instance::Instance;
 use basalt_model::member::Member;
 use basalt_model::profile::Profile;
 use basalt_model::{InstanceName, NodeId, ProjectName, StateView, Version};
-use basalt_tasks::wait;
+use basalt_port::HostPart;
+use basalt_service::wait;
 
 use super::{Errors, Late};
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::HostPart;
 
 /// Most instances that a response names.
 const NAMED: usize = 10;

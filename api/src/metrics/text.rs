@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use basalt_model::instance::Kind;
+use basalt_port::{LiveFileSystem, LiveState};
 use prometheus::{Encoder, Registry, TextEncoder};
-
-use crate::port::{LiveFileSystem, LiveState};
 
 /// Samples of one instance.
 #[derive(Debug, Clone)]
@@ -136,7 +135,7 @@ fn families(instances: &[Sample], daemon: Option<Daemon>) -> Vec<Family> {
     for (name, help, value) in DISK {
         let of = |i: &'_ Sample| {
             let one =
-                |(device, used): (&String, &crate::port::LiveDisk)| (labels(i, &[("device", device)]), value(used));
+                |(device, used): (&String, &basalt_port::LiveDisk)| (labels(i, &[("device", device)]), value(used));
             i.live.disks.iter().map(one).collect::<Vec<_>>()
         };
         families.push(family(name, "counter", help, instances.iter().flat_map(of).collect()));
@@ -206,7 +205,7 @@ fn effective(instances: &[Sample]) -> Vec<(String, f64)> {
     known.map(|i| (labels(i, &[]), f64::from(i.live.cpus))).collect()
 }
 
-type Disk = (&'static str, &'static str, fn(&crate::port::LiveDisk) -> f64);
+type Disk = (&'static str, &'static str, fn(&basalt_port::LiveDisk) -> f64);
 
 /// Metrics with one sample per block device of the host.
 const DISK: &[Disk] = &[
@@ -216,7 +215,7 @@ const DISK: &[Disk] = &[
     ("disk_writes_completed_total", "The total number of completed writes.", |d| d.writes as f64),
 ];
 
-type Network = (&'static str, &'static str, fn(&crate::port::LiveInterface) -> f64);
+type Network = (&'static str, &'static str, fn(&basalt_port::LiveInterface) -> f64);
 
 /// Metrics with one sample per interface.
 const NETWORK: &[Network] = &[

@@ -16,14 +16,15 @@ use basalt_model::backup::{Backup, Options};
 use basalt_model::command::BackupCommand;
 use basalt_model::image::Compression;
 use basalt_model::instance::Instance;
-use basalt_model::keys;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::volume::Volume;
 use basalt_model::{
-    BackupName, Command, InstanceId, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, restriction,
+    BackupName, Command, InstanceId, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction,
 };
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, wait};
+use basalt_port::backups::Export;
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::wait;
 use basalt_types::backup as wire;
 use basalt_types::backup_file::Index;
 use http::HeaderValue;
@@ -32,7 +33,6 @@ use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::backups::Export;
 use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::BYTES;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use basalt_model::command::IdentityCommand;
 use basalt_model::identity::{Certificate, CertificateKind, Grant, Token};
-use basalt_model::keys;
-use basalt_model::{Command, Fingerprint, ProjectName, Timestamp, TokenId};
-use basalt_tasks::clock;
-use basalt_tasks::operation::new_id;
-use basalt_tasks::secret::random_secret;
+use basalt_model::{Command, Fingerprint, ProjectName, Timestamp, TokenId, keys};
+use basalt_port::clock;
+use basalt_port::secret::random_secret;
+use basalt_service::operation::new_id;
+use basalt_types::certificate as wire;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
@@ -16,13 +16,10 @@ use crate::auth::{PeerCertificate, check_certificate};
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::operation;
-use crate::routes::operation::kind_word;
-use crate::token;
-use basalt_types::certificate as wire;
+use crate::routes::operation::{self, kind_word};
+use crate::{etag, token};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

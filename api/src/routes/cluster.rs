@@ -10,20 +10,18 @@ use std::net::SocketAddr;
 
 use basalt_model::command::ClusterCommand;
 use basalt_model::{Command, Fingerprint, MemberName};
-use basalt_tasks::operation::New;
+use basalt_port::{Bootstrap, JoinTicket};
+use basalt_service::operation::New;
+use basalt_types::cluster::{Certificate, Cluster, JoinToken, Put};
+use basalt_types::operation::Class;
 use serde_json::Map;
 
 use crate::body::Json;
 use crate::call::Call;
 use crate::error::Error;
-use crate::etag;
-use crate::fresh;
-use crate::port::{Bootstrap, JoinTicket};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::token;
-use basalt_types::cluster::{Certificate, Cluster, JoinToken, Put};
-use basalt_types::operation::Class;
+use crate::{etag, fresh, token};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -14,9 +14,12 @@ use basalt_model::command::ImageCommand;
 use basalt_model::image::{Edit, Image};
 use basalt_model::instance::Kind;
 use basalt_model::{Command, ProfileName, ProjectName, StateView, Timestamp};
-use basalt_tasks::clock;
-use basalt_tasks::operation::New;
-use basalt_tasks::pull::{self, url};
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::pull::{self, url};
+use basalt_service::spec;
+use basalt_types::image as wire;
+use basalt_types::operation::Class;
 use http::Method;
 use serde_json::Map;
 
@@ -28,9 +31,6 @@ use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
 use crate::routes::image::secret::Sight;
-use crate::spec;
-use basalt_types::image as wire;
-use basalt_types::operation::Class;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -160,7 +160,7 @@ fn profiles_in(
     given: Option<&[String]>,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
     let given = given.filter(|given| *given != ["default"]);
-    given.map(|given| spec::profiles(view, project, given)).transpose()
+    Ok(given.map(|given| spec::profiles(view, project, given)).transpose()?)
 }
 
 async fn list(call: Call) -> Reply {

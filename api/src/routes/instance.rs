@@ -31,9 +31,11 @@ use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Devices, Instance, Kind, Spec};
-use basalt_model::keys;
-use basalt_model::{Command, Generation, InstanceName, ProfileName, ProjectName};
-use basalt_tasks::operation::New;
+use basalt_model::{Command, Generation, InstanceName, ProfileName, ProjectName, keys};
+use basalt_service::operation::New;
+use basalt_service::spec;
+use basalt_types::instance::{Put, Rename};
+use basalt_types::operation::Class;
 use serde_json::{Map, Value, json};
 
 use crate::body::{Json, MAX_JSON, parse_json, read_bytes};
@@ -41,13 +43,10 @@ use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::etag;
 use crate::filter::Filter;
-use crate::render::Live;
+use crate::render::{self, Live};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::routes::access;
-use crate::{render, spec};
-use basalt_types::instance::{Put, Rename};
-use basalt_types::operation::Class;
 
 /// `containers` and `virtual-machines` are older roots with the same handlers, which take the instance kind from the
 /// path.

@@ -10,8 +10,9 @@
 pub(super) mod receive;
 
 use basalt_model::Timestamp;
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::migration::{Incoming, Offered, Parcel, Peer, Telling, Way};
+use basalt_service::operation::{Handle, New};
 use basalt_types::operation::Class;
 use basalt_types::volume::Target;
 use serde_json::{Map, json};
@@ -19,7 +20,6 @@ use serde_json::{Map, json};
 use crate::auth::Lease;
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::migration::{Incoming, Offered, Parcel, Peer, Telling, Way};
 use crate::reply::{self, Reply};
 use crate::routes::instance::import::snapshot_name;
 

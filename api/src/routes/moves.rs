@@ -3,7 +3,9 @@
 use basalt_model::Command;
 use basalt_model::evacuation::Evacuation;
 use basalt_model::instance::{Instance, LiveStage, Move};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::wait;
+use basalt_types::migration::Migration;
 use futures_util::future::join_all;
 
 use crate::call::{Call, Segment};
@@ -12,7 +14,6 @@ use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::routes::instance::migrate;
-use basalt_types::migration::Migration;
 
 const ROOT: &str = "/1.0/migrations";
 

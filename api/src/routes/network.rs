@@ -20,22 +20,19 @@ mod zone;
 use std::net::IpAddr;
 
 use basalt_model::command::NetworkCommand;
-use basalt_model::keys;
 use basalt_model::network::{Network, NetworkKind, tunnel};
-use basalt_model::restriction;
-use basalt_model::{Command, NetworkKey, NetworkName, ProjectName};
+use basalt_model::{Command, NetworkKey, NetworkName, ProjectName, keys, restriction};
+use basalt_service::spec;
+use basalt_types::network as wire;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
 use crate::filter::Filter;
-use crate::in_force;
 use crate::pending::{Waiting, What};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
-use crate::spec;
-use basalt_types::network as wire;
+use crate::{etag, in_force};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

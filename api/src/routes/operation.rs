@@ -9,8 +9,10 @@ use axum::extract::{FromRequestParts, Request};
 use basalt_model::command::IdentityCommand;
 use basalt_model::identity::{CertificateKind, Grant, Token};
 use basalt_model::{Command, NodeId, TokenId};
-use basalt_tasks::clock;
-use basalt_tasks::operation::{Handle, owner};
+use basalt_port::clock;
+use basalt_service::operation::{Handle, owner};
+use basalt_types::envelope::Envelope;
+use basalt_types::operation::{Class, Operation, Status};
 use http::header::HOST;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
@@ -20,8 +22,6 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::token;
-use basalt_types::envelope::Envelope;
-use basalt_types::operation::{Class, Operation, Status};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -9,8 +9,10 @@ use axum::extract::Request;
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::{self, pool};
 use basalt_model::pool::{Pool, PoolKind, PoolStatus};
-use basalt_model::quota;
-use basalt_model::{Command, Generation, NodeId, PoolName};
+use basalt_model::{Command, Generation, NodeId, PoolName, quota};
+use basalt_service::spec;
+use basalt_types::network::Put;
+use basalt_types::pool as wire;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -20,9 +22,6 @@ use crate::filter::Filter;
 use crate::pending::{Waiting, What};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use crate::spec;
-use basalt_types::network::Put;
-use basalt_types::pool as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

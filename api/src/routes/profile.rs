@@ -5,19 +5,18 @@ use std::collections::BTreeSet;
 use basalt_model::command::ProfileCommand;
 use basalt_model::profile::Profile;
 use basalt_model::{Command, Generation, ProfileName};
+use basalt_service::spec;
+use basalt_types::network::Rename;
+use basalt_types::{Map, profile as wire};
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
 use crate::filter::Filter;
 use crate::in_force::{self, Late};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
-use crate::{render, spec};
-use basalt_types::Map;
-use basalt_types::network::Rename;
-use basalt_types::profile as wire;
+use crate::{etag, render};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -96,7 +95,7 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
 /// has stored may stay.
 fn config(call: &Call, present: &Map, given: Map) -> Result<Map, Error> {
     spec::keep_volatile(present, &given, |_| false)?;
-    spec::config(&call.view, spec::Given::over(present, given))
+    Ok(spec::config(&call.view, spec::Given::over(present, given))?)
 }
 
 async fn create(call: Call, Json(body): Json<wire::Profile>) -> Reply {

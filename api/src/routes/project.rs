@@ -9,8 +9,12 @@ use basalt_model::project::Project;
 use basalt_model::quota::{self, Resource, Share};
 use basalt_model::restriction::uplink_subnet;
 use basalt_model::{Command, Generation, GroupName, NetworkKey, NetworkName, PoolName, ProjectName, StateView};
-use basalt_tasks::clock;
-use basalt_tasks::operation::New;
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::spec;
+use basalt_types::network::{Put, Rename};
+use basalt_types::operation::Class;
+use basalt_types::project as wire;
 use serde_json::Map;
 
 use crate::body::Json;
@@ -21,10 +25,6 @@ use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::routes::access;
-use crate::spec;
-use basalt_types::network::{Put, Rename};
-use basalt_types::operation::Class;
-use basalt_types::project as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -12,9 +12,13 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use basalt_model::command::ClusterCommand;
-use basalt_model::keys;
 use basalt_model::pool::ZFS_FUSE;
-use basalt_model::{ClusterState, Command};
+use basalt_model::{ClusterState, Command, keys};
+use basalt_port::HostFacts;
+use basalt_service::spec;
+use basalt_types::Map;
+use basalt_types::cluster::MemberPut;
+use basalt_types::server::{Environment, Put, Server, StorageDriver};
 use http::header::HOST;
 use serde_json::Value;
 
@@ -23,19 +27,11 @@ use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::dialect::EXTENSIONS;
 use crate::error::Error;
-use crate::etag;
-use crate::fresh;
 use crate::merge::{self, MEMBERS};
-use crate::port::HostFacts;
-use crate::reference;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Consistency, Route, Rules, WithoutCluster};
 use crate::routes::cluster::member;
-use crate::spec;
-use crate::token;
-use basalt_types::Map;
-use basalt_types::cluster::MemberPut;
-use basalt_types::server::{Environment, Put, Server, StorageDriver};
+use crate::{etag, fresh, reference, token};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

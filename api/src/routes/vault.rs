@@ -14,20 +14,18 @@ use basalt_model::generation::Expect;
 use basalt_model::keys::vault as keys;
 use basalt_model::vault::{Series, Vault, VaultKind};
 use basalt_model::{Command, Generation, InstanceId, StateView, VaultName, VolumeId};
-use basalt_tasks::clock;
+use basalt_port::clock;
+use basalt_service::spec;
+use basalt_types::network::Put;
+use basalt_types::{Map, backup_target as wire};
 
 use crate::body::{Json, read_json};
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
 use crate::filter::Filter;
-use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use crate::spec;
-use basalt_types::Map;
-use basalt_types::backup_target as wire;
-use basalt_types::network::Put;
+use crate::{etag, render};
 
 const ROOT: &str = "/1.0/backup-targets";
 

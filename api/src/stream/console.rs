@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::ws::WebSocket;
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
+use basalt_port::{GuestIo, Guests};
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,6 @@ use super::exec::{self, ATTACH_DEADLINE, Controlled};
 use super::fd::Fd;
 use super::socket;
 use crate::error::Error;
-use crate::port::{GuestIo, Guests};
 
 /// What a session shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::extract::ws::{Message, WebSocket};
 use basalt_model::InstanceId;
-use basalt_tasks::{Spawner, detached};
+use basalt_service::{Spawner, detached};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -20,12 +20,13 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use record::{Recordings, run_recorded};
 
+use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests};
+use basalt_types::instance::Control;
+
 use super::fd::Fd;
 use super::socket::{self, Ended};
 use crate::body::parse_json;
 use crate::error::Error;
-use crate::port::{ExecRequest, GuestIo, GuestProcess, Guests};
-use basalt_types::instance::Control;
 
 /// Time that sockets may take to attach. Stock servers allow 5 s, which users on slow links exceed.
 pub(crate) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);

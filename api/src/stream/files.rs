@@ -11,18 +11,17 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use basalt_tasks::Spawner;
+use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
+use basalt_service::Spawner;
 use futures_util::StreamExt;
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
-use super::sftp;
 use crate::auth::Lease;
 use crate::dialect::header;
 use crate::error::Error;
-use crate::port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
 use crate::reply::{self, Reply};
 
 /// Bytes of a file read at once.
@@ -139,7 +138,8 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     files.stat(tree, root, true).await.map_err(|e| refusal(root, e))?;
     let lease = request.extensions_mut().remove::<Lease>();
     spawner.spawn("api sftp", async move {
-        let session = async { sftp::serve(TokioIo::new(upgrade.await.map_err(io::Error::other)?), files, tree).await };
+        let session =
+            async { basalt_sftp::serve(TokioIo::new(upgrade.await.map_err(io::Error::other)?), files, tree).await };
         let withdrawn = async {
             match lease {
                 Some(lease) => lease.ended().await,
@@ -321,7 +321,5 @@ fn refusal(path: &Path, error: FileError) -> Error {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod fake;
 #[cfg(test)]
 mod tests;

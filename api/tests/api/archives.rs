@@ -5,14 +5,14 @@
 use std::sync::Mutex;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Backups, Export, Growth, Pieces};
-use basalt_api::port::volumes::Arrival;
 use basalt_model::backup::Backup;
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::instance::{Phase, Report};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Command, InstanceId, SnapshotId, StateView, VolumeId, volume};
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
+use basalt_port::volumes::Arrival;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -132,7 +132,7 @@ pub(crate) async fn arrived(cluster: &LocalCluster, id: VolumeId) -> Result<(), 
                 made: true,
                 request: instance.run.request,
                 reason: None,
-                at: basalt_tasks::clock::now(),
+                at: basalt_port::clock::now(),
             },
         }),
         None => {

@@ -7,12 +7,11 @@
 
 use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
-use basalt_api::port::migration::{Cargo, Incoming, Migrations, Offered, Parcel, Peer, Telling, Way};
-use basalt_api::port::volumes::Arrival;
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
-use basalt_tasks::clock;
-use basalt_tasks::port::PortError;
-use basalt_tasks::port::remote::Tell;
+use basalt_port::migration::{Cargo, Incoming, Migrations, Offered, Parcel, Peer, Telling, Way};
+use basalt_port::remote::Tell;
+use basalt_port::volumes::Arrival;
+use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Config;
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};

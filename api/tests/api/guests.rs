@@ -9,10 +9,9 @@ use std::process::Stdio;
 use std::sync::Mutex;
 
 use async_trait::async_trait;
-use basalt_api::port::{ExecRequest, GuestIo, GuestProcess, Guests};
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
-use basalt_tasks::port::PortError;
+use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};

@@ -1,6 +1,6 @@
 //! Images that a cluster copies from itself, as clients ask for it to get one into another project.
 
-use basalt_tasks::secret::sha256;
+use basalt_port::secret::sha256;
 use serde_json::{Value, json};
 
 use crate::client::{Answer, Client};

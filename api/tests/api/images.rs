@@ -71,7 +71,7 @@ async fn split_images_and_what_is_none() {
     };
     let ended = client.done(send(form).await).await;
     let fingerprint = ended.metadata.unwrap()["fingerprint"].as_str().unwrap().to_owned();
-    assert_eq!(fingerprint, basalt_tasks::secret::sha256(b"METAROOT").to_string());
+    assert_eq!(fingerprint, basalt_port::secret::sha256(b"METAROOT").to_string());
     assert_eq!(
         client.get("/1.0/images/aliases").await.ok(),
         json!(["/1.0/images/aliases/one", "/1.0/images/aliases/two"])
@@ -125,7 +125,7 @@ async fn pulled_images_are_kept_and_refreshed() {
         "properties": {"os": "Mine"}, "profiles": ["default"], "expires_at": "2030-01-01T00:00:00Z"});
     let ended = client.done(client.post("/1.0/images", body.clone()).await).await;
     let fingerprint = ended.metadata.unwrap()["fingerprint"].as_str().unwrap().to_owned();
-    assert_eq!(fingerprint, basalt_tasks::secret::sha256(b"first").to_string());
+    assert_eq!(fingerprint, basalt_port::secret::sha256(b"first").to_string());
     let image = client.get(&format!("/1.0/images/{fingerprint}")).await.ok();
     assert_eq!(
         (&image["auto_update"], &image["public"], &image["cached"]),
@@ -155,7 +155,7 @@ async fn pulled_images_are_kept_and_refreshed() {
     let ended = client.done(client.post(&path, json!({})).await).await;
     let metadata = ended.metadata.unwrap();
     let newer = metadata["fingerprint"].as_str().unwrap();
-    assert_eq!((&metadata["refreshed"], newer), (&json!(true), basalt_tasks::secret::sha256(b"second").as_str()));
+    assert_eq!((&metadata["refreshed"], newer), (&json!(true), basalt_port::secret::sha256(b"second").as_str()));
     client.get(&format!("/1.0/images/{fingerprint}")).await.error(404);
     assert_eq!(client.get("/1.0/images/aliases/t").await.ok()["target"], *newer);
     assert_eq!(client.get(&format!("/1.0/images/{newer}")).await.ok()["auto_update"], true);
@@ -310,7 +310,7 @@ async fn uploads_that_were_announced() {
     let world = World::of(2).await;
     let client = world.client();
     let stranger = Remote::new(listen(&world, 1).await, false);
-    let fingerprint = basalt_tasks::secret::sha256(b"pushed").to_string();
+    let fingerprint = basalt_port::secret::sha256(b"pushed").to_string();
     let source = json!({"mode": "push", "type": "image", "fingerprint": fingerprint});
     let body = json!({"source": source, "public": true, "aliases": [{"name": "p"}], "properties": {"os": "Mine"}});
     stranger.post("/1.0/images", body.clone()).await.error(403);
@@ -346,12 +346,11 @@ async fn uploads_that_were_announced() {
     client.post("/1.0/images", body).await.error(409);
 
     // Content that differs from the announced image is refused, and uses up the secret.
-    let source =
-        json!({"mode": "push", "type": "image", "fingerprint": basalt_tasks::secret::sha256(b"good").as_str()});
+    let source = json!({"mode": "push", "type": "image", "fingerprint": basalt_port::secret::sha256(b"good").as_str()});
     let announced = client.post("/1.0/images", json!({"source": source})).await;
     let secret = announced.json()["metadata"]["metadata"]["secret"].as_str().unwrap().to_owned();
-    send(b"evil", basalt_tasks::secret::sha256(b"good").as_str(), &secret).await.error(400);
-    send(b"good", basalt_tasks::secret::sha256(b"good").as_str(), &secret).await.error(403);
+    send(b"evil", basalt_port::secret::sha256(b"good").as_str(), &secret).await.error(400);
+    send(b"good", basalt_port::secret::sha256(b"good").as_str(), &secret).await.error(403);
     assert_eq!(client.get("/1.0/images").await.ok().as_array().unwrap().len(), 1);
 
     let path = format!("/1.0/images/{fingerprint}/export");

@@ -1,7 +1,7 @@
 //! Instances: creating, listing, changing, running and deleting them.
 
 use axum::body::Body;
-use basalt_api::port::{LiveInterface, LiveState};
+use basalt_port::{LiveInterface, LiveState};
 use http::Method;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use basalt_api::port::sight::{Bound, Checked, Seen};
 use basalt_model::command::MemberCommand;
 use basalt_model::decision::address;
 use basalt_model::{Command, NodeId};
+use basalt_port::diagnostics::{Bound, Checked, Seen};
 use serde_json::{Value, json};
 
 use crate::world::World;

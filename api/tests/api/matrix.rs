@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use basalt_api::port::LiveState;
+use basalt_port::LiveState;
 use http::Method;
 use serde_json::{Value, json};
 

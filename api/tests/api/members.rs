@@ -4,13 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use basalt_api::token;
-use basalt_model::command::EvacuationStep;
-use basalt_model::command::{InstanceCommand, MemberCommand};
+use basalt_model::command::{EvacuationStep, InstanceCommand, MemberCommand};
 use basalt_model::evacuation::{Evacuation, Mode, Stage, Task};
 use basalt_model::instance::{Instance, Intent, MovePlan, StopMode};
 use basalt_model::member::Role;
 use basalt_model::{Command, NodeId, Timestamp};
-use basalt_tasks::secret;
+use basalt_port::secret;
 use basalt_types::cluster::JoinToken;
 use futures_util::StreamExt;
 use serde_json::{Value, json};
@@ -239,7 +238,7 @@ pub(crate) async fn travel(world: &World, name: &str, stage: Stage, failed: Opti
     let order = view.members.get(&NodeId(2)).unwrap().order.unwrap().at;
     let failed = failed.map(str::to_owned);
     let trip = Evacuation { origin: NodeId(2), target: instance.target.clone(), starts: true, stage, order, failed };
-    let at = basalt_tasks::clock::now();
+    let at = basalt_port::clock::now();
     let step = EvacuationStep { expect: instance.pending.evacuation.clone(), to: Some(trip), run: None, at };
     world.propose(Command::Instance(InstanceCommand::Evacuate { id: instance.id, step: Box::new(step) })).await;
 }

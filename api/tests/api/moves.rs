@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
-use basalt_api::port::{Downtime, LiveState};
 use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::Stage;
 use basalt_model::instance::LiveStage;
 use basalt_model::target::Target;
 use basalt_model::{Command, NodeId, Timestamp};
+use basalt_port::{Downtime, LiveState};
 use http::Method;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use basalt_model::command::ProjectCommand;
 use basalt_model::{Command, testing};
-use basalt_tasks::secret::sha256;
+use basalt_port::secret::sha256;
 use http::Method;
 use serde_json::{Value, json};
 

@@ -12,12 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
-use basalt_api::port::files::{
-    FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
-};
-use basalt_api::port::parts::ImageParts;
-use basalt_api::port::sight::{Checked, Question, Seen, Sight};
-use basalt_api::port::{Bootstrap, HostFacts, HostPart, JoinTicket, LiveState, Membership, Peers, Telemetry};
+use basalt_api::peers::Peers;
 use basalt_api::{Origin, PeerCertificate};
 use basalt_model::command::{ClusterCommand, Init, MemberCommand};
 use basalt_model::image::{Format, Image};
@@ -28,11 +23,15 @@ use basalt_model::{
     Cluster, Command, Fingerprint, InstanceId, Mac, NetworkKey, NetworkName, NodeId, StateView, Timestamp, Version,
     VolumeId,
 };
-use basalt_tasks::port::PortError;
-use basalt_tasks::port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
-use basalt_tasks::port::remote::{Offer, PushTarget, RemoteImage, Remotes, Tell};
-use basalt_tasks::port::transfer::{Rounds, Transfer, Transfers};
-use basalt_tasks::secret;
+use basalt_port::diagnostics::{Checked, Question, Seen, Sight};
+use basalt_port::files::{
+    FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
+};
+use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
+use basalt_port::parts::ImageParts;
+use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, Tell};
+use basalt_port::transfer::{Rounds, Transfer, Transfers};
+use basalt_port::{Bootstrap, HostFacts, HostPart, JoinTicket, LiveState, Membership, PortError, Telemetry, secret};
 use basalt_types::acl::LogEntry;
 use basalt_types::diagnosis::{Finding, Host, Trace};
 use basalt_types::image_metadata::ImageMetadata;

@@ -102,7 +102,7 @@ async fn names_and_ends_as_the_configuration_says() {
     client.patch("/1.0/instances/c1", config).await.ok();
     assert_eq!(take(&world, json!({})).await, "auto-0");
     let one = client.get(&format!("{URL}/auto-0")).await.ok();
-    let time = |key: &str| basalt_tasks::clock::parse(one[key].as_str().unwrap()).unwrap().secs();
+    let time = |key: &str| basalt_port::clock::parse(one[key].as_str().unwrap()).unwrap().secs();
     assert_eq!(time("expires_at"), time("created_at") + 86_400);
     // Clients send the zero time for "never".
     take(&world, json!({"name": "kept", "expires_at": "0001-01-01T00:00:00Z"})).await;

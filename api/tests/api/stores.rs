@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use basalt_api::port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
 use basalt_model::command::VolumeCommand;
-use basalt_model::snapshot;
 use basalt_model::volume::{Origin, Report, Stage, Volume, VolumeSnapshot, Work};
-use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId};
-use basalt_tasks::port::PortError;
+use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId, snapshot};
+use basalt_port::PortError;
+use basalt_port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
 use bytes::Bytes;
 
 use crate::world::LocalCluster;

@@ -5,12 +5,12 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Backups};
-use basalt_api::port::vaults::{Stored, StoredSeries, Vaults};
 use basalt_model::command::VaultCommand;
 use basalt_model::vault::Vault;
 use basalt_model::{Command, SnapshotId, StateView, VaultName, VolumeId};
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Backups};
+use basalt_port::vaults::{Stored, StoredSeries, Vaults};
 use basalt_types::backup_file::Index;
 
 use crate::archives::FakeBackups;
@@ -35,14 +35,14 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
             let index = basalt_api::describe_backup(view, backup).unwrap();
             store(&mut held, (volume, vault.clone()), index, id.to_string());
         }
-        Some(Command::Vault(VaultCommand::End { vault, volume, id, at: basalt_tasks::clock::now(), failed }))
+        Some(Command::Vault(VaultCommand::End { vault, volume, id, at: basalt_port::clock::now(), failed }))
     };
     let current = view.series.iter().filter_map(|(key, series)| Some((key.clone(), series.current?)));
     current.filter_map(report).collect()
 }
 
 fn store(held: &mut Held, key: (VolumeId, VaultName), index: Index, id: String) {
-    let new = Stored { id, created_at: basalt_tasks::clock::now(), size: 1, incremental: false };
+    let new = Stored { id, created_at: basalt_port::clock::now(), size: 1, incremental: false };
     match held.iter_mut().find(|(known, _)| *known == key) {
         None => held.push((key.clone(), StoredSeries { id: key.0, index, backups: vec![new] })),
         Some((_, series)) if series.backups.iter().any(|backup| backup.id == new.id) => {}

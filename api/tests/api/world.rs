@@ -25,7 +25,7 @@ use basalt_model::{
     Applied, Cluster, ClusterState, Command, Epoch, InstanceId, NetworkName, NodeId, PoolName, ProposeError, ReadError,
     StateView, Timestamp, Version,
 };
-use basalt_tasks::TaskContext;
+use basalt_service::TaskContext;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -396,7 +396,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     }
     if let Some(restore) = instance.pending_restore() {
         let held = instance.report.clone()?;
-        let (phase, at) = (Phase::Stopped, basalt_tasks::clock::now());
+        let (phase, at) = (Phase::Stopped, basalt_port::clock::now());
         let reason = instance.name.as_str().starts_with("full").then(|| "no space".to_owned());
         let report = Report { phase, request: restore.request, reason, at, ..held };
         return Some(Command::Instance(InstanceCommand::Report { id, report }));
@@ -412,7 +412,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         made,
         request: instance.run.request,
         reason: reason.map(str::to_owned),
-        at: basalt_tasks::clock::now(),
+        at: basalt_port::clock::now(),
     };
     if instance.is_being_rebuilt() && instance.name.as_str().starts_with("full") {
         let report = Report { reason: Some("no space".into()), ..report };
@@ -436,7 +436,7 @@ fn followed(instance: &Instance) -> Option<Command> {
     }
     let refuses = limited && (name.starts_with("rigid") || name.starts_with("contested"));
     let reason = refuses.then(|| "no such CPU".to_owned());
-    let report = Report { generation, reason, at: basalt_tasks::clock::now(), ..held.clone() };
+    let report = Report { generation, reason, at: basalt_port::clock::now(), ..held.clone() };
     Some(Command::Instance(InstanceCommand::Report { id, report }))
 }
 
@@ -445,7 +445,7 @@ fn followed(instance: &Instance) -> Option<Command> {
 fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Command> {
     let landing = on_its_way.target_epoch;
     if on_its_way.stage() == Some(LiveStage::Lost) && !on_its_way.plan.name.as_str().starts_with("full") {
-        let (snapshots, at) = (view.snapshots_of(id).map(|s| s.id).collect(), basalt_tasks::clock::now());
+        let (snapshots, at) = (view.snapshots_of(id).map(|s| s.id).collect(), basalt_port::clock::now());
         return Some(Command::Failover(FailoverCommand::Complete { id, target_epoch: landing, snapshots, at }));
     }
     Some(Command::Instance(match on_its_way.to {
@@ -467,7 +467,7 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
                 let stage = if now == LiveStage::Copying { LiveStage::Stopping } else { LiveStage::Stopped };
                 InstanceCommand::AdvanceMove { id, target_epoch: landing, stage }
             }
-            None => InstanceCommand::CommitMove { id, target_epoch: landing, at: basalt_tasks::clock::now() },
+            None => InstanceCommand::CommitMove { id, target_epoch: landing, at: basalt_port::clock::now() },
         },
     }))
 }
@@ -513,7 +513,7 @@ pub(crate) fn offline(number: u64) -> Command {
 /// to others.
 pub(crate) fn unrecorded(view: &StateView) -> Vec<WarningCommand> {
     let voters: Vec<NodeId> = view.members.keys().copied().collect();
-    let at = basalt_tasks::clock::now();
+    let at = basalt_port::clock::now();
     let found = warning::causes(view, &voters, at);
     let fresh = || basalt_model::WarningId(uuid::Uuid::new_v4());
     warning::updates(view, &found, |cause| !cause.told_by_member(), at, fresh)

@@ -16,7 +16,7 @@ use std::collections::BinaryHeap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use basalt_migration::lease::Permission;
+use basalt_migration::lease::rules::Permission;
 use basalt_model::{NodeId, Version};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

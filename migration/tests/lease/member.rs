@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use basalt_migration::lease::{Grants, Lease};
+use basalt_migration::lease::rules::{Grants, Lease};
 use rand::Rng;
 use rand::rngs::StdRng;
 

@@ -17,7 +17,7 @@
 //! memory are bounded; see [`serve()`].
 
 mod answer;
-mod serve;
+pub mod serve;
 mod wire;
 mod zone_set;
 

@@ -3,7 +3,7 @@
 //! Each request has its own socket, driven by the calling future: nothing runs in the background, and the namespace is
 //! always that of the calling thread. A link that vanishes while it is listed or changed is not an error.
 
-mod routes;
+pub(crate) mod routes;
 pub(crate) mod tunnels;
 mod vlans;
 

@@ -37,10 +37,10 @@ use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
     Migratable, Probe, State, Stateful, Usage,
 };
-use basalt_machine::{MachineEngine, Options, console};
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
+use basalt_vm::{MachineEngine, Options, console};
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::accelerator::{self, Accelerator};

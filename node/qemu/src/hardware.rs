@@ -14,7 +14,7 @@
 //! ```
 //! A machine that has run before has the same as then: see [`Recorded`].
 
-mod arguments;
+pub(crate) mod arguments;
 mod boot;
 mod device;
 mod drive;
@@ -41,7 +41,7 @@ use crate::screens::{Screens, VNC_SOCKET};
 use crate::tpm;
 use crate::vsock::{self, Vsock};
 use arguments::{Arguments, escape, memory_backend, words};
-pub(crate) use basalt_machine::process::user;
+pub(crate) use basalt_vm::process::user;
 pub(crate) use device::{Device, Plugged};
 pub(crate) use drive::{Drive, guest_name};
 pub(crate) use file_system::FileSystem;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use basalt_driver::Probe;
 use basalt_driver::host::find_program;
-use basalt_machine::agent;
 use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_runtime::{CommandRunner, ExecError, Invocation};
+use basalt_vm::agent;
 
 use crate::accelerator::Accelerator;
 use crate::firmware::{self, Firmware};

@@ -12,9 +12,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchow
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_machine::launch::{Launch, wait_for_socket};
 use basalt_model::instance::MACHINE_TPM;
 use basalt_runtime::{CommandRunner, ExecError};
+use basalt_vm::launch::{Launch, wait_for_socket};
 
 const PROGRAM: &str = "swtpm";
 /// Enters the folder of the state while the command may: the guest's user cannot enter those above.

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
 use basalt_driver::host::record::ignore_missing;
-use basalt_machine::launch::{Launch, wait_for_socket};
 use basalt_runtime::{CommandRunner, ExecError};
+use basalt_vm::launch::{Launch, wait_for_socket};
 
 /// Where packages install the program, out of the search path.
 const PROGRAMS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];

@@ -6,9 +6,9 @@ use std::io::{BufRead as _, BufReader};
 use std::time::Duration;
 
 use basalt_driver::{FirmwareKind, GuestAccess, GuestIo, GuestSpec, InstanceDriver, State, testing};
-use basalt_machine::agent::{self, Agent, Keys, Transport};
 use basalt_model::InstanceId;
 use basalt_qemu::QemuDriver;
+use basalt_vm::agent::{self, Agent, Keys, Transport};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;

@@ -15,13 +15,13 @@ use basalt_driver::{
     Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Machine, Nic,
     testing,
 };
-use basalt_machine::{Options, agent};
 use basalt_model::device::{DiskLimits, NicBus};
 use basalt_model::hardware::Nodes;
 use basalt_model::instance::StopMode;
 use basalt_model::{Epoch, Generation, InstanceId};
 use basalt_qemu::QemuDriver;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Shutdown, Supervisor};
+use basalt_vm::{Options, agent};
 use nix::sched::{CloneFlags, unshare};
 use nix::time::ClockId;
 use nix::unistd::Pid;

@@ -19,8 +19,12 @@
 #![allow(clippy::disallowed_methods)]
 
 mod backoff;
+pub mod clock;
 mod exec;
 mod gate;
+pub mod host_info;
+pub mod inherited;
+pub mod metrics;
 mod shutdown;
 mod supervisor;
 mod task;

@@ -7,14 +7,19 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Backups, Export, Growth, Pieces};
-use basalt_api::port::volumes::Arrival;
+use basalt_backup::archive::{self, Contents, Part, Snapshot, Streams, Subject, owners};
 use basalt_model::{SnapshotId, VolumeId};
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
+use basalt_port::volumes::Arrival;
 use basalt_runtime::{OnExit, chain, spawn_blocking};
-use basalt_storage::backup::{self, Contents, Part, Snapshot, Streams, Subject};
+use basalt_step::StepError;
+use basalt_step::port_error::{error, refused};
+use basalt_step::user_error::answer;
 use basalt_storage::shift::Ids;
 use basalt_storage::{NewVolume, Point, Progress, Store};
-use basalt_tasks::port::PortError;
+use basalt_transfer::external::{Arrivals, Fill};
+use basalt_transfer::volume::VolumeSender;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -22,10 +27,6 @@ use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, oneshot};
 
 use super::growth;
-use crate::agent::volume::VolumeSender;
-use crate::agent::{Arrivals, Fill, StepError};
-use crate::plain::answer;
-use crate::translate::{error, owners, refused};
 
 /// Pieces of a file that wait for its receiver.
 const DEPTH: usize = 4;
@@ -61,7 +62,7 @@ impl Backups for NodeBackups {
             false => None,
         };
         index.optimized = streams.is_some();
-        let file = backup::Export {
+        let file = archive::Export {
             volume: id,
             subject,
             index: index::write(&index)?,
@@ -96,7 +97,7 @@ impl Backups for NodeBackups {
     }
 
     async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError> {
-        let mut file = backup::BackupFile::open(file).await.map_err(error)?;
+        let mut file = archive::BackupFile::open(file).await.map_err(error)?;
         let text = file.index().to_vec();
         let (mut index, config) = parsed(text, index::read).await?;
         index.config = match config {
@@ -135,7 +136,7 @@ fn subject(kind: &str) -> Result<Subject, PortError> {
 /// A file whose index is known.
 #[derive(Debug)]
 struct Opened {
-    file: backup::BackupFile,
+    file: archive::BackupFile,
     index: Index,
     subject: Subject,
     ids: Ids,
@@ -161,7 +162,7 @@ impl BackupFile for Opened {
 #[derive(Debug)]
 struct Rest {
     id: VolumeId,
-    file: backup::BackupFile,
+    file: archive::BackupFile,
     contents: Contents,
     growth: Growth,
     arrivals: Arc<Arrivals>,

@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::ServedFiles;
-use basalt_api::port::files::{
-    ByteStream, FileAttributes, FileError, FileServers, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
-};
+use basalt_agent::guest::files::NodeFiles;
 use basalt_driver::Drivers;
 use basalt_model::Cluster;
 use basalt_model::instance::Kind;
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::files::{
+    ByteStream, FileAttributes, FileError, FileServers, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
+};
+use basalt_sftp::client::ServedFiles;
 
 use self::kept::{Kept, keeps};
 use super::guests;
-use crate::guest::files::NodeFiles;
 
 /// Forwards each call to the implementation for volumes, or for the guest's kind.
 #[derive(Debug)]

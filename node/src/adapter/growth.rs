@@ -4,10 +4,9 @@
 //!  widened: the most that it may take --restore--> fit: its own size, or else one that holds the content
 //! ```
 
-use basalt_api::port::backups::Growth;
+use basalt_port::backups::Growth;
+use basalt_step::StepError;
 use basalt_storage::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Store};
-
-use crate::agent::StepError;
 
 const MIB: u64 = 1 << 20;
 /// Stands for no limit. Btrfs measures all that a volume holds only if it has one.

@@ -4,13 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::{ExecRequest, GuestIo, GuestProcess, Guests};
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
 use basalt_model::instance::ScreenProtocol;
 use basalt_model::{Cluster, InstanceId};
-use basalt_tasks::port::PortError;
-
-use crate::plain::{answer, own_paths, plain};
+use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
+use basalt_step::user_error::{answer, own_paths, plain};
 
 /// Access to guests, through their drivers.
 #[derive(Debug)]

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::image::Image;
 use basalt_model::{Cluster, Fingerprint};
+use basalt_pools::Pools;
+use basalt_pools::image_cache::ImageCache;
+use basalt_port::PortError;
+use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
+use basalt_remote::image_facts::facts;
+use basalt_step::port_error::error;
 use basalt_storage::image::Import;
-use basalt_tasks::port::PortError;
-use basalt_tasks::port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
-
-use crate::agent::ImageCache;
-use crate::pool::Pools;
-use crate::translate::{error, facts};
 
 /// Access to images, through the image cache.
 #[derive(Debug)]

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_api::cluster_address;
-use basalt_api::port::{Bootstrap, HostFacts, JoinTicket, Membership};
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::{Announcement, Duty, Health, Member};
 use basalt_model::{Cluster, Command, NodeId, ProposeError, StateView};
+use basalt_port::{Bootstrap, HostFacts, JoinTicket, Membership, PortError};
 use basalt_raft::{NodeIdentity, RaftCluster, pki};
-use basalt_tasks::port::PortError;
+use basalt_runtime::clock::Clock;
 
 use crate::announce::Abilities;
-use crate::fact::Clock;
 use crate::peer::join;
 
 /// Makes this node a member of a cluster.

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use basalt_model::Fingerprint;
 use basalt_model::instance::Instance;
+use basalt_port::PortError;
+use basalt_port::image::{ImageFacts, Publish};
+use basalt_remote::image_facts::facts;
+use basalt_step::port_error::error;
 use basalt_storage::image::{ImageInfo, Publication};
 use basalt_storage::{Point, Progress, TreeView};
-use basalt_tasks::port::PortError;
-use basalt_tasks::port::image::{ImageFacts, Publish};
 
 use super::images::NodeImages;
-use crate::translate::{error, facts};
 
 /// Time between two progress reports.
 const TELL: Duration = Duration::from_millis(500);

@@ -6,20 +6,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use basalt_api::port::{HostPart, LiveState, Telemetry};
+use basalt_agent::network::zones::ZoneSource;
+use basalt_agent::{Agent, Networks, Samples};
+use basalt_controller::health::Heartbeats;
+use basalt_controller::network::Written;
 use basalt_model::port::{Liveness, Load};
 use basalt_model::{InstanceId, Mac, NetworkKey, NetworkName, NodeId, Version};
 use basalt_ovn::acl_log;
-use basalt_tasks::port::PortError;
+use basalt_pools::space::PoolSpace;
+use basalt_port::{HostPart, LiveState, PortError, Telemetry};
 use basalt_types::acl::LogEntry;
 
-use crate::agent::network::zones::ZoneSource;
-use crate::agent::{Agent, Networks, Samples};
-use crate::controller::health::Heartbeats;
-use crate::controller::network::Written;
 use crate::peer::live::PeerLiveStates;
 use crate::peer::standbys::PeerStandbys;
-use crate::pool::space::PoolSpace;
 
 /// Samples of this node, the last answers of other members, and heartbeats.
 #[derive(Debug)]

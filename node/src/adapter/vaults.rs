@@ -3,22 +3,23 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::backups::{BackupFile, Growth};
-use basalt_api::port::vaults::{Stored, StoredSeries, Vaults as Port};
-use basalt_api::port::volumes::Arrival;
+use basalt_backup::repository::{Saved, Vault};
+use basalt_backup::targets::Vaults;
 use basalt_model::{SnapshotId, VaultName, VolumeId, vault as model};
+use basalt_pools::Pools;
+use basalt_port::PortError;
+use basalt_port::backups::{BackupFile, Growth};
+use basalt_port::vaults::{Stored, StoredSeries, Vaults as Port};
+use basalt_port::volumes::Arrival;
 use basalt_runtime::chain;
-use basalt_storage::vault::{Saved, Vault};
+use basalt_step::StepError;
+use basalt_step::port_error::{of_kind, refused};
 use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
-use basalt_tasks::port::PortError;
+use basalt_transfer::external::{Arrivals, Fill};
 use basalt_types::backup_file::Index;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::growth;
-use crate::agent::{Arrivals, Fill, StepError};
-use crate::pool::Pools;
-use crate::translate::{of_kind, refused};
-use crate::vault::Vaults;
 
 /// Number of series that are looked at together.
 const AT_ONCE: usize = 8;

@@ -4,18 +4,19 @@ use std::io;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
 use basalt_model::volume::Volume;
 use basalt_model::{Cluster, Fingerprint, PoolName, VolumeId};
+use basalt_pools::Pools;
+use basalt_pools::image_cache::ImageCache;
+use basalt_port::PortError;
+use basalt_port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
+use basalt_step::StepError;
+use basalt_step::port_error::{error, refused};
 use basalt_storage::{Attached, Build, Built, NewVolume, Store};
-use basalt_tasks::port::PortError;
+use basalt_transfer::external::{Arrivals, Fill};
 use bytes::Bytes;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
-
-use crate::agent::{Arrivals, Fill, ImageCache, StepError};
-use crate::pool::Pools;
-use crate::translate::{error, refused};
 
 /// Access to volumes, through the pools; new ones are made by the agent.
 #[derive(Debug)]

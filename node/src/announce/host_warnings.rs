@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basalt_agent::Networks;
+use basalt_controller::warnings::LEVEL;
 use basalt_model::decision::warning;
 use basalt_model::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, WarningId};
+use basalt_pools::grow;
+use basalt_pools::health::Health;
+use basalt_pools::standby_copies::Late;
 use basalt_runtime::Shutdown;
+use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
 
 use super::soft_limits;
-use crate::agent::Networks;
-use crate::controller::warnings::LEVEL;
-use crate::fact::Clock;
-use crate::pool::copies::Late;
-use crate::pool::grow;
-use crate::pool::health::Health;
 
 /// Time between two checks: a user may have deleted the warning.
 const PERIOD: Duration = Duration::from_secs(2);

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use basalt_model::member::Offer;
-
-use crate::fact::meminfo;
+use basalt_runtime::host_info::meminfo;
 
 /// Reads the offer of this host, which either `emulates` machines or has KVM.
 pub(super) fn read(emulates: bool) -> Offer {

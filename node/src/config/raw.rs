@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
+use basalt_agent::network::ovn::config::RawOvn;
 use clap::Parser;
 use serde::Deserialize;
-
-use super::RawOvn;
 
 /// The file. Unknown keys are refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]

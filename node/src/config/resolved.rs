@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use basalt_agent::network::ovn::config::Ovn;
 use nix::unistd::{Gid, Group};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use super::{Ovn, Raw};
+use super::Raw;
 
 /// Engine that runs guests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

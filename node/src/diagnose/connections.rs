@@ -3,14 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use basalt_controller::network::Connection;
 use basalt_model::ClusterState;
 use basalt_ovn::Error;
 use basalt_ovn::northbound::Northbound;
 use basalt_ovn::session::Remote;
 use basalt_ovn::southbound::Southbound;
 use basalt_runtime::{Shutdown, chain};
-
-use crate::controller::network::Connection;
 
 /// Idle time after which a link is closed.
 const IDLE: Duration = Duration::from_secs(60);

@@ -5,14 +5,14 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_api::port::sight::{Payload, Question};
 use basalt_model::keys::cluster;
 use basalt_model::network;
 use basalt_ovn::southbound::Bindings;
 use basalt_ovn::topology;
 use basalt_ovn::trace::{self, End, Names, PROGRAM, PacketPath, Step};
+use basalt_port::PortError;
+use basalt_port::diagnostics::{Payload, Question};
 use basalt_runtime::{ExecError, Invocation, chain};
-use basalt_tasks::port::PortError;
 use basalt_types::diagnosis as wire;
 
 use super::Diagnostics;

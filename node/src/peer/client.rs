@@ -11,17 +11,16 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use axum::body::Body;
-use basalt_api::port::Peers;
+use basalt_api::peers::Peers;
 use basalt_model::{Cluster, NodeId};
+use basalt_port::PortError;
+use basalt_remote::https;
 use basalt_runtime::{OnExit, Supervisor, chain};
-use basalt_tasks::port::PortError;
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderName, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::https;
 
 /// Time limit for connecting to another member, handshakes included.
 const CONNECT: Duration = Duration::from_secs(3);

@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 use axum::body::Body;
 use axum::extract::{Extension, State};
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router, routing::post};
-use basalt_migration::lease::{self, Grant};
+use axum::routing::post;
+use axum::{Json, Router};
+use basalt_controller::health::{Heartbeats, threshold};
+use basalt_migration::lease::Leases;
+use basalt_migration::lease::rules::{self, Grant};
 use basalt_model::level::LIVE_LEVEL;
 use basalt_model::port::Load;
 use basalt_model::{Cluster, NodeId};
-use basalt_runtime::{Shutdown, chain};
-use basalt_tasks::port::PortError;
+use basalt_pools::space::PoolSpace;
+use basalt_port::PortError;
+use basalt_runtime::{Shutdown, chain, host_info};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::client::PeerClient;
-use crate::controller::health::{Heartbeats, threshold};
-use crate::fact;
-use crate::lease::Leases;
-use crate::pool::space::PoolSpace;
 
 /// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -63,11 +63,11 @@ impl Beat {
     /// Reads this host's current load; `pool_free` has the last measured free bytes of its pools.
     pub fn of_host(pool_free: BTreeMap<String, u64>) -> Self {
         Beat {
-            load1: fact::load1(),
-            memory_available: fact::meminfo("MemAvailable").unwrap_or(0),
-            memory_cached: fact::zfs_cache(),
+            load1: host_info::load1(),
+            memory_available: host_info::meminfo("MemAvailable").unwrap_or(0),
+            memory_cached: host_info::zfs_cache(),
             pool_free,
-            uptime_secs: fact::uptime().as_secs(),
+            uptime_secs: host_info::uptime().as_secs(),
         }
     }
 }
@@ -99,8 +99,8 @@ async fn send(
         tick.tick().await;
         // Never wait for the host here: silence would count as being offline.
         let beat = Beat::of_host(space.free());
-        let (asked, view) = (fact::uptime(), cluster.view());
-        let length = lease::length(threshold(&view));
+        let (asked, view) = (host_info::uptime(), cluster.view());
+        let length = rules::length(threshold(&view));
         leases.grants().follow(length, Instant::now());
         let standing = cluster.standing();
         heartbeats.record(standing.me, beat.clone().into());

@@ -11,13 +11,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, NodeId};
+use basalt_pools::image_cache::Fetch;
 use basalt_storage::image::{ImageStore, Import};
 use futures_util::StreamExt;
 use http::StatusCode;
 use tokio_util::io::ReaderStream;
 
 use super::client::PeerClient;
-use crate::agent::Fetch;
 
 /// Time limit for the head of the answer and for each chunk. After a timeout, the next member with the image is tried.
 const CHUNK: Duration = Duration::from_secs(20);

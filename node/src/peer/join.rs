@@ -18,18 +18,17 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::{Json, Router, routing::post};
-use basalt_api::port::JoinTicket;
+use axum::routing::post;
+use axum::{Json, Router};
 use basalt_model::command::MemberCommand;
 use basalt_model::member::{Announcement, Duty, Health, Member};
 use basalt_model::{Cluster, Command, Fingerprint, MemberName, NodeId, ProposeError, Rejected, TokenId};
+use basalt_port::{JoinTicket, PortError};
 use basalt_raft::{NodeIdentity, pki};
-use basalt_tasks::port::PortError;
+use basalt_runtime::clock::Clock;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-
-use crate::fact::Clock;
 
 /// Largest request, in bytes, and the time that it may take to arrive: anybody can send one.
 const LARGEST: usize = 16 * 1024;

@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use axum::extract::State;
-use axum::{Json, Router, routing::get};
-use basalt_api::port::LiveState;
+use axum::routing::get;
+use axum::{Json, Router};
+use basalt_agent::Samples;
 use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
+use basalt_port::LiveState;
 use futures_util::future::join_all;
 
 use super::client::PeerClient;
-use crate::agent::Samples;
 
 /// Cached answers younger than this are reused.
 const FRESH: Duration = Duration::from_secs(2);

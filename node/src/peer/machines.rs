@@ -9,17 +9,19 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use basalt_agent::Agent;
 use basalt_driver::ByteStream;
+use basalt_migration::source::vm;
+use basalt_migration::vm_transport::{Departure, Line, MachineTransport};
 use basalt_model::{Epoch, InstanceId, NodeId};
+use basalt_port::transfer::Rounds;
 use basalt_runtime::{OnExit, Supervisor, chain};
-use basalt_tasks::port::transfer::Rounds;
+use basalt_step::StepError;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 
 use super::client::PeerClient;
 use super::{transfers, upgrade};
-use crate::agent::instance::machine::{Departure, Line, MachineTransport};
-use crate::agent::{Agent, StepError};
 
 /// Name of the protocol that follows the upgrade.
 const PROTOCOL: &str = "basalt-machine";
@@ -46,14 +48,14 @@ fn refusal(why: &StepError) -> Response {
 pub fn routes(agent: Home, supervisor: Supervisor) -> Router {
     async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match agent.describe(Departure { id, target_epoch: Epoch(epoch) }).await {
+        match vm::describe(agent.for_migration().migration(), Departure { id, target_epoch: Epoch(epoch) }).await {
             Ok(description) => description.into_response(),
             Err(why) => refusal(&why),
         }
     }
     async fn hardware(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match agent.hardware(Departure { id, target_epoch: Epoch(epoch) }).await {
+        match vm::hardware(&*agent, Departure { id, target_epoch: Epoch(epoch) }).await {
             Ok(Some(hardware)) => hardware.into_response(),
             Ok(None) => StatusCode::NO_CONTENT.into_response(),
             Err(why) => refusal(&why),
@@ -74,7 +76,7 @@ pub fn routes(agent: Home, supervisor: Supervisor) -> Router {
             match upgrade.await {
                 Ok(connection) => {
                     let departure = Departure { id, target_epoch: Epoch(epoch) };
-                    agent.depart(departure, line, Box::new(TokioIo::new(connection)));
+                    vm::depart(agent, departure, line, Box::new(TokioIo::new(connection)));
                 }
                 Err(error) => tracing::debug!(%error, "the new home of a machine has gone"),
             }

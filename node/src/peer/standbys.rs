@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::extract::State;
-use axum::{Json, Router, routing::get};
+use axum::routing::get;
+use axum::{Json, Router};
+use basalt_controller::failover::StandbyAges;
 use basalt_model::{Cluster, ClusterState, InstanceId, NodeId};
+use basalt_pools::Pools;
+use basalt_pools::standby_copies::Moment;
+use basalt_runtime::clock::Clock;
 use futures_util::future::join_all;
 
 use super::client::PeerClient;
-use crate::controller::failover::StandbyAges;
-use crate::fact::Clock;
-use crate::pool::Pools;
-use crate::pool::copies::Moment;
 
 /// Time limit for an answer.
 const DEADLINE: Duration = Duration::from_millis(500);

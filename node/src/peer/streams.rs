@@ -9,9 +9,9 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use basalt_migration::{Connection, Link, Sessions};
 use basalt_model::NodeId;
 use basalt_runtime::{OnExit, Supervisor};
+use basalt_transfer::{Connection, Link, Sessions};
 use http::Request;
 use hyper_util::rt::TokioIo;
 

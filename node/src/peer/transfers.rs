@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::extract::State;
-use axum::{Json, Router, routing::get};
+use axum::routing::get;
+use axum::{Json, Router};
 use basalt_model::{Cluster, NodeId, VolumeId};
-use basalt_tasks::port::transfer::{Rounds, Transfer, Transfers};
+use basalt_pools::Pools;
+use basalt_port::transfer::{Rounds, Transfer, Transfers};
 
 use super::client::PeerClient;
-use crate::pool::Pools;
 
 /// Time limit for an answer.
 const DEADLINE: Duration = Duration::from_millis(500);

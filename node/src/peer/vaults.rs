@@ -9,10 +9,12 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use basalt_backup::store::dir::Folder;
+use basalt_backup::store::{LARGEST, Shelf};
+use basalt_backup::targets::PeerStores;
 use basalt_model::vault::VaultKind;
 use basalt_model::{Cluster, NodeId, VaultName, keys};
 use basalt_runtime::chain;
-use basalt_storage::vault::{Folder, LARGEST, Shelf};
 use basalt_storage::{Error, ErrorKind};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
@@ -153,5 +155,11 @@ impl Shelf for PeerFolder {
 
     async fn clear(&self, folder: &str) -> Result<(), Error> {
         self.ask(Method::DELETE, folder, true, Bytes::new()).await.map(drop)
+    }
+}
+
+impl PeerStores for PeerClient {
+    fn directory(self: Arc<Self>, member: NodeId, name: &VaultName) -> Arc<dyn Shelf> {
+        Arc::new(PeerFolder { peers: self, home: member, vault: name.clone() })
     }
 }

@@ -11,9 +11,10 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use basalt_migration::Link;
 use basalt_model::{NodeId, VolumeId};
 use basalt_runtime::chain;
+use basalt_transfer::Link;
+use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::StatusCode;
@@ -22,7 +23,6 @@ use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::client::PeerClient;
 use super::streams::PeerLink;
-use crate::agent::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
 /// Time limit for the next chunk of a stream: the sender may have to walk a large tree first.
 const CHUNK: Duration = Duration::from_secs(120);

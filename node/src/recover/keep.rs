@@ -13,12 +13,12 @@ use basalt_model::pool::Pool;
 use basalt_model::{
     Cluster, ClusterState, Generation, InstanceId, NetworkName, NodeId, PoolName, ProjectName, StateView, VolumeId,
 };
+use basalt_pools::Pools;
 use basalt_runtime::{BoxError, Shutdown, spawn_blocking};
 use basalt_storage::beneath::Tree;
 use sha2::{Digest, Sha256};
 
 use super::record::{Due, Record};
-use crate::pool::Pools;
 
 /// Shortest time between two rounds, so that one covers what a new instance goes through.
 const PAUSE: Duration = Duration::from_secs(2);

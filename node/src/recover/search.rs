@@ -7,14 +7,14 @@ use basalt_driver::{Drivers, State};
 use basalt_model::instance::Instance;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, PoolName, SnapshotId, VolumeId};
+use basalt_pools::Pools;
+use basalt_pools::health::unknown;
 use basalt_runtime::spawn_blocking;
+use basalt_step::StepError;
 use basalt_storage::{FoundVolume, Store, left_pools, open_pool, take_pool};
 use serde::{Deserialize, Serialize};
 
 use super::record::Record;
-use crate::agent::StepError;
-use crate::pool::Pools;
-use crate::pool::health::unknown;
 
 /// A pool that the cluster does not have on a member, or has elsewhere there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

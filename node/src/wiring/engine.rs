@@ -4,24 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Context;
-use basalt_api::port::HostFacts;
+use basalt_agent::HostBoot;
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::host::boot_id;
 use basalt_driver::{Drivers, InstanceDriver, Probe};
 use basalt_lxc::{LxcDriver, LxcOptions};
-use basalt_machine::{Engines, Options};
-use basalt_micro::MicroDriver;
+use basalt_microvm::MicroDriver;
+use basalt_migration::lease::guard;
 use basalt_model::instance::{self, Kind};
 use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
+use basalt_port::HostFacts;
 use basalt_qemu::QemuDriver;
+use basalt_runtime::host_info::Machine;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
+use basalt_vm::{Engines, Options};
 
-use crate::agent::HostBoot;
 use crate::announce::{Abilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
-use crate::fact::Machine;
-use crate::lease::guard;
 
 pub(super) struct Built {
     pub(super) drivers: Drivers,

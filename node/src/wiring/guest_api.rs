@@ -8,7 +8,7 @@ use basalt_api::{Api, guest};
 use basalt_driver::{Call, InstanceDriver};
 use basalt_model::instance::{Intent, Kind};
 use basalt_model::{Cluster, InstanceId};
-use basalt_tasks::Spawner;
+use basalt_service::Spawner;
 use serde_json::Value;
 
 use super::member::Services;

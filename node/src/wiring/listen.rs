@@ -21,9 +21,9 @@ use tokio::net::{TcpListener, UnixListener};
 use super::member::Services;
 use super::{control, metrics};
 use crate::config::Config;
-use crate::peer::heartbeat::Caller;
-use crate::peer::join::Admission;
-use crate::peer::{heartbeat, images, join, live, machines, standbys, streams, transfers, vaults, volumes};
+use crate::peer::heartbeat::{self, Caller};
+use crate::peer::join::{self, Admission};
+use crate::peer::{images, live, machines, standbys, streams, transfers, vaults, volumes};
 use crate::recover::serve;
 
 pub(super) struct Listeners {

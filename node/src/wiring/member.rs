@@ -3,53 +3,57 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use basalt_agent::metrics::AgentMetrics;
+use basalt_agent::{Agent, HostBoot, Networks, Overlay, Samples};
 use basalt_api::serve::TlsSlot;
+use basalt_backup::metrics::BackupMetrics;
+use basalt_backup::sender::Sender;
+use basalt_backup::targets::Vaults;
+use basalt_controller::Controller;
+use basalt_controller::backup_schedule::BackupSchedule;
+use basalt_controller::evacuation::Evacuations;
+use basalt_controller::failover::{Attempts, Failover, Takeovers};
+use basalt_controller::health::{Heartbeats, MemberHealth};
+use basalt_controller::images::ImageUpdates;
+use basalt_controller::metrics::{FailoverMetrics, NetworkMetrics, SchedulerMetrics};
+use basalt_controller::moves::InstanceMoves;
+use basalt_controller::network::{self, Connect, LogicalNetworks};
+use basalt_controller::placement::InstancePlacement;
+use basalt_controller::snapshot_expiry::SnapshotExpiry;
+use basalt_controller::snapshot_schedule::SnapshotSchedule;
+use basalt_controller::standby::StandbyCopies;
+use basalt_controller::warnings::ClusterWarnings;
 use basalt_driver::Drivers;
+use basalt_migration::lease::Leases;
+use basalt_migration::lease::guard::{self, Guard};
 use basalt_model::failover::Round;
 use basalt_model::{Cluster, NodeId};
+use basalt_pools::Pools;
+use basalt_pools::health::PoolWatch;
+use basalt_pools::image_cache::ImageCache;
+use basalt_pools::metrics::PoolMetrics;
+use basalt_pools::space::{self, PoolSpace};
 use basalt_raft::{NodeIdentity, tls};
+use basalt_runtime::clock::Clock;
+use basalt_runtime::host_info::Machine;
 use basalt_runtime::{HostRunner, OnExit, Supervisor};
 use basalt_scheduler::Destinations;
-use basalt_tasks::TaskContext;
+use basalt_service::TaskContext;
+use basalt_transfer::external::Arrivals;
+use basalt_transfer::volume::VolumeSender;
 use tokio::sync::watch;
 
 use crate::adapter::telemetry::NodeTelemetry;
-use crate::agent;
-use crate::agent::volume::VolumeSender;
-use crate::agent::{Agent, Arrivals, HostBoot, ImageCache, Networks, Overlay, Samples};
-use crate::announce;
-use crate::announce::Abilities;
 use crate::announce::host_warnings::HostWarnings;
-use crate::controller::backup_schedule::BackupSchedule;
-use crate::controller::evacuation::Evacuations;
-use crate::controller::failover::{Attempts, Failover, Takeovers};
-use crate::controller::health::{Heartbeats, MemberHealth};
-use crate::controller::images::ImageUpdates;
-use crate::controller::moves::InstanceMoves;
-use crate::controller::network::{self, Connect, LogicalNetworks};
-use crate::controller::placement::InstancePlacement;
-use crate::controller::snapshot_expiry::SnapshotExpiry;
-use crate::controller::snapshot_schedule::SnapshotSchedule;
-use crate::controller::standby::StandbyCopies;
-use crate::controller::warnings::ClusterWarnings;
-use crate::controller::{self, Controller};
+use crate::announce::{self, Abilities};
 use crate::diagnose::OvnConnections;
-use crate::fact::{Clock, Machine};
-use crate::lease::Leases;
-use crate::lease::guard::{self, Guard};
-use crate::metrics::{AgentMetrics, BackupMetrics, FailoverMetrics, NetworkMetrics, PoolMetrics, SchedulerMetrics};
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat;
 use crate::peer::machines::PeerMachines;
 use crate::peer::standbys::PeerStandbys;
 use crate::peer::volumes::PeerVolumes;
-use crate::pool::Pools;
-use crate::pool::health::PoolWatch;
-use crate::pool::space::{self, PoolSpace};
 use crate::recover::keep::Records;
 use crate::recover::serve::Recovery;
-use crate::vault::Vaults;
-use crate::vault::sender::Sender;
 
 /// Components that the tasks are built from.
 pub(super) struct Services {
@@ -140,7 +144,7 @@ async fn begin(services: Services, identity: &NodeIdentity, cluster_tls: &TlsSlo
 }
 
 fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
-    Ok(Agent::new(agent::Context {
+    Ok(Agent::new(basalt_agent::Context {
         me,
         cluster: services.cluster.clone(),
         drivers: services.drivers.clone(),
@@ -154,7 +158,7 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         arrivals: services.arrivals.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
-        guard: Guard::new(services.guarding.clone(), Arc::new(HostRunner)),
+        guard: Arc::new(Guard::new(services.guarding.clone(), Arc::new(HostRunner))),
         supervisor: services.supervisor.clone(),
         clock: services.clock.clone(),
         boot: services.boot.clone(),
@@ -176,7 +180,14 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
 fn send_backups(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, vaults, clock, supervisor, registry, .. } = services;
     let (cluster, pools, vaults, clock) = (cluster.clone(), pools.clone(), vaults.clone(), clock.clone());
-    let sender = Sender { cluster, pools, vaults, clock, metrics: BackupMetrics::register(registry)? };
+    let sender = Sender {
+        cluster,
+        pools,
+        vaults,
+        clock,
+        metrics: BackupMetrics::register(registry)?,
+        describe: basalt_api::describe_backup,
+    };
     supervisor.spawn("scheduled backups", OnExit::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())
 }
@@ -208,10 +219,10 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     let records = Records::new(me, cluster.clone(), pools.clone());
     supervisor.spawn("records of volumes", OnExit::Fatal, records.run(shutdown.clone()));
     supervisor.spawn("agent", OnExit::Fatal, agent.clone().run());
-    supervisor.spawn("sampler", OnExit::Fatal, agent::instance::sample::run(agent));
-    let telling = agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
+    supervisor.spawn("sampler", OnExit::Fatal, basalt_agent::instance::sample::run(agent));
+    let telling = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
     supervisor.spawn("network zones", OnExit::Log, telling);
-    let copying = agent::image::replicas::run(me, cluster.clone(), image_cache, shutdown.clone());
+    let copying = basalt_agent::image::replicas::run(me, cluster.clone(), image_cache, shutdown.clone());
     supervisor.spawn("image copies", OnExit::Fatal, copying);
     supervisor.spawn("links to OVN", OnExit::Fatal, links.run(shutdown.clone()));
     let measuring = space.clone().run(move || space::measure(&pools), shutdown.clone());
@@ -278,6 +289,6 @@ struct Start<'a> {
 impl Start<'_> {
     fn controller(&self, name: &'static str, controller: impl Controller + 'static) {
         let shutdown = self.supervisor.shutdown().clone();
-        self.supervisor.spawn(name, OnExit::Fatal, controller::run(controller, self.cluster.clone(), shutdown));
+        self.supervisor.spawn(name, OnExit::Fatal, basalt_controller::run(controller, self.cluster.clone(), shutdown));
     }
 }

@@ -6,29 +6,31 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use basalt_agent::metrics::AgentMetrics;
+use basalt_agent::{Agent, Context, HostBoot, Networks, Samples};
 use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, FakeHost};
+use basalt_migration::lease::guard::{self, Guard};
+use basalt_migration::vm_transport::{Departure, Line, MachineTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
 use basalt_model::instance::{Engine, Intent, Kind, Phase, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::pool::PoolKind;
 use basalt_model::snapshot::Stage;
-use basalt_model::testing;
 use basalt_model::{
-    Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, SnapshotId, SnapshotName, Timestamp,
+    Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, SnapshotId, SnapshotName, Timestamp, testing,
 };
-use basalt_node::agent::instance::machine::{Departure, Line, MachineTransport};
-use basalt_node::agent::volume::{VolumeRequest, VolumeSender, VolumeTransport};
-use basalt_node::agent::{Agent, Arrivals, Context, Fetch, HostBoot, ImageCache, Networks, Samples, StepError};
-use basalt_node::fact::Clock;
-use basalt_node::lease::guard::{self, Guard};
-use basalt_node::metrics::AgentMetrics;
-use basalt_node::pool::Pools;
+use basalt_pools::Pools;
+use basalt_pools::image_cache::{Fetch, ImageCache};
 use basalt_raft::testing::LocalCluster;
+use basalt_runtime::clock::Clock;
 use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
+use basalt_step::StepError;
 use basalt_storage::image::ImageStore;
 use basalt_storage::{StorageHost, Store, open_pool};
+use basalt_transfer::external::Arrivals;
+use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
 use crate::agent::machines::{Machines, Steps};
 
@@ -48,7 +50,7 @@ impl Fetch for Hangs {
 
 /// Reaches no other member, except for the volumes that a test lends.
 #[derive(Debug, Default)]
-struct NoCarry(Option<Arc<basalt_migration::Sessions>>);
+struct NoCarry(Option<Arc<basalt_transfer::Sessions>>);
 
 #[async_trait::async_trait]
 impl VolumeTransport for NoCarry {
@@ -61,8 +63,8 @@ impl VolumeTransport for NoCarry {
         Some(1 << 60)
     }
 
-    fn link(&self, _: NodeId) -> Box<dyn basalt_migration::Link> {
-        Box::new(basalt_migration::Here(self.0.clone().expect("this test has no other member")))
+    fn link(&self, _: NodeId) -> Box<dyn basalt_transfer::Link> {
+        Box::new(basalt_transfer::Here(self.0.clone().expect("this test has no other member")))
     }
 }
 
@@ -76,7 +78,7 @@ impl MachineTransport for NoCarry {
         Err("this test has no other member".into())
     }
 
-    async fn rounds(&self, _: NodeId, _: InstanceId) -> Option<basalt_tasks::port::transfer::Rounds> {
+    async fn rounds(&self, _: NodeId, _: InstanceId) -> Option<basalt_port::transfer::Rounds> {
         None
     }
 
@@ -99,7 +101,7 @@ pub(crate) struct Node {
     pub(crate) fetch: Arc<Hangs>,
     pub(crate) arrivals: Arc<Arrivals>,
     /// Volumes of the other member, for the next agent.
-    pub(crate) lent: Option<Arc<basalt_migration::Sessions>>,
+    pub(crate) lent: Option<Arc<basalt_transfer::Sessions>>,
     /// Sends the volumes that the last agent has opened.
     sender: Mutex<Option<Arc<VolumeSender>>>,
 }
@@ -168,14 +170,14 @@ impl Node {
             images: Arc::new(ImageCache::new(store, self.fetch.clone())),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            guard: Guard::new(
+            guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: self.dir.path().to_owned(),
                     cgroup_prefix: String::new(),
                     engine: "fake".into(),
                 },
                 Arc::new(HostRunner),
-            ),
+            )),
             supervisor: supervisor.clone(),
             clock: Clock::default(),
             boot: HostBoot { id: self.host.boot().unwrap().to_string(), file: self.dir.path().join("boot.json") },

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basalt_agent::Agent;
+use basalt_agent::instance::desired::configuration;
 use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_model::command::{InstanceCommand, ProfileCommand};
 use basalt_model::instance::{Intent, Phase, StopMode};
 use basalt_model::snapshot::Stage;
-use basalt_model::testing;
-use basalt_model::{Cluster, Command, Epoch, InstanceId, ProfileName, ProjectName, Timestamp};
-use basalt_node::agent::Agent;
-use basalt_node::agent::instance::desired::configuration;
+use basalt_model::{Cluster, Command, Epoch, InstanceId, ProfileName, ProjectName, Timestamp, testing};
 
 use crate::agent::bed::{ME, Node, volume};
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use basalt_agent::instance::shutdown::stop_guests;
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver};
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
@@ -10,7 +11,6 @@ use basalt_model::instance::{Engine, Intent, Kind, Memory, Phase, StopMode};
 use basalt_model::snapshot::Stage;
 use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp};
-use basalt_node::agent::instance::shutdown::stop_guests;
 
 use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;

@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use basalt_agent::Agent;
 use basalt_driver::fake::Op;
-use basalt_migration::{Library, Request};
+use basalt_migration::source::vm;
+use basalt_migration::vm_transport::{Departure, Line};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::volume::{Content, Volume};
 use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, StateView, Timestamp, VolumeId, testing};
-use basalt_node::agent::Agent;
-use basalt_node::agent::instance::machine::{Departure, Line};
+use basalt_transfer::{Library, Request};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};
@@ -67,7 +68,12 @@ impl Node {
 /// Connects the new home of a machine to its old one.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
     for line in [Line::Memory, Line::Disk] {
-        agent.depart(Departure { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
+        vm::depart(
+            agent.for_migration(),
+            Departure { id, target_epoch: THERE },
+            line,
+            Box::new(tokio::io::duplex(1).0),
+        );
     }
 }
 
@@ -179,7 +185,7 @@ async fn a_machine_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     node.leave(id, None).await;
     connect(&agent, id);
     let line = Line::named(&Line::Volume(0).name()).unwrap();
-    agent.depart(Departure { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
+    vm::depart(agent.for_migration(), Departure { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
     node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
     assert_eq!(node.steps.lock().unwrap()[..2], ["volume", "disk"]);
 }

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_migration::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
 use basalt_model::command::{FailoverCommand, InstanceCommand, SnapshotCommand};
 use basalt_model::failover::Round;
 use basalt_model::instance::{CopyOf, Instance, Kind, Phase, Report, Spec, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, testing};
-use basalt_node::fact::Clock;
 use basalt_node::peer::client::PeerClient;
 use basalt_node::peer::standbys::PeerStandbys;
 use basalt_runtime::Supervisor;
+use basalt_runtime::clock::Clock;
 use basalt_storage::Store;
+use basalt_transfer::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 
 use axum::Router;
 use axum::extract::{self, WebSocketUpgrade};
-use basalt_api::port::migration::{Cargo, Migrations, Parcel, Way};
+use basalt_lxd_migration::{NodeMigrations, Rsync};
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Content, Origin, Stage, Volume, VolumeSnapshot, Work};
 use basalt_model::{Cluster, PoolName, VolumeId, snapshot, testing};
-use basalt_node::agent::ImageCache;
-use basalt_node::remote::NodeRemotes;
-use basalt_node::remote::migrate::{self, NodeMigrations, Rsync};
+use basalt_pools::image_cache::ImageCache;
+use basalt_port::migration::{Cargo, Migrations, Parcel, Way};
+use basalt_remote::NodeRemotes;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Task};
 use basalt_storage::Attached;
 use basalt_storage::image::ImageStore;
@@ -154,7 +154,12 @@ async fn files_that_the_agent_was_started_with_do_not_matter() {
     let (scratch, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let job = serde_json::json!({ "parts": [["", volume.path()]], "sends": true, "arguments": ["--version"] });
     let agent = Invocation::new("sh")
-        .args(["-c", r#"exec 3</dev/null 5</; exec "$0" "$@""#, env!("CARGO_BIN_EXE_basaltd"), migrate::COMMAND])
+        .args([
+            "-c",
+            r#"exec 3</dev/null 5</; exec "$0" "$@""#,
+            env!("CARGO_BIN_EXE_basaltd"),
+            basalt_lxd_migration::COMMAND,
+        ])
         .args([scratch.path().to_string_lossy().into_owned(), job.to_string()]);
     HostRunner.run(agent).await.unwrap();
 }

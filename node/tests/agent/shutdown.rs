@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, stop_guests};
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
 use basalt_model::instance::{Instance, Intent, Kind};
 use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Command, Epoch, InstanceId};
-use basalt_node::agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, stop_guests};
 use basalt_runtime::{Answer, ScriptedRunner};
 
 use crate::agent::bed::{ME, Node};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
-use basalt_migration::{Connection, Here, Link, Scratch, Target, Way, Wish, fetch};
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::Intent;
 use basalt_model::pool::PoolKind;
@@ -14,6 +13,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::{Connection, Here, Link, Scratch, Target, Way, Wish, fetch};
 
 use crate::agent::bed::Node;
 use crate::agent::custom::soon;

@@ -7,26 +7,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use basalt_api::port::files::Tree;
+use basalt_agent::guest::files::NodeFiles;
+use basalt_agent::metrics::AgentMetrics;
+use basalt_agent::{Agent, Context, HostBoot, Networks, Samples};
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::{InstanceDriver, testing};
 use basalt_lxc::{LxcDriver, LxcOptions};
+use basalt_migration::lease::guard::{self, Guard};
+use basalt_migration::vm_transport::{Departure, Line, MachineTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, Kind, Phase, StopMode};
-use basalt_model::testing as records;
-use basalt_model::{Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, StateView, Timestamp};
-use basalt_node::agent::instance::machine::{Departure, Line, MachineTransport};
-use basalt_node::agent::volume::{VolumeRequest, VolumeSender, VolumeTransport};
-use basalt_node::agent::{Agent, Arrivals, Context, Fetch, HostBoot, ImageCache, Networks, Samples, StepError};
-use basalt_node::fact::Clock;
-use basalt_node::guest::files::NodeFiles;
-use basalt_node::lease::guard::{self, Guard};
-use basalt_node::metrics::AgentMetrics;
-use basalt_node::pool::Pools;
+use basalt_model::{
+    Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, StateView, Timestamp, testing as records,
+};
+use basalt_pools::Pools;
+use basalt_pools::image_cache::{Fetch, ImageCache};
+use basalt_port::files::Tree;
 use basalt_raft::testing::LocalCluster;
+use basalt_runtime::clock::Clock;
 use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
+use basalt_step::StepError;
 use basalt_storage::StorageHost;
 use basalt_storage::image::ImageStore;
+use basalt_transfer::external::Arrivals;
+use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
 const ME: NodeId = NodeId(1);
 
@@ -53,7 +57,7 @@ impl VolumeTransport for NoCarry {
         None
     }
 
-    fn link(&self, _: NodeId) -> Box<dyn basalt_migration::Link> {
+    fn link(&self, _: NodeId) -> Box<dyn basalt_transfer::Link> {
         panic!("this test has no other member")
     }
 }
@@ -68,7 +72,7 @@ impl MachineTransport for NoCarry {
         Err("this test has no other member".into())
     }
 
-    async fn rounds(&self, _: NodeId, _: InstanceId) -> Option<basalt_tasks::port::transfer::Rounds> {
+    async fn rounds(&self, _: NodeId, _: InstanceId) -> Option<basalt_port::transfer::Rounds> {
         None
     }
 
@@ -174,14 +178,14 @@ impl Bed {
             images: Arc::new(ImageCache::new(ImageStore::new(dir.path().join("images")), Arc::new(NoFetch))),
             samples: Arc::new(Samples::default()),
             leases: Arc::default(),
-            guard: Guard::new(
+            guard: Arc::new(Guard::new(
                 guard::Settings {
                     state_dir: dir.path().to_owned(),
                     cgroup_prefix: String::new(),
                     engine: "fake".into(),
                 },
                 Arc::new(HostRunner),
-            ),
+            )),
             supervisor: supervisor.clone(),
             clock: Clock::default(),
             boot: HostBoot { id: String::new(), file: dir.path().join("boot.json") },

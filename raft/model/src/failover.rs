@@ -8,7 +8,7 @@
 //!                                                    <--Complete-- is the home, and starts the guest
 //!  back: sets its volume aside
 //! ```
-//! Leases are granted and counted outside of the log: see `basalt_migration::lease`. An operator who knows that a member is off
+//! Leases are granted and counted outside of the log: see `basalt_migration::lease::rules`. An operator who knows that a member is off
 //! can [fence](crate::command::FailoverCommand::Fence) it: then others also take over what nobody guards there.
 
 use std::collections::BTreeMap;

@@ -124,7 +124,7 @@ impl Changes {
 }
 
 /// Changes the owner of an entry. `ids` says how the other server has shifted it.
-pub(crate) fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
+pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
     let id = |attribute| match command.small(attribute)? {
         u32::MAX => Err(bad("has an owner that cannot be")),
         id => Ok(id),
@@ -138,7 +138,7 @@ pub(crate) fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<
 }
 
 /// Sets or removes an extended attribute, if volumes take it along.
-pub(crate) fn xattr(node: &Node, command: Command<'_>) -> io::Result<()> {
+pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<()> {
     let name = command.path(Attribute::XattrName)?.as_os_str();
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
         return Ok(());

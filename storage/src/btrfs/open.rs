@@ -1,6 +1,6 @@
 //! Opens a pool: mounts its file system, after making it if there is none, and checks that it is ours.
 
-mod grow;
+pub(super) mod grow;
 
 use std::collections::BTreeMap;
 use std::fs::File;

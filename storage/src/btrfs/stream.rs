@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-pub(crate) use kind::{Attribute, Kind};
+pub use kind::{Attribute, Kind};
 
 const MAGIC: &[u8; 13] = b"btrfs-stream\0";
 const FRAME: &[u8; 13] = b"basalt-inner\0";
@@ -31,15 +31,15 @@ const VERSION: u32 = 1;
 /// Most bytes of a command in this version.
 const LONGEST: usize = 64 << 10;
 /// Length of a command without attributes, such as the end mark.
-pub(crate) const HEAD: usize = 10;
+pub const HEAD: usize = 10;
 
 /// The states that a stream is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub struct Head {
     /// The state that it brings.
-    pub(crate) state: Uuid,
+    pub state: Uuid,
     /// The state that it changes; none if it holds everything.
-    pub(crate) parent: Option<Uuid>,
+    pub parent: Option<Uuid>,
 }
 
 /// Introduces the stream of a subvolume in the volume.
@@ -60,25 +60,25 @@ impl Frame {
 
 /// A stream that is being read. Nothing beyond the present command is taken from the input.
 #[derive(Debug)]
-pub(crate) struct Stream<R> {
+pub struct Stream<R> {
     input: R,
     attributes: Vec<u8>,
 }
 
 /// A command of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Command<'a> {
-    pub(crate) kind: Kind,
+pub struct Command<'a> {
+    pub kind: Kind,
     attributes: &'a [u8],
 }
 
 impl<R: Read> Stream<R> {
-    pub(crate) fn new(input: R) -> Self {
+    pub fn new(input: R) -> Self {
         Stream { input, attributes: Vec::new() }
     }
 
     /// Reads the beginning of the stream.
-    pub(crate) fn begin(&mut self) -> io::Result<Head> {
+    pub fn begin(&mut self) -> io::Result<Head> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
         if magic != *MAGIC {
@@ -117,7 +117,7 @@ impl<R: Read> Stream<R> {
     }
 
     /// Reads the next command.
-    pub(crate) fn next(&mut self) -> io::Result<Command<'_>> {
+    pub fn next(&mut self) -> io::Result<Command<'_>> {
         let mut head = [0; HEAD];
         self.fill(&mut head)?;
         let [a, b, c, d, kind @ .., e, f, g, h] = head;
@@ -148,7 +148,7 @@ impl<R: Read> Stream<R> {
 }
 
 impl<'a> Command<'a> {
-    pub(crate) fn value(&self, wanted: Attribute) -> io::Result<&'a [u8]> {
+    pub fn value(&self, wanted: Attribute) -> io::Result<&'a [u8]> {
         let mut rest = self.attributes;
         while let [a, b, c, d, after @ ..] = rest {
             let length = usize::from(u16::from_le_bytes([*c, *d]));
@@ -165,22 +165,22 @@ impl<'a> Command<'a> {
         Ok(Path::new(std::ffi::OsStr::from_bytes(self.value(wanted)?)))
     }
 
-    pub(crate) fn number(&self, wanted: Attribute) -> io::Result<u64> {
+    pub fn number(&self, wanted: Attribute) -> io::Result<u64> {
         let value = self.value(wanted)?.try_into().map_err(|_| bad("has a number of the wrong length"))?;
         Ok(u64::from_le_bytes(value))
     }
 
     /// An id or a mode.
-    pub(crate) fn small(&self, wanted: Attribute) -> io::Result<u32> {
+    pub fn small(&self, wanted: Attribute) -> io::Result<u32> {
         u32::try_from(self.number(wanted)?).map_err(|_| bad("has a number that is too large"))
     }
 
-    pub(crate) fn uuid(&self, wanted: Attribute) -> io::Result<Uuid> {
+    pub fn uuid(&self, wanted: Attribute) -> io::Result<Uuid> {
         Uuid::from_slice(self.value(wanted)?).map_err(|_| bad("has a name of the wrong length"))
     }
 
     /// Seconds and nanoseconds since 1970.
-    pub(crate) fn time(&self, wanted: Attribute) -> io::Result<(i64, u32)> {
+    pub fn time(&self, wanted: Attribute) -> io::Result<(i64, u32)> {
         let found = match self.value(wanted)?.split_first_chunk() {
             Some((seconds, [a, b, c, d])) => (i64::from_le_bytes(*seconds), u32::from_le_bytes([*a, *b, *c, *d])),
             Some(_) | None => return Err(bad("has a time of the wrong length")),
@@ -190,7 +190,7 @@ impl<'a> Command<'a> {
 }
 
 /// A command as it is in a stream. No value may be longer than 64 KiB.
-pub(crate) fn encode(kind: Kind, attributes: &[(Attribute, &[u8])]) -> Vec<u8> {
+pub fn encode(kind: Kind, attributes: &[(Attribute, &[u8])]) -> Vec<u8> {
     let mut body = Vec::new();
     for (attribute, value) in attributes {
         body.extend((*attribute as u16).to_le_bytes());
@@ -209,7 +209,7 @@ fn checksum(sum: u32, bytes: &[u8]) -> u32 {
 }
 
 /// An error of the stream, and not of the system.
-pub(crate) fn bad(why: &str) -> io::Error {
+pub fn bad(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the stream {why}"))
 }
 

@@ -14,7 +14,7 @@ const MAX_SIZE: u64 = 0o77_777_777_777;
 
 /// Type of a member; the values are the format's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     File = b'0' as isize,
     HardLink = b'1' as isize,
     Symlink = b'2' as isize,
@@ -26,23 +26,23 @@ pub(crate) enum Kind {
 
 /// One member.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) path: Vec<u8>,
-    pub(crate) kind: Kind,
+pub struct Entry {
+    pub path: Vec<u8>,
+    pub kind: Kind,
     /// Target of a link.
-    pub(crate) link: Vec<u8>,
-    pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
-    pub(crate) modified: (i64, u32),
+    pub link: Vec<u8>,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub modified: (i64, u32),
     /// Number of a device node.
-    pub(crate) device: u64,
-    pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    pub device: u64,
+    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Entry {
     /// A member of ours.
-    pub(crate) fn new(path: Vec<u8>, kind: Kind) -> Self {
+    pub fn new(path: Vec<u8>, kind: Kind) -> Self {
         let (link, xattrs) = (Vec::new(), Vec::new());
         Entry { path, kind, link, mode: 0o644, uid: 0, gid: 0, modified: (0, 0), device: 0, xattrs }
     }
@@ -51,7 +51,7 @@ impl Entry {
 /// Extents of a file's data, as start and end, and the length of the file. Only the end of the file may lie within a block
 /// of 512 bytes, as on all file systems: GNU tar looks for each extent at the beginning of one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Layout {
+pub struct Layout {
     pub(crate) runs: Vec<(u64, u64)>,
     pub(crate) size: u64,
 }
@@ -82,22 +82,23 @@ impl Layout {
 }
 
 /// A tar stream.
-pub(crate) struct Archive<W> {
+#[derive(Debug)]
+pub struct Archive<W> {
     out: W,
 }
 
 impl<W: Write> Archive<W> {
-    pub(crate) fn new(out: W) -> Self {
+    pub fn new(out: W) -> Self {
         Archive { out }
     }
 
     /// A member without data.
-    pub(crate) fn bare(&mut self, entry: &Entry) -> io::Result<()> {
+    pub fn bare(&mut self, entry: &Entry) -> io::Result<()> {
         self.head(entry, Vec::new(), &entry.path, 0)
     }
 
     /// A file whose data `write` outputs, extent by extent and exactly as long as `layout` says.
-    pub(crate) fn file(
+    pub fn file(
         &mut self,
         entry: &Entry,
         layout: &Layout,
@@ -124,7 +125,7 @@ impl<W: Write> Archive<W> {
     }
 
     /// The end mark.
-    pub(crate) fn finish(mut self) -> io::Result<W> {
+    pub fn finish(mut self) -> io::Result<W> {
         self.out.write_all(&[0; 2 * BLOCK])?;
         Ok(self.out)
     }

@@ -11,7 +11,7 @@ use crate::Error;
 
 /// Format of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Format {
+pub enum Format {
     Tar(Compression),
     Squashfs,
     Qcow2,
@@ -19,7 +19,7 @@ pub(crate) enum Format {
 
 /// Compression of a tarball.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Compression {
+pub enum Compression {
     Plain,
     Gzip,
     Bzip2,
@@ -42,7 +42,7 @@ pub(crate) fn sniff(file: &mut File) -> io::Result<Result<Format, &'static str>>
     Ok(classify(&head))
 }
 
-pub(crate) fn classify(head: &[u8]) -> Result<Format, &'static str> {
+pub fn classify(head: &[u8]) -> Result<Format, &'static str> {
     match head {
         [0x1f, 0x8b, ..] => Ok(Format::Tar(Compression::Gzip)),
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Ok(Format::Tar(Compression::Xz)),
@@ -85,10 +85,7 @@ pub(crate) fn open_tarball(path: &Path, seen: impl Fn(u64) + Send + 'static) -> 
 }
 
 /// Decompresses a stream. What the decoder needs of memory is bounded.
-pub(crate) fn decoder(
-    compression: Compression,
-    input: impl BufRead + Send + 'static,
-) -> io::Result<Box<dyn Read + Send>> {
+pub fn decoder(compression: Compression, input: impl BufRead + Send + 'static) -> io::Result<Box<dyn Read + Send>> {
     Ok(match compression {
         Compression::Plain => Box::new(input),
         Compression::Gzip => Box::new(GzipReader::new(input)),

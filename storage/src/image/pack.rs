@@ -21,20 +21,21 @@ pub(super) const MAX_RUNS: usize = 4096;
 
 /// How much of a tree an archive has.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Fidelity {
+pub struct Fidelity {
     /// Whether device nodes are part of it.
-    pub(crate) devices: bool,
+    pub devices: bool,
     /// Whether an extended attribute is.
-    pub(crate) xattr: fn(&[u8]) -> bool,
+    pub xattr: fn(&[u8]) -> bool,
 }
 
 impl Fidelity {
     /// What makes sense in any guest.
-    pub(crate) const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr };
+    pub const IMAGE: Self = Fidelity { devices: false, xattr: is_guest_xattr };
 }
 
 /// Writes trees that nobody changes meanwhile. `progress` counts bytes of their files.
-pub(crate) struct Packer<'a, W> {
+#[derive(Debug)]
+pub struct Packer<'a, W> {
     archive: &'a mut Archive<W>,
     progress: &'a Progress,
     fidelity: Fidelity,
@@ -44,12 +45,12 @@ pub(crate) struct Packer<'a, W> {
 }
 
 impl<'a, W: Write> Packer<'a, W> {
-    pub(crate) fn new(archive: &'a mut Archive<W>, progress: &'a Progress, fidelity: Fidelity, ids: Unshift) -> Self {
+    pub fn new(archive: &'a mut Archive<W>, progress: &'a Progress, fidelity: Fidelity, ids: Unshift) -> Self {
         Packer { archive, progress, fidelity, ids, linked: HashMap::new() }
     }
 
     /// Writes the folder `top` of a volume, as `name` in the archive.
-    pub(crate) fn tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
+    pub fn tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
         volume.subtree(top)?.walk(&mut |path, node, visit| match visit {
             Visit::Enter => self.entry(&Path::new(name).join(path), node),
             Visit::Leave => Ok(()),
@@ -112,7 +113,7 @@ impl<'a, W: Write> Packer<'a, W> {
     }
 
     /// Writes a file of this layout.
-    pub(crate) fn file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
+    pub fn file(&mut self, entry: &Entry, file: &File, layout: &Layout) -> io::Result<()> {
         let progress = self.progress;
         self.archive.file(entry, layout, &mut |out| {
             layout.runs.iter().try_for_each(|(start, end)| copy(file, *start, *end, out))?;
@@ -123,12 +124,12 @@ impl<'a, W: Write> Packer<'a, W> {
 }
 
 /// The layout of a file without holes.
-pub(crate) fn dense(size: u64) -> Layout {
+pub fn dense(size: u64) -> Layout {
     Layout { runs: if size == 0 { Vec::new() } else { vec![(0, size)] }, size }
 }
 
 /// The layout of a file that may have holes.
-pub(crate) fn sparse(file: &File, size: u64) -> io::Result<Layout> {
+pub fn sparse(file: &File, size: u64) -> io::Result<Layout> {
     let (mut runs, mut at) = (Vec::new(), 0);
     while let Some((start, end)) = next_data(file, at, size)? {
         runs.push((start, end));

@@ -4,7 +4,7 @@
 //!
 //! Left out are sockets, which mean nothing without a listener, and device nodes, which images must not contain.
 
-pub(crate) mod output;
+pub mod output;
 
 use std::collections::BTreeMap;
 use std::fs::File;

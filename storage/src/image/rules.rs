@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use super::Limits;
 use super::tarball::{Member, MemberKind};
 
-pub(crate) const METADATA: &str = "metadata.yaml";
-pub(crate) const TEMPLATES: &str = "templates";
+pub const METADATA: &str = "metadata.yaml";
+pub const TEMPLATES: &str = "templates";
 pub(crate) const ROOTFS: &str = "rootfs";
 /// The disk of a virtual machine inside a unified image.
 pub(crate) const DISK: &str = "rootfs.img";
@@ -40,7 +40,7 @@ pub(crate) enum Part {
 
 /// How to handle a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Action {
+pub enum Action {
     Skip,
     Metadata,
     /// The disk of a virtual machine.
@@ -59,7 +59,7 @@ pub(crate) enum Action {
 
 impl Action {
     /// The path that is created in a tree.
-    pub(crate) fn path(&self) -> Option<&Path> {
+    pub fn path(&self) -> Option<&Path> {
         match self {
             Action::Dir(path)
             | Action::File(path)

@@ -23,9 +23,10 @@ pub(super) struct Found {
 }
 
 /// Data of the member that is being visited.
-pub(crate) struct Data<'a> {
-    pub(crate) reader: &'a mut TarReader<Box<dyn Read + Send>>,
-    pub(crate) member: &'a Member,
+#[expect(missing_debug_implementations, reason = "its codec has no `Debug`")]
+pub struct Data<'a> {
+    pub reader: &'a mut TarReader<Box<dyn Read + Send>>,
+    pub member: &'a Member,
 }
 
 impl Data<'_> {
@@ -164,7 +165,7 @@ pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
 }
 
 /// An error while reading an archive: the archive is at fault, unless the system reports an error. `what` it is.
-pub(crate) fn broken(what: &str, error: &io::Error) -> Error {
+pub fn broken(what: &str, error: &io::Error) -> Error {
     match error.raw_os_error() {
         Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
         None => Error::invalid(what, format!("is corrupt, cut off or not supported: {error}")),

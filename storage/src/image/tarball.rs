@@ -24,7 +24,7 @@ const INCREMENTAL: u8 = b'D';
 
 /// Type of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MemberKind {
+pub enum MemberKind {
     File,
     Dir,
     Symlink,
@@ -35,18 +35,18 @@ pub(crate) enum MemberKind {
 
 /// One member of an archive, as its headers describe it; nothing is checked yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Member {
-    pub(crate) path: Vec<u8>,
-    pub(crate) link: Vec<u8>,
-    pub(crate) kind: MemberKind,
+pub struct Member {
+    pub path: Vec<u8>,
+    pub link: Vec<u8>,
+    pub kind: MemberKind,
     pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
+    pub uid: u32,
+    pub gid: u32,
     pub(crate) modified: (i64, u32),
     /// Type and number of a device node.
     pub(crate) device: Option<(NodeKind, u64)>,
     /// Length of the resulting file.
-    pub(crate) size: u64,
+    pub size: u64,
     pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
     /// Where the stored bytes belong in the file.
     segments: Vec<Segment>,
@@ -63,7 +63,8 @@ impl Member {
 }
 
 /// A tar stream.
-pub(crate) struct TarReader<R> {
+#[derive(Debug)]
+pub struct TarReader<R> {
     stream: R,
     /// Unread bytes of the current member, with padding.
     pending: u64,
@@ -80,13 +81,13 @@ struct Extensions {
 }
 
 impl<R: Read> TarReader<R> {
-    pub(crate) fn new(stream: R) -> Self {
+    pub fn new(stream: R) -> Self {
         TarReader { stream, pending: 0, ended: false }
     }
 
     /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was cut
     /// off.
-    pub(crate) fn next(&mut self) -> io::Result<Option<Member>> {
+    pub fn next(&mut self) -> io::Result<Option<Member>> {
         if self.ended {
             return Ok(None);
         }
@@ -120,11 +121,7 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Calls `take` with the member's data, each run with its offset. Holes are left out.
-    pub(crate) fn data(
-        &mut self,
-        member: &Member,
-        take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
+    pub fn data(&mut self, member: &Member, take: &mut dyn FnMut(u64, &[u8]) -> io::Result<()>) -> io::Result<()> {
         let longest = member.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
         let mut buffer = vec![0u8; usize::try_from(longest).unwrap_or(usize::MAX).min(128 << 10)];
         for segment in &member.segments {
@@ -144,7 +141,7 @@ impl<R: Read> TarReader<R> {
     }
 
     /// The member's data as a stream. It must not have holes.
-    pub(crate) fn stream(&mut self, member: &Member) -> io::Result<impl Read> {
+    pub fn stream(&mut self, member: &Member) -> io::Result<impl Read> {
         match member.segments.as_slice() {
             [] | [Segment { offset: 0, .. }] if member.stored() == member.size => {
                 Ok(MemberData { reader: self, left: member.size })
@@ -154,7 +151,7 @@ impl<R: Read> TarReader<R> {
     }
 
     /// Reads the rest of the stream, so that the checksum of its compression is verified.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         io::copy(&mut self.stream, &mut io::sink()).map(|_| ())
     }
 

@@ -147,7 +147,8 @@ fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
 }
 
 /// Creates the members of an archive in a folder.
-pub(crate) struct Unpacker<'a> {
+#[derive(Debug)]
+pub struct Unpacker<'a> {
     tree: &'a Tree,
     /// What the archive is, for errors.
     what: &'static str,
@@ -164,12 +165,12 @@ pub(crate) struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     /// `what` names the archive in errors, and `place` the pool.
-    pub(crate) fn new(tree: &'a Tree, (what, place): (&'static str, &'a str), fidelity: Fidelity) -> Self {
+    pub fn new(tree: &'a Tree, (what, place): (&'static str, &'a str), fidelity: Fidelity) -> Self {
         Unpacker { tree, what, place, fidelity, folders: HashMap::new(), devices: 0, xattr_refused: false }
     }
 
     /// Creates one member as the rules have decided.
-    pub(crate) fn take(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
+    pub fn take(&mut self, action: &Action, member: &Member, data: &mut Data<'_>) -> Result<(), Error> {
         match action {
             Action::Skip => Ok(()),
             Action::Device(path) => {
@@ -292,13 +293,13 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Whether device nodes were left out: other names of theirs lead nowhere.
-    pub(crate) fn has_left_out(&self) -> bool {
+    pub fn has_left_out(&self) -> bool {
         self.devices > 0
     }
 
     /// Sets the times of the folders that `next` is not in. An archive in the order of a walk never comes back to them,
     /// so only a few have to be remembered.
-    pub(crate) fn leave(&mut self, next: &Path) -> Result<(), Error> {
+    pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
         let left: Vec<PathBuf> = self.folders.keys().filter(|folder| !next.starts_with(folder)).cloned().collect();
         for folder in left {
             if let Some(modified) = self.folders.remove(&folder) {
@@ -309,7 +310,7 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Sets the times of the folders.
-    pub(crate) fn finish(self) -> Result<(), Error> {
+    pub fn finish(self) -> Result<(), Error> {
         for (path, modified) in &self.folders {
             self.context(path, self.tree.node(path).and_then(|node| node.set_modified(*modified)))?;
         }
@@ -336,13 +337,13 @@ pub(crate) fn is_guest_xattr(name: &[u8]) -> bool {
 }
 
 /// Whether a device node gives a guest nothing: a deleted file in a layer of an overlay, or what every `/dev` has.
-pub(crate) fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
+pub fn is_harmless((kind, number): (NodeKind, u64)) -> bool {
     let (major, minor) = (fs::major(number), fs::minor(number));
     kind == NodeKind::CharDevice && matches!((major, minor), (0, 0) | (1, 3 | 5 | 7 | 8 | 9) | (5, 0..=2))
 }
 
 /// Zeros are left as a hole; `set_len` sets the length of the file.
-pub(crate) fn write_run(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
+pub fn write_run(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
     if run.iter().all(|byte| *byte == 0) { Ok(()) } else { file.write_all_at(run, offset) }
 }
 

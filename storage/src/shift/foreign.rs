@@ -30,11 +30,11 @@ pub struct Ids {
 }
 
 impl Ids {
-    pub(crate) fn user(&self, id: u32) -> u32 {
+    pub fn user(&self, id: u32) -> u32 {
         guest_id(&self.users, id)
     }
 
-    pub(crate) fn group(&self, id: u32) -> u32 {
+    pub fn group(&self, id: u32) -> u32 {
         guest_id(&self.groups, id)
     }
 }

@@ -21,7 +21,7 @@ use crate::Progress;
 
 const MAGIC: &[u8; 6] = b"basalt";
 /// Raised when older versions can no longer read the stream. Streams of all earlier versions stay readable: backups
-/// ([`crate::vault`]) consist of them.
+/// (`basalt_backup::repository`) consist of them.
 const VERSION: u16 = 1;
 const PAYLOAD: usize = 256 << 10;
 const HEADER: usize = 8;

@@ -1,7 +1,7 @@
 //! Sets up a pool: find, import or create it, then check that it is ours, and create its folders.
 
-mod grow;
-mod take;
+pub(super) mod grow;
+pub(super) mod take;
 
 use std::collections::BTreeMap;
 use std::path::Path;

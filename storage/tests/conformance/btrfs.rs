@@ -25,7 +25,7 @@ fn is_skipped() -> bool {
     let missing = ["/dev/btrfs-control", "/dev/loop-control"].into_iter().find(|path| !Path::new(path).exists());
     let why = match missing {
         Some(device) => Some(format!("there is no {device}")),
-        None if is_root() => crate::programs::missing_btrfs(),
+        None if is_root() => basalt_facility::missing_btrfs(),
         None => Some("only root can mount a btrfs".to_owned()),
     };
     why.inspect(|why| basalt_facility::skip(module_path!(), why)).is_some()

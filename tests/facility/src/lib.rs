@@ -6,7 +6,7 @@
 //! Test runners hide the output of a passed test, so the line is also added to the file that `BASALT_SKIPPED` names:
 //! `make test` prints it at the end.
 //!
-//! Not here: how to detect whether something is available. Each test does that itself.
+//! Each test detects its own requirements, except those that tests of several crates share.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -68,6 +68,14 @@ macro_rules! require {
             return;
         }
     };
+}
+
+/// Why the programs of Btrfs cannot be used; `None` if they can.
+pub fn missing_btrfs() -> Option<String> {
+    let directories = ["/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"].map(Path::new);
+    let is_missing = |name: &&str| !directories.iter().any(|directory| directory.join(name).is_file());
+    let missing = ["btrfs", "mkfs.btrfs"].into_iter().find(is_missing)?;
+    Some(format!("{missing} is not installed (package btrfs-progs)"))
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@
 #![allow(clippy::disallowed_methods)]
 
 mod archive;
-mod busybox;
-mod machine;
+pub mod busybox;
+pub mod machine;
 
 pub use archive::{Archive, metadata};
 pub use busybox::{busybox, busybox_root, templated};

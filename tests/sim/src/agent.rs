@@ -1,14 +1,14 @@
 //! The agent of one member: it carries out the plans of the real planner one effect at a time, so that it can be killed
-//! between any two. This mirrors `basalt_node::agent::instance::{task, execute}`, which do the same with real drivers.
+//! between any two. This mirrors `basalt_agent::instance::{task, execute}`, which do the same with real drivers.
 
 mod execute;
 
+use basalt_agent::instance::desired::desired;
+use basalt_agent::instance::plan::{self, Desired, HostStep, Step};
 use basalt_model::command::PoolCommand;
 use basalt_model::instance::{LiveStage, Move, Placement};
 use basalt_model::pool::PoolStatus;
 use basalt_model::{Command, InstanceId, NodeId, Rejected};
-use basalt_node::agent::instance::desired::desired;
-use basalt_node::agent::instance::plan::{self, Desired, HostStep, Step};
 
 use super::log::{Outcome, Proposer};
 use super::node::Node;

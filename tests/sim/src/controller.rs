@@ -33,7 +33,7 @@ pub(super) fn placement(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Assigns targets to moves, and aborts those that cannot finish. Mirrors `basalt_node::controller::moves`.
+/// Assigns targets to moves, and aborts those that cannot finish. Mirrors `basalt_controller::moves`.
 fn moves(world: &mut World, leader: NodeId) {
     let view = world.nodes[&leader].replica.state.clone();
     for instance in view.instances.values() {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use basalt_agent::instance::plan::{Actual, Desired, FoundVolume};
 use basalt_driver::{GuestStatus, State};
 use basalt_model::instance::StopMode;
 use basalt_model::{Epoch, Generation, InstanceId, SnapshotId};
-use basalt_node::agent::instance::plan::{Actual, Desired, FoundVolume};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Volume {

@@ -1,11 +1,11 @@
-//! Volumes from other members: copies, and moves with their single commit. Mirrors `basalt_node::agent::volume`
-//! and `basalt_node::agent::instance::{copy, incoming, outgoing}`.
+//! Volumes from other members: copies, and moves with their single commit. Mirrors `basalt_transfer::volume`
+//! and `basalt_agent::instance::{copy, incoming, outgoing}`.
 
+use basalt_agent::instance::plan::Desired;
 use basalt_driver::State;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, LiveStage, Move, Origin, StopMode};
 use basalt_model::{Command, Epoch, InstanceId, NodeId};
-use basalt_node::agent::instance::plan::Desired;
 
 use super::agent::propose;
 use super::host::Volume;

@@ -17,7 +17,7 @@ CASES = yaml.safe_load((HERE / "cases.yml").read_text())
 OPTIONAL = {
     # Only with a standby copy, or after a trial restore.
     **{
-        f"basalt_{name}": ("node/src/metrics.rs", f"basalt_{name}")
+        f"basalt_{name}": ("node/tests/metrics.rs", f"basalt_{name}")
         for name in ["standby_age_seconds", "backup_verified", "backup_verified_timestamp_seconds"]
     },
     # Only where the kernel counts accesses to disks, or for disks with a size.

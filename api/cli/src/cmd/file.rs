@@ -4,8 +4,8 @@
 //! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing folder.
 //! Data from a guest is not trusted: no file name leads out of the target, and no symlink from the guest is followed.
 
-mod pull;
-mod push;
+pub(super) mod pull;
+pub(super) mod push;
 
 pub(crate) use pull::pull;
 pub(crate) use push::push;

@@ -1,7 +1,8 @@
 //! Lines of the metrics page.
 
+use basalt_port::{LiveCpuTime, LiveDisk};
+
 use super::*;
-use crate::port::{LiveCpuTime, LiveDisk};
 
 /// What a machine says itself replaces what its host sees.
 #[test]

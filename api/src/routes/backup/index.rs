@@ -7,7 +7,7 @@ use basalt_model::pool::Pool;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Content, Volume, VolumeSnapshot};
 use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp};
-use basalt_tasks::clock;
+use basalt_port::clock;
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::operation::Status;
 use basalt_types::{Devices, Map, volume as wire};

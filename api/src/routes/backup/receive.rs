@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
-use basalt_tasks::operation::Handle;
+use basalt_port::backups::BackupFile;
+use basalt_service::operation::Handle;
 use basalt_types::operation::Operation;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -22,7 +23,6 @@ use tokio_util::io::StreamReader;
 use crate::api::Api;
 use crate::body::discard;
 use crate::error::Error;
-use crate::port::backups::BackupFile;
 use crate::reply::Reply;
 
 /// Pieces of the body that wait for their reader.

@@ -9,18 +9,19 @@ use basalt_model::Command;
 use basalt_model::command::MemberCommand;
 use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::member::{Health, Member};
+use basalt_port::clock;
 use basalt_scheduler::{Forecast, Guest};
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, wait};
+use basalt_service::operation::New;
+use basalt_service::wait;
+use basalt_types::cluster::MemberStatePost;
+use basalt_types::migration as wire;
+use basalt_types::operation::Class;
 use serde_json::Map;
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::render;
 use crate::reply::{self, Reply};
-use basalt_types::cluster::MemberStatePost;
-use basalt_types::migration as wire;
-use basalt_types::operation::Class;
 
 /// Carries out the requested action as an operation.
 ///

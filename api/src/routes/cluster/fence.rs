@@ -9,17 +9,17 @@ use basalt_model::instance::Instance;
 use basalt_model::level::LIVE_LEVEL;
 use basalt_model::member::{Health, Member};
 use basalt_model::{Command, StateView};
-use basalt_tasks::clock;
-use basalt_tasks::operation::New;
-use basalt_tasks::wait::{self, Fate};
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::wait::{self, Fate};
+use basalt_types::migration::{Guest, Plan};
+use basalt_types::operation::Class;
 use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::render;
 use crate::reply::{self, Reply};
-use basalt_types::migration::{Guest, Plan};
-use basalt_types::operation::Class;
 
 /// The action in requests.
 pub(super) const ACTION: &str = "fence";

@@ -5,28 +5,26 @@ use std::collections::BTreeSet;
 use axum::extract::Request;
 use basalt_model::command::{IdentityCommand, MemberCommand};
 use basalt_model::identity::{Grant, Token};
-use basalt_model::keys;
 use basalt_model::member::{Duty, EVERYBODY, Health, Member, Role};
 use basalt_model::warning::{Status, Warning};
-use basalt_model::{ClusterState, Command, GroupName, MemberName, TokenId};
-use basalt_tasks::clock;
-use basalt_tasks::operation::new_id;
-use basalt_tasks::secret::random_secret;
+use basalt_model::{ClusterState, Command, GroupName, MemberName, TokenId, keys};
+use basalt_port::clock;
+use basalt_port::secret::random_secret;
+use basalt_service::operation::new_id;
+use basalt_service::spec;
+use basalt_types::cluster as wire;
+use basalt_types::pool::Usage;
 
 use crate::body::{Json, read_json};
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
 use crate::filter::Filter;
 use crate::merge::MEMBERS;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::routes::cluster::{evacuation, fence};
 use crate::routes::operation;
-use crate::spec;
-use crate::token;
-use basalt_types::cluster as wire;
-use basalt_types::pool::Usage;
+use crate::{etag, token};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -5,20 +5,19 @@ use std::collections::BTreeMap;
 use axum::extract;
 use basalt_model::instance::Instance;
 use basalt_model::level::LIVE_LEVEL;
+use basalt_port::{LiveState, clock};
 use basalt_scheduler::{Reason, Request, Step, Usage, fits};
-use basalt_tasks::clock;
-use basalt_tasks::operation::{Handle, New};
+use basalt_service::operation::{Handle, New};
+use basalt_types::migration::Plan;
+use basalt_types::operation::Class;
 use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::LiveState;
 use crate::render::{self, Live};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::migrate;
-use basalt_types::migration::Plan;
-use basalt_types::operation::Class;
 
 const PATH: &str = "/1.0/cluster/rebalance";
 

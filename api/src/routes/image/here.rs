@@ -3,8 +3,10 @@
 
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, ProjectName};
-use basalt_tasks::operation::New;
-use basalt_tasks::pull;
+use basalt_service::operation::New;
+use basalt_service::pull;
+use basalt_types::image::{Post, PostSource};
+use basalt_types::operation::Class;
 
 use crate::call::Call;
 use crate::error::Error;
@@ -12,8 +14,6 @@ use crate::reply::{self, Reply};
 use crate::routes::image::source;
 use crate::secret::Purpose;
 use crate::token;
-use basalt_types::image::{Post, PostSource};
-use basalt_types::operation::Class;
 
 /// Returns the image that `source` names if its server is this cluster, which alone can present the certificate. The
 /// image must be public, or the secret must be for it, as for a download.

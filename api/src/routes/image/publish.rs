@@ -6,11 +6,14 @@ use basalt_model::image::Compression;
 use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::cluster::IMAGES_COMPRESSION_ALGORITHM;
 use basalt_model::{AliasKey, AliasName, NodeId, SnapshotId, SnapshotName, StateView};
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::port::image::Publish;
-use basalt_tasks::port::remote::Offer;
-use basalt_tasks::pull::{self, ImageOptions};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_port::image::Publish;
+use basalt_port::remote::Offer;
+use basalt_service::operation::{Handle, New};
+use basalt_service::pull::{self, ImageOptions};
+use basalt_service::wait;
+use basalt_types::image::{Post, PostSource};
+use basalt_types::instance::running;
 use http::header::{CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Request};
 use serde_json::{Map, Value, json};
@@ -19,8 +22,6 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::routes::image::source;
-use basalt_types::image::{Post, PostSource};
-use basalt_types::instance::running;
 
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "create_image_from_container_pack_progress";

@@ -3,9 +3,11 @@
 use axum::extract::Request;
 use basalt_model::image::Image;
 use basalt_model::{Fingerprint, NodeId, ProfileName};
-use basalt_tasks::operation::New;
-use basalt_tasks::port::remote::PushTarget;
-use basalt_tasks::pull;
+use basalt_port::remote::PushTarget;
+use basalt_service::operation::New;
+use basalt_service::pull;
+use basalt_types::image::{ExportPost, Post, PostSource};
+use basalt_types::operation::Class;
 use serde_json::Map;
 
 use crate::body::Json;
@@ -15,8 +17,6 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Route};
 use crate::routes::image::source;
 use crate::secret::{self, Purpose};
-use basalt_types::image::{ExportPost, Post, PostSource};
-use basalt_types::operation::Class;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

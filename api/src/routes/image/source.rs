@@ -5,21 +5,20 @@ use basalt_model::command::ImageCommand;
 use basalt_model::image::{Edit, Image, Protocol, UpdateSource};
 use basalt_model::instance::Kind;
 use basalt_model::{AliasName, Command, Fingerprint};
-use basalt_tasks::clock;
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::port::remote::RemoteImage;
-use basalt_tasks::pull::{self, ImageOptions};
+use basalt_port::clock;
+use basalt_port::remote::RemoteImage;
+use basalt_service::operation::{Handle, New};
+use basalt_service::pull::{self, ImageOptions};
+use basalt_service::spec;
+use basalt_types::image::{Post, PostSource};
+use basalt_types::instance::Source;
+use basalt_types::operation::Class;
 use serde_json::{Map, Value, json};
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::image;
-use crate::routes::image::{here, publish, secret};
-use crate::spec;
-use basalt_types::image::{Post, PostSource};
-use basalt_types::instance::Source;
-use basalt_types::operation::Class;
+use crate::routes::image::{self, here, publish, secret};
 
 /// Maximum size of a certificate, in bytes.
 const MAX_CERTIFICATE: usize = 64 << 10;

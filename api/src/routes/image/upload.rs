@@ -6,11 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{FromRequest, Multipart, Query, Request};
 use basalt_model::{AliasName, Fingerprint, ProfileName, ProjectName};
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::port::image::ImageUpload;
-use basalt_tasks::port::remote::Offer;
-use basalt_tasks::pull::{self, ImageOptions};
-use basalt_tasks::secret::hex;
+use basalt_port::image::ImageUpload;
+use basalt_port::remote::Offer;
+use basalt_port::secret::hex;
+use basalt_service::operation::{Handle, New};
+use basalt_service::pull::{self, ImageOptions};
+use basalt_service::spec;
+use basalt_types::image::Post;
+use basalt_types::operation::Class;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::HeaderMap;
@@ -24,12 +27,8 @@ use crate::dialect;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route};
-use crate::routes::image;
-use crate::routes::image::secret::Bearer;
-use crate::routes::image::{secret, source};
-use crate::spec;
-use basalt_types::image::Post;
-use basalt_types::operation::Class;
+use crate::routes::image::secret::{self, Bearer};
+use crate::routes::image::{self, source};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

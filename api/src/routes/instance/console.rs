@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use axum::extract::{FromRequest, Request};
 use basalt_model::instance::Instance;
-use basalt_tasks::operation::New;
+use basalt_service::operation::New;
 use basalt_types::instance::Console;
 use basalt_types::operation::{Class, Operation};
 use serde_json::json;

@@ -3,13 +3,13 @@
 use basalt_model::instance::{CopyOf, Devices, Instance, Origin, Spec};
 use basalt_model::keys::instance;
 use basalt_model::{InstanceName, ProfileName, ProjectName, SnapshotId, StateView};
+use basalt_service::spec;
+use basalt_types::Map;
+use basalt_types::instance::Post;
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::routes::instance::{address, restore, snapshot, volatile};
-use crate::spec;
-use basalt_types::Map;
-use basalt_types::instance::Post;
 
 /// Returns the instance to copy, the snapshot if one is named, and the spec to copy.
 pub(super) fn source(
@@ -91,7 +91,7 @@ pub(super) fn spec(call: &Call, project: &ProjectName, body: &Post) -> Result<Sp
     if call.view.root_disk(project, &spec).is_none() {
         restore::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
     }
-    spec::complete(&call.view, project, spec, Some(&from))
+    Ok(spec::complete(&call.view, project, spec, Some(&from))?)
 }
 
 /// Returns what a copy goes without because it was deleted since its source, a snapshot, was taken.
@@ -135,8 +135,9 @@ fn stays(key: &str, asked: &Map, source: &Map) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use basalt_model::testing::map;
+
+    use super::*;
 
     #[test]
     fn hardware_addresses_of_the_source_are_dropped() {

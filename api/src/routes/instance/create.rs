@@ -7,18 +7,19 @@ use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::{Alias, Image};
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
-use basalt_model::keys;
 use basalt_model::level::PLACED_LEVEL;
-use basalt_model::restriction;
 use basalt_model::target::Target;
 use basalt_model::{
     AliasKey, AliasName, Command, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, MemberName,
-    ProjectName, Timestamp,
+    ProjectName, Timestamp, keys, restriction,
 };
-use basalt_tasks::operation::New;
-use basalt_tasks::port::remote::RemoteImage;
-use basalt_tasks::pull::{self, ImageOptions};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_port::remote::RemoteImage;
+use basalt_service::operation::New;
+use basalt_service::pull::{self, ImageOptions};
+use basalt_service::{spec, wait};
+use basalt_types::instance::{Post, Source};
+use basalt_types::operation::Class;
 use serde_json::Map;
 
 use crate::body::{MAX_JSON, parse_json, read_bytes};
@@ -28,9 +29,6 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route, is_file};
 use crate::routes::image::source;
 use crate::routes::instance::{copy, import, migrate, petname, refresh, shared_volumes, size, volatile};
-use crate::spec;
-use basalt_types::instance::{Post, Source};
-use basalt_types::operation::Class;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -327,5 +325,5 @@ fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&I
         devices: spec::devices(&call.view, body.devices.clone(), &Default::default())?,
         profiles: spec::profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default))?,
     };
-    spec::complete(&call.view, project, spec, None)
+    Ok(spec::complete(&call.view, project, spec, None)?)
 }

@@ -3,7 +3,8 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, StopMode};
 use basalt_model::{Command, keys};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::wait;
 use basalt_types::instance::running;
 use basalt_types::operation::Operation;
 use serde_json::{Map, json};

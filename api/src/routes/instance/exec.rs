@@ -3,20 +3,20 @@
 use axum::extract::{FromRequest, Request};
 use basalt_model::instance::{Instance, Phase};
 use basalt_model::keys;
-use basalt_tasks::operation::{Handle, New};
+use basalt_port::ExecRequest;
+use basalt_service::operation::{Handle, New};
+use basalt_types::instance::Exec;
+use basalt_types::operation::Class;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::port::ExecRequest;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::home::at_home;
 use crate::stream::exec::{self, Sockets};
-use basalt_types::instance::Exec;
-use basalt_types::operation::Class;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -1,10 +1,10 @@
 //! Files of instances, over HTTP with attributes in headers, and over SFTP. The home of the instance has them.
 
 use axum::extract::Request;
+use basalt_port::files::Tree;
 
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::port::files::Tree;
 use crate::reply::Reply;
 use crate::route::{Access, BYTES, Parameter, Route};
 use crate::routes::instance::home::at_home;

@@ -18,7 +18,9 @@ use basalt_model::{
     Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, SnapshotName,
     StateView, Timestamp, device, keys, quota,
 };
-use basalt_tasks::clock;
+use basalt_port::backups::BackupFile;
+use basalt_port::clock;
+use basalt_service::spec;
 use basalt_types::backup_file::Index;
 use basalt_types::instance as wire;
 
@@ -27,12 +29,10 @@ use super::{create, shared_volumes};
 use crate::call::Call;
 use crate::dialect::name_header;
 use crate::error::Error;
-use crate::port::backups::BackupFile;
 use crate::reply::{self, Reply};
 use crate::routes::backup::receive::{Arrived, over, receive};
 use crate::routes::backup::restore::{Record, Restore};
 use crate::routes::backup::{moment, told};
-use crate::spec;
 
 /// What the request says besides the file.
 #[derive(Debug, Clone)]

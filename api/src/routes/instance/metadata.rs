@@ -2,18 +2,18 @@
 
 use axum::extract::{FromRequest, Request};
 use basalt_model::instance::Instance;
+use basalt_port::parts::{MAX_TEMPLATE, is_template_name};
+use basalt_types::Map;
+use basalt_types::image_metadata::{ImageMetadata, ImageTemplate};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::body::{Json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::etag;
-use crate::port::parts::{MAX_TEMPLATE, is_template_name};
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Parameter, Route};
 use crate::routes::instance::home::at_home;
-use basalt_types::Map;
-use basalt_types::image_metadata::{ImageMetadata, ImageTemplate};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -91,7 +91,7 @@ async fn patch(mut call: Call, Segment(name): Segment<String>, request: Request)
     metadata.architecture = given.architecture.unwrap_or(metadata.architecture);
     metadata.creation_date = given.creation_date.unwrap_or(metadata.creation_date);
     metadata.expiry_date = given.expiry_date.unwrap_or(metadata.expiry_date);
-    metadata.properties = crate::spec::merged(&metadata.properties, given.properties);
+    metadata.properties = basalt_service::spec::merged(&metadata.properties, given.properties);
     metadata.templates.extend(given.templates);
     update(&call, &instance, metadata).await
 }

@@ -15,17 +15,16 @@ use basalt_model::level::LIVE_LEVEL;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::target::Target;
 use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::wait;
+use basalt_port::Downtime;
+use basalt_service::operation::{Handle, New};
+use basalt_service::{spec, wait};
+use basalt_types::instance::Rename;
 use serde_json::{Map, json};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::Downtime;
 use crate::reply::{self, Reply};
 use crate::routes::instance::{create, instance_resources, restore, stopped};
-use crate::spec;
-use basalt_types::instance::Rename;
 
 /// Whether the request does more than rename the instance.
 pub(super) fn is_move(call: &Call, body: &Rename) -> bool {
@@ -253,7 +252,7 @@ fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
 }
 
 /// Returns the target, project, name and spec that the instance gets.
-fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
+pub(super) fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
     let project = match body.project.as_str() {
         "" => instance.project.clone(),
         text => {
@@ -303,7 +302,7 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         let chosen = spec.profiles != present.profiles;
         stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
     }
-    spec::complete(&call.view, project, spec, Some(present))
+    Ok(spec::complete(&call.view, project, spec, Some(present))?)
 }
 
 /// Keeps the pool of an instance whose root disk comes from a profile, whichever pool the profiles of `project` name,

@@ -5,8 +5,10 @@ use basalt_model::image::Image;
 use basalt_model::instance::{Instance, Origin, Spec};
 use basalt_model::keys::instance;
 use basalt_model::{Command, Epoch};
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::{clock, pull, wait};
+use basalt_port::clock;
+use basalt_service::operation::{Handle, New};
+use basalt_service::{pull, wait};
+use basalt_types::instance::{Rebuild, Source, running};
 use serde_json::Map;
 
 use crate::body::Json;
@@ -15,7 +17,6 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::{create, delete, stopped, volatile};
-use basalt_types::instance::{Rebuild, Source, running};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

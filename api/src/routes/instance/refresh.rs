@@ -8,7 +8,8 @@ use basalt_model::instance::{CopyOf, Instance, Kind, Origin};
 use basalt_model::level::VOLUMES_LEVEL;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{Command, InstanceName, PoolName, ProjectName, SnapshotId, SnapshotName, Timestamp};
-use basalt_tasks::wait;
+use basalt_service::wait;
+use basalt_types::instance::Post;
 use serde_json::Map;
 
 use crate::call::Call;
@@ -16,7 +17,6 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::routes::instance::rebuild::{begin, finish, reachable};
 use crate::routes::instance::{copy, delete, stopped};
-use basalt_types::instance::Post;
 
 /// Refusal for a guest that runs.
 pub(super) const RUNS: &str = "Cannot refresh a running instance";

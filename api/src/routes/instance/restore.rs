@@ -10,8 +10,9 @@ use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::Volume;
 use basalt_model::{Command, InstanceId, ProfileName, ProjectName, StateView};
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::wait;
 use serde_json::{Map, json};
 
 use crate::call::Call;

@@ -4,23 +4,22 @@ use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
-use basalt_model::keys;
-use basalt_model::restriction;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp};
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, snapshot_name, wait};
+use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, keys, restriction};
+use basalt_port::clock;
+use basalt_scheduler::snapshot_name;
+use basalt_service::operation::New;
+use basalt_service::wait;
+use basalt_types::instance::{Rename, SnapshotPost, SnapshotPut};
 use serde_json::Map;
 
 use crate::body::{Json, MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::etag;
-use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::{memory, migrate};
-use basalt_types::instance::{Rename, SnapshotPost, SnapshotPut};
+use crate::{etag, render};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

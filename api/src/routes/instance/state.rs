@@ -4,8 +4,12 @@ use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, Memory, Phase, Report, StopMode};
 use basalt_model::{ClusterState, Command};
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::operation::New;
+use basalt_service::wait;
+use basalt_types::instance::{BulkState, StatePut};
+use basalt_types::operation::{Class, Operation};
+use basalt_types::state::{Action, State};
 use serde_json::Map;
 
 use crate::body::Json;
@@ -15,9 +19,6 @@ use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::memory;
-use basalt_types::instance::{BulkState, StatePut};
-use basalt_types::operation::{Class, Operation};
-use basalt_types::state::{Action, State};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

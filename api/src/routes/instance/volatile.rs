@@ -18,12 +18,13 @@ use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::instance as keys;
 use basalt_model::level::MACHINES_LEVEL;
 use basalt_model::{ClusterState, Command, StateView};
+use basalt_service::spec;
 use basalt_types::{Devices, Map};
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::routes::instance::address;
-use crate::{etag, render, spec};
+use crate::{etag, render};
 
 const TEMPLATES: &str = keys::VOLATILE_APPLY_TEMPLATE.name();
 
@@ -119,7 +120,7 @@ pub(super) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
     // Nobody writes the key that is only shown: the whole configuration was read, and may be older than the instance.
     match given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
         true => Ok(()),
-        false => spec::keep_volatile(present, given, is_free),
+        false => Ok(spec::keep_volatile(present, given, is_free)?),
     }
 }
 

@@ -7,8 +7,9 @@
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::migration::{Cargo, Incoming, Way};
+use basalt_service::operation::{Handle, New};
 use basalt_types::operation::Class;
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
@@ -17,7 +18,6 @@ use super::{Mode, awaited, or_refuse, permitted, telling};
 use crate::auth::Lease;
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::migration::{Cargo, Incoming, Way};
 use crate::reply::{self, Reply};
 
 /// What a request wants from another server.

@@ -6,6 +6,9 @@ use basalt_model::acl::{Acl, Rule, RuleState};
 use basalt_model::command::{AclCommand, Expect};
 use basalt_model::network::Network;
 use basalt_model::{AclKey, AclName, ClusterState, Command, NetworkKey, NodeId};
+use basalt_service::spec;
+use basalt_types::acl as wire;
+use basalt_types::network::Rename;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -14,9 +17,6 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Feature, Parameter, Route};
-use crate::spec;
-use basalt_types::acl as wire;
-use basalt_types::network::Rename;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

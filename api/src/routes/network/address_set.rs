@@ -6,6 +6,9 @@ use basalt_model::acl::Acl;
 use basalt_model::address_set::AddressSet;
 use basalt_model::command::{AddressSetCommand, Expect};
 use basalt_model::{AclKey, Command, SetKey, SetName, Version};
+use basalt_service::spec;
+use basalt_types::network::Rename;
+use basalt_types::{Map, address_set as wire};
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -15,10 +18,6 @@ use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
 use crate::routes::network::acl::networks_with;
-use crate::spec;
-use basalt_types::Map;
-use basalt_types::address_set as wire;
-use basalt_types::network::Rename;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

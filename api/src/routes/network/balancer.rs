@@ -6,6 +6,9 @@ use std::net::IpAddr;
 use basalt_model::command::{Expect, NetworkCommand};
 use basalt_model::network::balance::{Backend, Balancer, BalancerPort};
 use basalt_model::{Command, Generation, NetworkKey};
+use basalt_service::spec;
+use basalt_service::spec::taken_port::of_balancer;
+use basalt_types::balance as wire;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -14,9 +17,6 @@ use crate::etag;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Route};
 use crate::routes::network::listen;
-use crate::spec;
-use crate::spec::taken_port::of_balancer;
-use basalt_types::balance as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -2,13 +2,13 @@
 
 use axum::extract::Request;
 use basalt_model::network::balance::{Backend, Balancer};
+use basalt_port::diagnostics::Checked;
+use basalt_types::balance::{BackendHealth, BalancerState, CheckedPort};
 
 use crate::call::{Call, Segment};
-use crate::port::sight::Checked;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::network::{balancer, way};
-use basalt_types::balance::{BackendHealth, BalancerState, CheckedPort};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use basalt_model::NetworkKey;
+use basalt_service::spec;
+use basalt_service::spec::taken_port::{self, Range};
+use basalt_types::Map;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::spec;
-use crate::spec::taken_port::{self, Range};
-use basalt_types::Map;
 
 /// Parses an IP address in any notation.
 ///

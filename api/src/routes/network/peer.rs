@@ -4,6 +4,9 @@ use basalt_model::command::{Expect, NetworkCommand};
 use basalt_model::network::Network;
 use basalt_model::network::peer::{self, Peer};
 use basalt_model::{Command, Generation, NetworkKey, NetworkName, PeerName, ProjectName};
+use basalt_service::spec;
+use basalt_types::network::Put;
+use basalt_types::peer as wire;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -12,9 +15,6 @@ use crate::etag;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Route};
 use crate::routes::network::listen;
-use crate::spec;
-use basalt_types::network::Put;
-use basalt_types::peer as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

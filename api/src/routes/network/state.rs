@@ -6,22 +6,21 @@ use std::path::Path;
 
 use axum::extract::Request;
 use basalt_model::instance::Instance;
-use basalt_model::keys;
 use basalt_model::network::{Network, NetworkKind};
-use basalt_model::{Mac, NetworkKey, NodeId, Version};
+use basalt_model::{Mac, NetworkKey, NodeId, Version, keys};
+use basalt_port::HostPart;
+use basalt_types::envelope::Envelope;
+use basalt_types::network::{Bridge, Lease, State};
+use basalt_types::state::{Address, Counters};
 use ipnet::IpNet;
 
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::in_force::LIMIT;
-use crate::port::HostPart;
 use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::network::{logical, way};
-use basalt_types::envelope::Envelope;
-use basalt_types::network::{Bridge, Lease, State};
-use basalt_types::state::{Address, Counters};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

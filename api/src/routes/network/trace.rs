@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use axum::extract::Request;
 use basalt_model::network::port;
 use basalt_model::{InstanceName, ProjectName};
+use basalt_port::diagnostics::{Payload, Question};
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::sight::{Payload, Question};
 use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};

@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use basalt_model::network::{Network, port};
 use basalt_model::{ClusterState, NodeId};
+use basalt_port::diagnostics::{Bound, Seen};
+use basalt_types::network::{Gateway, Way, WayPort};
 
 use crate::call::Call;
-use crate::port::sight::{Bound, Seen};
 use crate::render;
 use crate::reply::{self, Reply};
 use crate::routes::network::logical;
-use basalt_types::network::{Gateway, Way, WayPort};
 
 /// Handles `GET /1.0/networks/{name}/state` of a logical network. A member without a southbound database forwards the
 /// request to one that has it.

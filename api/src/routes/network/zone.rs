@@ -7,6 +7,9 @@ use std::collections::BTreeSet;
 use basalt_model::command::{Expect, ZoneCommand};
 use basalt_model::network::zone::{PeerField, Zone, peer_key};
 use basalt_model::{Command, ProjectName, ZoneName};
+use basalt_service::spec;
+use basalt_types::network::Put;
+use basalt_types::{Map, zone as wire};
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -15,10 +18,6 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use crate::spec;
-use basalt_types::Map;
-use basalt_types::network::Put;
-use basalt_types::zone as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

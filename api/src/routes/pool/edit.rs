@@ -9,6 +9,7 @@ use basalt_model::keys::pool;
 use basalt_model::level::VOLUMES_LEVEL;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::{Command, NodeId};
+use basalt_service::spec;
 use basalt_types::Map;
 use basalt_types::network::Put;
 
@@ -16,8 +17,8 @@ use super::{checked, is_local, shown_config, tag};
 use crate::body::read_json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
+use crate::etag;
 use crate::reply::{self, Reply};
-use crate::{etag, spec};
 
 pub(super) async fn put(call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
     update(&call, &name, request, true).await

@@ -25,15 +25,15 @@ mod upload;
 
 use basalt_model::instance;
 use basalt_model::volume::Volume;
-use basalt_tasks::operation::New;
+use basalt_service::operation::New;
+use basalt_types::operation::Class;
+use basalt_types::volume as wire;
 use serde::Deserialize;
 
 use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
 use crate::route::{Access, BYTES, Feature, Parameter, Route};
-use basalt_types::operation::Class;
-use basalt_types::volume as wire;
 pub(in crate::routes) use edit::all_removed;
 pub(in crate::routes) use find::named;
 

@@ -5,7 +5,8 @@ use basalt_model::change::Section;
 use basalt_model::command::{AclCommand, Expect, InstanceCommand, NetworkCommand, ProfileCommand};
 use basalt_model::instance::{Devices, Instance, Intent, StopMode};
 use basalt_model::{Command, ProjectName};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::wait;
 
 use crate::call::Call;
 use crate::error::Error;

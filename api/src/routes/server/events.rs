@@ -6,7 +6,8 @@ use std::sync::Arc;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Request};
 use basalt_model::{ProjectName, StateView, Version};
-use basalt_tasks::event::Published;
+use basalt_service::event::Published;
+use basalt_types::event::Kind;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
@@ -18,7 +19,6 @@ use crate::relay::{self, Listening, MISSED};
 use crate::reply::Reply;
 use crate::route::{Access, Parameter, Route};
 use crate::stream::socket::PING;
-use basalt_types::event::Kind;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

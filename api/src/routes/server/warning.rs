@@ -3,7 +3,8 @@
 use basalt_model::command::WarningCommand;
 use basalt_model::warning::{Status, Warning};
 use basalt_model::{Command, ProjectName, WarningId};
-use basalt_tasks::clock;
+use basalt_port::clock;
+use basalt_types::warning as wire;
 use uuid::Uuid;
 
 use crate::body::Json;
@@ -13,7 +14,6 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use basalt_types::warning as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

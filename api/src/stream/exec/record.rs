@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use basalt_model::InstanceId;
+use basalt_port::{ExecRequest, GuestIo, Guests};
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
 use super::super::fd::Fd;
 use super::super::output::Output;
 use crate::error::Error;
-use crate::port::{ExecRequest, GuestIo, Guests};
 
 /// Bytes recorded per stream; the rest is cut off.
 const MAX_BYTES: usize = 4 << 20;

@@ -1,4 +1,5 @@
-use super::fake::MemoryFiles;
+use basalt_port::files::fake::MemoryFiles;
+
 use super::*;
 
 fn tree() -> Tree {

@@ -6,11 +6,11 @@ use std::process::Stdio;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use basalt_api::port::HostPart;
 use basalt_model::command::{InstanceCommand, MemberCommand, NetworkCommand};
 use basalt_model::instance::Report;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Command, NetworkName, NodeId};
+use basalt_port::HostPart;
 use serde_json::json;
 
 use crate::access::{listen, tenant};
@@ -28,7 +28,7 @@ impl World {
     async fn refuse(&self, name: &str, why: &str) {
         let view = self.state();
         let instance = view.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
-        let (generation, reason, at) = (instance.generation, Some(why.to_owned()), basalt_tasks::clock::now());
+        let (generation, reason, at) = (instance.generation, Some(why.to_owned()), basalt_port::clock::now());
         let report = Report { generation, reason, at, ..instance.report.clone().unwrap() };
         self.propose(Command::Instance(InstanceCommand::Report { id: instance.id, report })).await;
     }

@@ -8,9 +8,9 @@ use basalt_driver::host::step;
 use basalt_driver::{
     ByteStream, Error, ExecRequest, GuestAccess, GuestFiles, GuestIo, GuestProcess, Links, Quiesced, State,
 };
-use basalt_machine::agent::{Agent, Keys, SCRIPT_TIMEOUT, Transport, run_script};
-use basalt_machine::console;
 use basalt_model::InstanceId;
+use basalt_vm::agent::{Agent, Keys, SCRIPT_TIMEOUT, Transport, run_script};
+use basalt_vm::console;
 
 use super::{Host, QemuDriver};
 use crate::vsock;

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use basalt_machine::agent::{Port, probe_port};
 use basalt_model::InstanceId;
 use basalt_runtime::{Backoff, BoxError, chain};
+use basalt_vm::agent::{Port, probe_port};
 use serde_json::json;
 
 use super::{CONNECT_TIMEOUT, Host, agent_status};

@@ -7,7 +7,7 @@ use std::io;
 
 use basalt_driver::guest::CRASHED;
 use basalt_driver::host::record::{Folder, ignore_missing};
-use basalt_machine::console::with_last_words;
+use basalt_vm::console::with_last_words;
 
 const FILE: &str = "crash";
 

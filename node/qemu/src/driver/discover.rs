@@ -9,13 +9,13 @@ use basalt_driver::host::record::{Folder, Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, FirmwareKind};
-use basalt_machine::agent::cd;
-use basalt_machine::console::with_last_words;
-use basalt_machine::launch::failure;
-use basalt_machine::process::{process_of, started};
 use basalt_model::InstanceId;
 use basalt_model::device::UsbFilter;
 use basalt_runtime::chain;
+use basalt_vm::agent::cd;
+use basalt_vm::console::with_last_words;
+use basalt_vm::launch::failure;
+use basalt_vm::process::{process_of, started};
 use serde::{Deserialize, Serialize};
 
 use super::QemuDriver;

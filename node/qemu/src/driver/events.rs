@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use basalt_driver::Event;
 use basalt_driver::host::process::Process;
-use basalt_machine::agent::{cd, mark_templates_written, set_clock};
 use basalt_model::InstanceId;
 use basalt_runtime::{Task, chain, spawn, spawn_blocking};
+use basalt_vm::agent::{cd, mark_templates_written, set_clock};
 use tokio::sync::mpsc;
 
-use super::contact::Device;
+use super::contact::{self, Device};
 use super::limits::use_memory;
-use super::{CONNECT_TIMEOUT, Host, agent_status, contact, crash};
+use super::{CONNECT_TIMEOUT, Host, agent_status, crash};
 use crate::hardware::Plugged;
 use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock};
 

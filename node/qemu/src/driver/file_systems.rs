@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use basalt_driver::error::CHANGE;
 use basalt_driver::{Disk, Error, GuestSpec};
-use basalt_machine::agent::{Mount, run_script, write_mounts};
 use basalt_model::InstanceId;
+use basalt_vm::agent::{Mount, run_script, write_mounts};
 
 use super::QemuDriver;
 use super::discover::MachineRecord;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use basalt_driver::host::instances;
 use basalt_driver::{Error, GuestSpec};
-use basalt_machine::process::process_of;
+use basalt_vm::process::process_of;
 
 use super::QemuDriver;
-
 use crate::hardware;
 use crate::numa::Topology;
 

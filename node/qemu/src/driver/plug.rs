@@ -21,11 +21,11 @@ use basalt_driver::error::CHANGE;
 use basalt_driver::host::record::Folder;
 use basalt_driver::host::{interface_exists, step};
 use basalt_driver::{Error, GuestSpec, Machine};
-use basalt_machine::process::process_of;
-use basalt_machine::share;
 use basalt_model::InstanceId;
 use basalt_model::device::{NicBus, Passthrough, UsbFilter};
 use basalt_runtime::{BoxError, CommandRunner, chain};
+use basalt_vm::process::process_of;
+use basalt_vm::share;
 use serde_json::json;
 
 use super::discover::MachineRecord;

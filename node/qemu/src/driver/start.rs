@@ -17,12 +17,12 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::record::{Stamp, Started, Starting, ignore_missing};
 use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
-use basalt_machine::agent::cd;
-use basalt_machine::launch::{Launch, command_error, log_tail, with_status_file};
-use basalt_machine::process::{process_of, started};
-use basalt_machine::share;
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{chain, spawn_blocking};
+use basalt_vm::agent::cd;
+use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
+use basalt_vm::process::{process_of, started};
+use basalt_vm::share;
 
 use super::discover::MachineRecord;
 use super::events::EventsSince;

@@ -6,9 +6,9 @@ use basalt_driver::Error;
 use basalt_driver::host::process::Process;
 use basalt_driver::host::record::Stamp;
 use basalt_driver::host::step;
-use basalt_machine::launch::command_error;
-use basalt_machine::process::{kill, process_of};
 use basalt_model::InstanceId;
+use basalt_vm::launch::command_error;
+use basalt_vm::process::{kill, process_of};
 
 use super::{QemuDriver, qmp_error};
 use crate::passthrough;

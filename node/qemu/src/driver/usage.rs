@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use basalt_driver::host::step;
 use basalt_driver::{DiskUsage, Error, GuestSpec, Link, Usage};
-use basalt_machine::process::steal;
 use basalt_model::InstanceId;
+use basalt_vm::process::steal;
 
 use super::QemuDriver;
 use super::discover::MachineRecord;

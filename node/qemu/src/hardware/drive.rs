@@ -6,9 +6,9 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, Machine, Medium};
-use basalt_machine::agent::cd;
-use basalt_machine::disk;
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
+use basalt_vm::agent::cd;
+use basalt_vm::disk;
 use nix::fcntl::OFlag;
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
 //! Network interfaces of virtual machines.
 
 use basalt_driver::{Error, Machine, Nic};
-use basalt_machine::tap::Tap;
 use basalt_model::Mac;
 use basalt_model::device::NicBus;
+use basalt_vm::tap::Tap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

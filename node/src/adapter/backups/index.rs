@@ -9,7 +9,7 @@
 
 use std::fmt::Write as _;
 
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::{Map, instance, volume};
 use serde::de::DeserializeOwned;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use basalt_api::port::files::{FileAttributes, FileError, OpenFile, SetAttributes, Tree};
 use basalt_model::Cluster;
-use basalt_tasks::port::PortError;
+use basalt_port::PortError;
+use basalt_port::files::{FileAttributes, FileError, OpenFile, SetAttributes, Tree};
 use bytes::Bytes;
 
 /// Checks that the files keep what is written to them now.

@@ -5,13 +5,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_controller::health::{Heartbeats, Port};
 use basalt_model::member::Member;
 use basalt_model::{Cluster, StateView};
+use basalt_remote::https;
 use futures_util::future::join_all;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::controller::health::{Heartbeats, Port};
-use crate::https;
 use crate::peer::client::PeerClient;
 
 /// Interval between calls, and time limit for an answer.

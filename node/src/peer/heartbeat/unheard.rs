@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use basalt_controller::health::Heartbeats;
 use basalt_model::{Cluster, NodeId};
 use basalt_raft::RaftCluster;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::callback::cluster_port_answers;
-use crate::controller::health::Heartbeats;
 use crate::peer::client::PeerClient;
 
 /// Time between two looks. If one takes twice as long, this member was not running, and the silence proves nothing.

@@ -2,7 +2,7 @@
 
 /// Kinds of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Subvolume,
     Snapshot,
     File,
@@ -56,7 +56,7 @@ impl Kind {
 /// Kinds of attributes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
-pub(crate) enum Attribute {
+pub enum Attribute {
     Uuid = 1,
     Inode = 3,
     Size = 4,

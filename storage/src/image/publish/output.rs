@@ -9,13 +9,14 @@ use tokio::sync::mpsc;
 const CHUNK: usize = 256 << 10;
 
 /// Passes data from the blocking thread to the image store, in chunks.
-pub(crate) struct ChunkWriter {
+#[derive(Debug)]
+pub struct ChunkWriter {
     chunks: mpsc::Sender<Vec<u8>>,
     chunk: Vec<u8>,
 }
 
 impl ChunkWriter {
-    pub(crate) fn new(chunks: mpsc::Sender<Vec<u8>>) -> Self {
+    pub fn new(chunks: mpsc::Sender<Vec<u8>>) -> Self {
         ChunkWriter { chunks, chunk: Vec::with_capacity(CHUNK) }
     }
 
@@ -24,7 +25,7 @@ impl ChunkWriter {
         self.chunks.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<()> {
+    pub fn finish(mut self) -> io::Result<()> {
         if self.chunk.is_empty() { Ok(()) } else { self.send() }
     }
 }
@@ -45,7 +46,8 @@ impl Write for ChunkWriter {
 }
 
 /// A writer that compresses its data.
-pub(crate) enum Compressor {
+#[expect(missing_debug_implementations, reason = "its codec has no `Debug`")]
+pub enum Compressor {
     None(ChunkWriter),
     Gzip(flate2::write::GzEncoder<ChunkWriter>),
     Bzip2(bzip2::write::BzEncoder<ChunkWriter>),
@@ -54,7 +56,7 @@ pub(crate) enum Compressor {
 }
 
 impl Compressor {
-    pub(crate) fn new(compression: Compression, out: ChunkWriter) -> io::Result<Self> {
+    pub fn new(compression: Compression, out: ChunkWriter) -> io::Result<Self> {
         Ok(match compression {
             Compression::None => Compressor::None(out),
             Compression::Gzip => Compressor::Gzip(flate2::write::GzEncoder::new(out, flate2::Compression::default())),
@@ -64,7 +66,7 @@ impl Compressor {
         })
     }
 
-    pub(crate) fn finish(self) -> io::Result<ChunkWriter> {
+    pub fn finish(self) -> io::Result<ChunkWriter> {
         match self {
             Compressor::None(out) => Ok(out),
             Compressor::Gzip(encoder) => encoder.finish(),

@@ -1,10 +1,10 @@
 //! Carries out the steps of a plan on the simulated host, and reports their results.
 
+use basalt_agent::instance::plan::{Desired, HostStep, Leftover, Message};
 use basalt_driver::State;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, Origin, Phase, Report, Restore, StopMode};
 use basalt_model::{Command, InstanceId, NodeId, Timestamp};
-use basalt_node::agent::instance::plan::{Desired, HostStep, Leftover, Message};
 
 use super::propose;
 use crate::log::Proposer;

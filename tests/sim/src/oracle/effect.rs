@@ -1,9 +1,9 @@
 //! Checks before effects on a host that could lose data or run a guest twice.
 
+use basalt_agent::instance::plan::Desired;
 use basalt_driver::State;
 use basalt_model::instance::Intent;
 use basalt_model::{InstanceId, NodeId, SnapshotId};
-use basalt_node::agent::instance::plan::Desired;
 
 use super::snapshot_content;
 use crate::world::World;

@@ -1,14 +1,13 @@
 //! Turns the configuration of a foreign instance into one that a user could ask for here.
 
-use basalt_model::device;
 use basalt_model::instance::{Devices, Kind, Origin, Spec};
 use basalt_model::keys::{self, InvalidKey, disk, instance};
-use basalt_model::{Mac, PoolName, ProfileName, ProjectName, StateView};
+use basalt_model::{Mac, PoolName, ProfileName, ProjectName, StateView, device};
+use basalt_service::spec;
 use basalt_types::Map;
 use uuid::Uuid;
 
 use crate::routes::instance::{address, restore, volatile};
-use crate::spec;
 
 /// Configuration in a backup file, of the instance or of a snapshot.
 #[derive(Debug, Clone, Copy)]

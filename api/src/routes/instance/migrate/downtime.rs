@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use basalt_port::Downtime;
+
 use crate::error::Error;
-use crate::port::Downtime;
 
 /// Returns how many milliseconds are left for the last changes if the instance may be down for `allowed` in all. As long as
 /// nobody knows how long its shutdown and its start take, all of them are.

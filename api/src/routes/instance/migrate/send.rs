@@ -4,16 +4,16 @@ use axum::extract::Request;
 use basalt_model::SnapshotId;
 use basalt_model::backup::Subject;
 use basalt_model::instance::{Instance, Kind};
+use basalt_port::migration::{Cargo, Parcel};
+use basalt_types::instance::Rename;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::migration::{Cargo, Parcel};
 use crate::reply::Reply;
 use crate::routes::backup::Owner;
 use crate::routes::backup::index::describe;
 use crate::routes::instance::{home, snapshot};
 use crate::routes::migration;
-use basalt_types::instance::Rename;
 
 /// Whether a request is about another server, not about another member, pool or project.
 pub(in crate::routes::instance) fn is_wanted(call: &Call, body: &Rename) -> bool {

@@ -4,6 +4,8 @@ use basalt_model::command::{Expect, ZoneCommand};
 use basalt_model::network::zone::entry::Entry;
 use basalt_model::network::zone::{Record, Zone};
 use basalt_model::{Applied, Command, Generation, RecordName};
+use basalt_service::spec;
+use basalt_types::zone as wire;
 
 use crate::body::Json;
 use crate::call::{Call, Segment};
@@ -13,8 +15,6 @@ use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 use crate::routes::network::zone::{config, happened};
-use crate::spec;
-use basalt_types::zone as wire;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![

@@ -4,10 +4,10 @@ use basalt_model::ClusterState;
 use basalt_model::keys::{pool, volume};
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
+use basalt_service::spec;
 use basalt_types::Map;
 
 use crate::error::Error;
-use crate::spec;
 
 /// Keys that only the creation of a file system reads.
 const INITIAL: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];

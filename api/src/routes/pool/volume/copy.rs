@@ -8,16 +8,16 @@ use basalt_model::pool::Pool;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{CopyOf, Origin, Volume, VolumeSnapshot, Work};
 use basalt_model::{ClusterState, Command, ProjectName, SnapshotId, SnapshotName, Timestamp, VolumeId};
-use basalt_tasks::operation::New;
-use basalt_tasks::wait;
+use basalt_service::operation::New;
+use basalt_service::wait;
+use basalt_types::operation::Class;
+use basalt_types::volume::{Post, Source};
 use serde_json::Map;
 
 use super::{config, create, edit, find, snapshot, url};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use basalt_types::operation::Class;
-use basalt_types::volume::{Post, Source};
 
 pub(super) async fn post(call: Call, pool: &Pool, body: Post) -> Reply {
     let (source, point) = source(&call, pool, &body.source)?;

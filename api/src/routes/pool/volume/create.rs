@@ -7,7 +7,10 @@ use basalt_model::instance::Config;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
 use basalt_model::{Command, Epoch, Generation, PoolName, VolumeId, VolumeName};
-use basalt_tasks::{clock, wait};
+use basalt_port::clock;
+use basalt_service::spec::root_disk;
+use basalt_service::wait;
+use basalt_types::volume::Post;
 
 use super::{Place, config, copy, edit, home, migrate, upload, url};
 use crate::body::{MAX_JSON, parse_json, read_bytes};
@@ -16,8 +19,6 @@ use crate::error::Error;
 use crate::in_force::to_the_end;
 use crate::reply::{self, Reply};
 use crate::route::is_file;
-use crate::spec::root_disk;
-use basalt_types::volume::Post;
 
 /// Least size of a disk in bytes. Who asks for less has forgotten the unit.
 const LEAST_DISK: u64 = 1 << 20;

@@ -8,16 +8,16 @@ use basalt_model::keys::volume::{ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Content, Volume, Work};
 use basalt_model::{Command, Fingerprint, PoolName, VolumeId};
-use basalt_tasks::wait;
+use basalt_service::{spec, wait};
+use basalt_types::volume::Put;
 use tokio::time::timeout;
 
 use super::{Kind, Place, config, find, snapshot, tag, url};
 use crate::body::read_json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
+use crate::etag;
 use crate::reply::{self, Reply};
-use crate::{etag, spec};
-use basalt_types::volume::Put;
 
 /// How long the response to a deletion waits until the space is free again. The name is free at once.
 const REMOVAL: Duration = Duration::from_secs(30);

@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use axum::response::Response;
 use basalt_model::volume::{Stage, Volume};
+use basalt_port::files::Tree;
 use http::Method;
 use http::header::UPGRADE;
 
 use super::{OWNER, Place, find, url};
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::port::files::Tree;
 use crate::reply::Reply;
 use crate::route::{BYTES, Parameter, Route};
 use crate::stream::files;

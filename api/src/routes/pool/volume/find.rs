@@ -5,7 +5,7 @@ use axum::response::Response;
 use basalt_model::instance::{self, Instance};
 use basalt_model::volume::Volume;
 use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
-use basalt_tasks::wait::volume::lost_home;
+use basalt_service::wait::volume::lost_home;
 
 use super::{Kind, Place};
 use crate::call::Call;

@@ -6,20 +6,20 @@ use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, DISK_SIZE, Origin, Volume, VolumeSnapshot};
 use basalt_model::{SnapshotId, StateView, Timestamp, snapshot};
-use basalt_tasks::clock;
+use basalt_port::backups::BackupFile;
+use basalt_port::clock;
+use basalt_service::spec;
 use basalt_types::backup_file::Index;
 
 use super::{config, create, edit};
 use crate::call::Call;
 use crate::dialect::name_header;
 use crate::error::Error;
-use crate::port::backups::BackupFile;
 use crate::reply::{self, Reply};
 use crate::routes::backup::receive::{Arrived, over, receive};
 use crate::routes::backup::restore::{Record, Restore};
 use crate::routes::backup::{moment, told};
 use crate::routes::instance::import::snapshot_name;
-use crate::spec;
 
 /// Makes a volume of a backup. This member is its home.
 pub(super) async fn post(call: Call, pool: &Pool, request: Request) -> Reply {

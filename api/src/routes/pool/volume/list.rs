@@ -7,7 +7,7 @@ use basalt_model::member::Member;
 use basalt_model::pool::Pool;
 use basalt_model::volume::Volume;
 use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
-use basalt_tasks::clock;
+use basalt_port::clock;
 use basalt_types::envelope::Envelope;
 use basalt_types::volume as wire;
 use futures_util::future::join_all;

@@ -6,17 +6,17 @@ use axum::extract::Request;
 use basalt_model::backup::Subject;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
+use basalt_port::migration::{Cargo, Parcel};
+use basalt_types::volume::{Post, Target};
 
 use self::wanted::Wanted;
 use super::{Place, find, operation, snapshot};
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::migration::{Cargo, Parcel};
 use crate::reply::Reply;
 use crate::routes::backup::Owner;
 use crate::routes::backup::index::describe;
 use crate::routes::migration::{self, Mode};
-use basalt_types::volume::{Post, Target};
 
 /// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
 /// was when the snapshot in the path was taken.

@@ -6,7 +6,8 @@ use axum::extract::Request;
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{CopyOf, Job, Origin, Stage, Volume};
 use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
-use basalt_tasks::wait;
+use basalt_service::wait;
+use basalt_types::volume::Change;
 use serde_json::Map;
 
 use super::{Place, copy, find, home, migrate, operation, url};
@@ -14,7 +15,6 @@ use crate::body::{MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use basalt_types::volume::Change;
 
 pub(super) async fn post(call: Call, Segment(place): Segment<Place>, request: Request) -> Reply {
     let (parts, body) = request.into_parts();

@@ -5,8 +5,11 @@ use axum::extract::Request;
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Volume, VolumeSnapshot};
 use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, keys, restriction, snapshot};
-use basalt_tasks::operation::New;
-use basalt_tasks::{clock, snapshot_name, wait};
+use basalt_port::clock;
+use basalt_scheduler::snapshot_name;
+use basalt_service::operation::New;
+use basalt_service::wait;
+use basalt_types::volume as wire;
 use serde_json::Map;
 
 use super::{Kind, OWNER, Place, find, migrate, operation, url};
@@ -17,7 +20,6 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use basalt_types::volume as wire;
 
 pub(super) fn routes() -> Vec<Route> {
     const ALL: &str = "/{kind}/{volume}/snapshots";

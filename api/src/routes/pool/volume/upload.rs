@@ -7,7 +7,8 @@ use basalt_model::keys::volume::SIZE;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Origin, Volume};
 use basalt_model::{ClusterState, Command};
-use basalt_tasks::wait;
+use basalt_port::volumes::VolumeUpload;
+use basalt_service::wait;
 use futures_util::StreamExt;
 use http::header::CONTENT_LENGTH;
 use serde_json::Map;
@@ -18,7 +19,6 @@ use crate::call::Call;
 use crate::dialect::{header, name_header};
 use crate::error::Error;
 use crate::in_force::to_the_end;
-use crate::port::volumes::VolumeUpload;
 use crate::reply::{self, Reply};
 
 /// Bytes of an image after which its project is checked again.

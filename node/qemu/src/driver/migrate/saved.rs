@@ -20,9 +20,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestSpec, State, Stateful};
-use basalt_machine::launch::log_tail;
 use basalt_model::InstanceId;
 use basalt_runtime::{chain, spawn_blocking};
+use basalt_vm::launch::log_tail;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

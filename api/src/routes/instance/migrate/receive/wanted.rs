@@ -9,19 +9,18 @@ use basalt_model::{
     ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
     device, keys,
 };
-use basalt_tasks::operation::{Handle, New};
-use basalt_tasks::wait;
+use basalt_port::migration::{Cargo, Incoming, Offered};
+use basalt_service::operation::{Handle, New};
+use basalt_service::{spec, wait};
 use basalt_types::backup_file::{Config, Index};
 use basalt_types::instance as wire;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::port::migration::{Cargo, Incoming, Offered};
 use crate::routes::instance::migrate::send;
 use crate::routes::instance::{create, delete, import, refresh, size, stopped};
 use crate::routes::migration::is_same;
 use crate::routes::migration::receive::{self, Begun, Delivery};
-use crate::spec;
 
 /// What a request asks for.
 pub(super) struct Wanted {
@@ -237,9 +236,8 @@ fn differences(offered: Vec<Offered>, held: &[&Snapshot], exclude_older: bool) -
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::SnapshotName;
     use basalt_model::snapshot::Stage;
-    use basalt_model::testing;
+    use basalt_model::{SnapshotName, testing};
 
     use super::*;
 

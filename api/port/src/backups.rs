@@ -1,0 +1,62 @@
+//! Backup files of this member's instances and storage volumes.
+//!
+//! ```text
+//!  handler --index--> export --chunks--> client          client --file--> open --index--> handler: checks, makes a record
+//!                                                                           '--> restore: an Arrival for that
+//! ```
+//! Nothing is written beside the volume, in either direction.
+
+use std::io;
+
+use async_trait::async_trait;
+use basalt_model::backup::Backup;
+use basalt_model::{PoolName, SnapshotId, VolumeId};
+use basalt_types::backup_file::Index;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use tokio::io::AsyncRead;
+use tokio::sync::oneshot;
+
+use crate::error::PortError;
+use crate::volumes::Arrival;
+
+/// A file, piece by piece. An error ends it.
+pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
+
+/// A backup file to be made.
+#[derive(Debug, Clone)]
+pub struct Export {
+    pub backup: Backup,
+    pub pool: PoolName,
+    /// The index, which is also the copy of the configuration beside the root of an instance.
+    pub index: Index,
+    /// The snapshots that the index names.
+    pub snapshots: Vec<SnapshotId>,
+}
+
+/// How far a restored volume may exceed its size. Saved data can be larger than the size that was saved with it: files that
+/// shared their blocks no longer do, and a size may have been lowered.
+#[derive(Debug)]
+pub struct Growth {
+    /// Bytes that the limits of the project leave; `None` if it has none.
+    pub spare: Option<u64>,
+    /// Gets the size that the volume has instead, if it needed a larger one, before its delivery ends.
+    pub raised: oneshot::Sender<u64>,
+}
+
+/// A backup file that is being received. Its index has been read, the rest is still on its way.
+pub trait BackupFile: Send {
+    /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
+    fn index(&self) -> &Index;
+    /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival>;
+}
+
+/// Access to backup files. The API calls it only on the home of a volume.
+#[async_trait]
+pub trait Backups: Send + Sync {
+    /// Begins to make a file. Returns once there is a first piece of it.
+    async fn export(&self, export: Export) -> Result<Pieces, PortError>;
+    /// Reads the beginning of a file that may have been made by anybody.
+    async fn open(&self, file: Box<dyn AsyncRead + Send + Unpin>) -> Result<Box<dyn BackupFile>, PortError>;
+}

@@ -1,0 +1,69 @@
+//! Timestamps of commands, and their text form in the API.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use basalt_model::Timestamp;
+use basalt_types::ZERO_TIME;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+/// Returns the current time.
+pub fn now() -> Timestamp {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+}
+
+/// Returns the time that was `before` now.
+pub fn ago(before: Duration) -> Timestamp {
+    Timestamp(now().0.saturating_sub(u64::try_from(before.as_micros()).unwrap_or(u64::MAX)))
+}
+
+/// Formats a timestamp as RFC 3339; "never" becomes the zero time.
+pub fn text(at: Timestamp) -> String {
+    if at == Timestamp::NEVER {
+        return ZERO_TIME.to_owned();
+    }
+    let nanos = i128::from(at.0) * 1000;
+    let time = OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
+    time.and_then(|t| t.format(&Rfc3339).ok()).unwrap_or_else(|| ZERO_TIME.to_owned())
+}
+
+/// Returns the current time as RFC 3339 text.
+pub fn now_text() -> String {
+    text(now())
+}
+
+/// Parses RFC 3339. As in YAML, which people write, a time without a zone is in UTC, and a date without a time is its
+/// first moment. Empty text and times before 1970, such as the zero time, mean "never".
+///
+/// # Errors
+/// The text is not a time.
+pub fn parse(given: &str) -> Result<Timestamp, String> {
+    if given.is_empty() {
+        return Ok(Timestamp::NEVER);
+    }
+    let texts = ["", "Z", "T00:00:00Z"].map(|missing| format!("{given}{missing}"));
+    let time = texts.iter().find_map(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
+    let time = time.ok_or_else(|| format!("{given:?} is not a time such as 2030-01-31T00:00:00Z"))?;
+    let micros = time.unix_timestamp_nanos() / 1000;
+    Ok(u64::try_from(micros).map_or(Timestamp::NEVER, Timestamp))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_round_trip() {
+        let at = Timestamp(1_700_000_000_123_456);
+        assert_eq!(text(at), "2023-11-14T22:13:20.123456Z");
+        assert_eq!(parse(&text(at)), Ok(at));
+        assert_eq!(parse(ZERO_TIME), Ok(Timestamp::NEVER));
+        assert_eq!(parse(""), Ok(Timestamp::NEVER));
+        assert_eq!(text(Timestamp::NEVER), ZERO_TIME);
+        assert!(parse("yesterday").is_err());
+        for text in ["2030-01-31", "2030-01-31T00:00:00", "2030-01-31T02:00:00+02:00"] {
+            assert_eq!(parse(text), parse("2030-01-31T00:00:00Z"), "{text}");
+        }
+    }
+}

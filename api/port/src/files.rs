@@ -1,0 +1,185 @@
+//! Files of guests and storage volumes, as seen from inside: paths start at the guest's `/` or at the top of the volume,
+//! and ids are the guest's own (0 is its root user). No path, link or race leads out of it.
+//!
+//! A running guest includes everything mounted in it; a stopped one has only its root volume. Each call looks up the
+//! guest again, so a guest may start or stop between two calls. Open files and folders stay in the tree in which they
+//! were opened.
+
+#[cfg(feature = "testing")]
+pub mod fake;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_model::{InstanceId, PoolName, VolumeId};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::error::PortError;
+
+/// Whose files a call is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tree {
+    /// What this guest sees.
+    Instance(InstanceId),
+    /// A storage volume with a file system. Containers that have it see the same owners.
+    Volume(VolumeId),
+}
+
+/// Reason why a file operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    #[error("No such file or directory")]
+    NotFound,
+    #[error("Permission denied")]
+    Permission,
+    #[error("File exists")]
+    Exists,
+    #[error("Directory not empty")]
+    NotEmpty,
+    #[error("Is a directory")]
+    IsDir,
+    #[error("Not a directory")]
+    NotDir,
+    #[error("Too many levels of symbolic links")]
+    Loop,
+    /// With the storage pool of the volume, if it is known.
+    #[error("No space left on device{}", in_pool(.0.as_ref()))]
+    NoSpace(Option<PoolName>),
+    /// The pool may have space, but the volume may not take more of it.
+    #[error("No space left in the volume: it has reached its size")]
+    VolumeFull,
+    #[error("Read-only file system")]
+    ReadOnly,
+    /// The request is invalid for this file, or the path is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    Other(String),
+    /// The guest itself could not be reached.
+    #[error(transparent)]
+    Guest(#[from] PortError),
+}
+
+fn in_pool(pool: Option<&PoolName>) -> String {
+    pool.map(|pool| format!(" (storage pool {pool})")).unwrap_or_default()
+}
+
+/// File type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKind {
+    File,
+    Dir,
+    Symlink,
+    Fifo,
+    Socket,
+    CharDevice,
+    BlockDevice,
+}
+
+/// Metadata of a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileAttributes {
+    pub kind: FileKind,
+    /// Permission bits with set-uid, set-gid and sticky.
+    pub mode: u32,
+    /// Owner and group ids inside the guest; 65534 for ids unknown to it.
+    pub uid: u32,
+    pub gid: u32,
+    pub size: u64,
+    pub links: u64,
+    /// Last modification, in seconds since 1970.
+    pub modified: i64,
+}
+
+/// Attributes to change; `None` leaves one unchanged. Size is set first, times last.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SetAttributes {
+    pub size: Option<u64>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub mode: Option<u32>,
+    /// Last access and last modification, in seconds since 1970.
+    pub times: Option<(i64, i64)>,
+}
+
+/// Options for opening a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OpenOptions {
+    pub read: bool,
+    pub write: bool,
+    /// All writes append to the file.
+    pub append: bool,
+    pub truncate: bool,
+    /// Mode for creating the file if it does not exist. A new file belongs to the guest's root user.
+    pub create: Option<u32>,
+    /// With `create`: fail if the path already exists.
+    pub exclusive: bool,
+}
+
+/// Entry of a folder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileEntry {
+    pub name: OsString,
+    /// Attributes of the entry itself, even if it is a link.
+    pub attributes: FileAttributes,
+}
+
+/// Open regular file.
+#[async_trait]
+pub trait OpenFile: Send + Sync {
+    /// Reads `length` bytes. Returns fewer only if the file ends before that, and none at its end.
+    async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError>;
+    /// Writes all of `bytes`.
+    async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError>;
+    async fn attributes(&self) -> Result<FileAttributes, FileError>;
+    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError>;
+    /// Waits until all written data is durable.
+    async fn sync(&self) -> Result<(), FileError>;
+}
+
+/// Folder being listed.
+#[async_trait]
+pub trait OpenDir: Send + Sync {
+    /// Returns up to `count` further entries in any order, without `.` and `..`; none at the end of the list.
+    async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError>;
+}
+
+/// Files of this member's guests and volumes. The API calls it only on the home of either.
+///
+/// Paths without a leading `/` also start at the top. Links in the middle of a path are resolved as inside the guest. A link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` on request.
+#[async_trait]
+pub trait Files: Send + Sync {
+    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError>;
+    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError>;
+    /// Opens a regular file; other types are refused.
+    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError>;
+    async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError>;
+    async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError>;
+    /// Removes an entry of any type except a folder.
+    async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError>;
+    /// Removes an empty folder.
+    async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError>;
+    /// Moves an entry. If `to` exists, replaces it or fails, depending on `replace`.
+    async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError>;
+    /// Creates a symbolic link at `path` to `target`, without checking where it leads.
+    async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError>;
+    /// Creates `path` as another name of `existing`.
+    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError>;
+    /// Returns the target of a link.
+    async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError>;
+}
+
+/// Bidirectional byte stream.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
+
+/// Connections to the SFTP servers inside guests; see [`basalt_sftp::client::ServedFiles`].
+#[async_trait]
+pub trait FileServers: Send + Sync {
+    /// Opens a new stream to the server that has these files.
+    async fn connect(&self, tree: Tree) -> Result<Box<dyn ByteStream>, PortError>;
+}

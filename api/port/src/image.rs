@@ -1,0 +1,73 @@
+//! Image files of this member.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use basalt_model::image::{Compression, Format, Image};
+use basalt_model::instance::Kind;
+use basalt_model::{Fingerprint, InstanceId, SnapshotId, Timestamp};
+
+use crate::error::PortError;
+
+/// Files of an image on this member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageFiles {
+    pub metadata: PathBuf,
+    /// `None` for a unified image.
+    pub rootfs: Option<PathBuf>,
+}
+
+/// Facts about an imported image, stated by the image or derived from its files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImageFacts {
+    pub fingerprint: Fingerprint,
+    pub size: u64,
+    pub kind: Kind,
+    pub architecture: String,
+    pub format: Format,
+    pub properties: BTreeMap<String, String>,
+    pub created_at: Timestamp,
+    pub expires_at: Timestamp,
+}
+
+/// An image upload in progress. Dropping it removes the data written so far.
+#[async_trait]
+pub trait ImageUpload: Send {
+    /// Appends to the unified or metadata file.
+    async fn metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
+    /// Appends to the root file system of a split image.
+    async fn rootfs(&mut self, bytes: bytes::Bytes) -> Result<(), PortError>;
+    /// Checks the complete image and stores it.
+    async fn finish(self: Box<Self>) -> Result<ImageFacts, PortError>;
+}
+
+/// Parameters for creating an image from an instance.
+#[derive(Debug, Clone)]
+pub struct Publish {
+    pub instance: InstanceId,
+    /// Snapshot to use; `None` for the current state of the instance.
+    pub snapshot: Option<SnapshotId>,
+    pub compression: Compression,
+    /// `None` keeps the properties of the image that the instance was created from.
+    pub properties: Option<BTreeMap<String, String>>,
+    pub created_at: Timestamp,
+    /// Zero means never.
+    pub expires_at: Timestamp,
+}
+
+/// Image files of this member.
+#[async_trait]
+pub trait Images: Send + Sync {
+    /// Creates an image from an instance whose home is this member, and stores its files. Returns
+    /// [`PortError::Conflict`] if the instance is running, even if it was started meanwhile. Calls `say` from time to
+    /// time with the number of bytes done.
+    async fn publish(&self, wanted: Publish, say: &(dyn Fn(u64) + Send + Sync)) -> Result<ImageFacts, PortError>;
+    async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError>;
+    /// Makes sure that this member has the files of an image, and keeps them until another project has the image too.
+    async fn keep(&self, image: &Image) -> Result<(), PortError>;
+    /// Releases files that were received, or kept, for an image that was not added to the cluster after all.
+    fn release(&self, fingerprint: &Fingerprint);
+    /// Returns the files of an image, fetched from another holder if this member has none.
+    async fn files(&self, image: &Image) -> Result<ImageFiles, PortError>;
+}

@@ -1,0 +1,319 @@
+//! Ports between the API and the rest of a member: traits, the values that they pass, and the text forms of these values.
+//!
+//! ```text
+//!   basalt_api, basalt_service --call--> ports <--implement-- basaltd and its crates, or fakes in tests
+//! ```
+//!
+//! **Invariants.** This crate has no logic of either side, so that both are built in parallel.
+//!
+//! **Failure.** Ports return a [`PortError`], whose text is shown to users.
+
+pub mod backups;
+pub mod clock;
+pub mod diagnostics;
+pub mod error;
+pub mod files;
+pub mod image;
+pub mod migration;
+pub mod parts;
+pub mod remote;
+pub mod secret;
+pub mod speed;
+pub mod transfer;
+pub mod vaults;
+pub mod volumes;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use basalt_model::instance::ScreenProtocol;
+use basalt_model::{Fingerprint, InstanceId, Mac, MemberName, NetworkKey, NetworkName, NodeId, Timestamp, Version};
+use basalt_types::acl::LogEntry;
+
+pub use error::PortError;
+
+/// Program to run in a guest.
+#[derive(Debug, Clone, Default)]
+pub struct ExecRequest {
+    pub command: Vec<String>,
+    pub environment: BTreeMap<String, String>,
+    /// Working directory. The default is the home directory for root and `/` for other users.
+    pub cwd: Option<String>,
+    pub uid: u32,
+    pub gid: u32,
+    /// Columns and rows of the terminal; `None` for pipes.
+    pub terminal: Option<(u16, u16)>,
+}
+
+/// Basalt's ends of a guest process's streams.
+#[derive(Debug)]
+pub enum GuestIo {
+    Terminal(OwnedFd),
+    Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
+}
+
+/// Process in a guest; dropping it kills the process.
+#[async_trait]
+pub trait GuestProcess: Send + Sync {
+    /// Sends a signal by number.
+    fn signal(&self, signal: i32) -> Result<(), PortError>;
+    /// Resizes the process's terminal.
+    fn resize(&self, columns: u16, rows: u16) -> Result<(), PortError>;
+    /// Waits for the exit code (128+n for signal n, 127 not found, 126 not executable). Cancel-safe.
+    async fn wait(&mut self) -> Result<i32, PortError>;
+}
+
+/// Access to guests on this member. The API calls it only on the instance's home member.
+#[async_trait]
+pub trait Guests: Send + Sync {
+    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), PortError>;
+    async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), PortError>;
+    async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError>;
+    /// Clears the stored console output.
+    async fn clear_console_log(&self, id: InstanceId) -> Result<(), PortError>;
+    async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, PortError>;
+    /// Returns the Unix socket on which the screen of a running guest is served in this protocol.
+    async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, PortError>;
+    /// Returns what the screen of a running guest shows, as a PNG image.
+    async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, PortError>;
+}
+
+/// Network interface of a running guest.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct LiveInterface {
+    pub name: String,
+    pub host_name: String,
+    pub mac: Option<Mac>,
+    pub mtu: u32,
+    pub up: bool,
+    /// Addresses with prefix lengths.
+    pub addresses: Vec<(IpAddr, u8)>,
+    pub bytes_received: u64,
+    pub bytes_sent: u64,
+    pub packets_received: u64,
+    pub packets_sent: u64,
+    #[serde(default)]
+    pub errors_received: u64,
+    #[serde(default)]
+    pub errors_sent: u64,
+    #[serde(default)]
+    pub dropped_received: u64,
+    #[serde(default)]
+    pub dropped_sent: u64,
+}
+
+/// I/O between a guest and a block device of its host since the guest was started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct LiveDisk {
+    /// Bytes transferred, and requests completed.
+    pub read_bytes: u64,
+    pub reads: u64,
+    pub written_bytes: u64,
+    pub writes: u64,
+}
+
+/// How long a guest is down when it is moved, as far as its members have measured the parts, in milliseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct Downtime {
+    /// Its last shutdown.
+    pub stop_ms: Option<u64>,
+    /// The last changes of its last move, which were copied while it was down.
+    pub changes_ms: Option<u64>,
+    /// Its last start.
+    pub start_ms: Option<u64>,
+}
+
+impl Downtime {
+    /// Returns how long a shutdown and a start take together.
+    pub fn restart_ms(self) -> Option<u64> {
+        Some(self.stop_ms?.saturating_add(self.start_ms?))
+    }
+
+    /// Returns how long the next move would keep it down. Its last changes count once it has been moved.
+    pub fn expected_ms(self) -> Option<u64> {
+        Some(self.restart_ms()?.saturating_add(self.changes_ms.unwrap_or_default()))
+    }
+}
+
+/// What a CPU of a virtual machine has done, according to the guest's kernel.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct LiveCpuTime {
+    pub cpu: u32,
+    /// As in `user` or `steal`.
+    pub mode: String,
+    pub ns: u64,
+}
+
+/// Mounted file system in a virtual machine, with sizes in bytes.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct LiveFileSystem {
+    pub device: String,
+    /// As in `ext4`.
+    pub kind: String,
+    pub path: String,
+    pub size: u64,
+    pub free: u64,
+    /// Without what is reserved for root.
+    pub available: u64,
+}
+
+/// Live state of a running guest, from memory.
+#[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct LiveState {
+    pub pid: u32,
+    pub started_at: Timestamp,
+    pub cpu_ns: u64,
+    pub cpu_user_ns: u64,
+    pub cpu_system_ns: u64,
+    /// Time for which the CPUs of a virtual machine waited for one of the host.
+    #[serde(default)]
+    pub steal_ns: u64,
+    /// What the guest itself says about its CPUs; empty if it says nothing.
+    #[serde(default)]
+    pub cpu_times: Vec<LiveCpuTime>,
+    pub memory: u64,
+    pub memory_peak: u64,
+    pub memory_total: u64,
+    pub swap: u64,
+    /// Bytes of memory by use, under the kernel's names.
+    #[serde(default)]
+    pub memory_parts: BTreeMap<String, u64>,
+    /// Bytes that nothing uses and that programs can get, if the guest says so.
+    #[serde(default)]
+    pub memory_free: Option<(u64, u64)>,
+    /// Number of processes; 0 if unknown.
+    pub processes: u64,
+    pub oom_kills: u64,
+    /// CPUs that the guest may use; 0 if unknown.
+    #[serde(default)]
+    pub cpus: u32,
+    /// Bytes used on the root volume, and its limit (0 for none).
+    pub disk_used: u64,
+    pub disk_total: u64,
+    /// I/O by block device of the host, or by disk of a virtual machine; empty if not counted.
+    #[serde(default)]
+    pub disks: BTreeMap<String, LiveDisk>,
+    /// If the guest tells of them.
+    #[serde(default)]
+    pub file_systems: Vec<LiveFileSystem>,
+    pub interfaces: Vec<LiveInterface>,
+    #[serde(default)]
+    pub downtime: Downtime,
+}
+
+/// Part of a host, or of what a host writes to, that a member sets up as the replicated state says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HostPart {
+    Networks,
+    /// Network zones, on members that serve them.
+    Zones,
+    /// Running guests.
+    Guests,
+    /// OVN's northbound database, which the leader writes.
+    Northbound,
+}
+
+impl HostPart {
+    /// Returns the name in requests between members.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            HostPart::Networks => "networks",
+            HostPart::Zones => "zones",
+            HostPart::Guests => "guests",
+            HostPart::Northbound => "northbound",
+        }
+    }
+
+    /// Returns the part of that name.
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [HostPart::Networks, HostPart::Zones, HostPart::Guests, HostPart::Northbound];
+        all.into_iter().find(|part| part.as_str() == name)
+    }
+}
+
+/// Live state of guests, updated by events and a sampler.
+#[async_trait]
+pub trait Telemetry: Send + Sync {
+    /// Returns live states of running guests in the whole cluster, as far as this member knows them: its own from
+    /// memory, others as last reported by their home members. Guests that are not running have none.
+    async fn live(&self) -> BTreeMap<InstanceId, LiveState>;
+    /// Returns live states of this member's own guests from memory, without asking other members.
+    fn here(&self) -> BTreeMap<InstanceId, LiveState>;
+    /// Measures one guest of this member now.
+    async fn measure(&self, id: InstanceId) -> Option<LiveState>;
+    /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as they tell.
+    async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
+    /// Returns how old the newest standby copy of each instance is, in seconds, as far as members tell.
+    async fn standby_ages(&self) -> BTreeMap<InstanceId, u64>;
+    /// Returns free and total bytes of this member's share of each pool.
+    fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;
+    /// Returns the load of a member, if known. Every member knows its own load; the leader knows all.
+    fn load(&self, node: NodeId) -> Option<basalt_model::port::Load>;
+    /// Returns the DHCP leases that this member has given out for a network: MAC, address, host name.
+    async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)>;
+    /// Returns the packets on this member that matched logged rules of an access control list, oldest first. `list` is
+    /// the number of the access control list.
+    async fn acl_log(&self, list: u32) -> Result<Vec<LogEntry>, PortError>;
+    /// Waits until this member has applied `version` of the replicated state to `part`. Returns the networks that it
+    /// cannot set up, each with the reason. [`PortError::Unavailable`] if it cannot apply anything at the moment. For
+    /// guests, it waits for those that this version has changed: the reasons of those that do not follow are in the
+    /// reports on their instances.
+    async fn in_force(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
+}
+
+/// Facts about this host for `GET /1.0` and `/1.0/resources`.
+#[derive(Debug, Clone, Default)]
+pub struct HostFacts {
+    pub kernel: String,
+    pub kernel_version: String,
+    pub kernel_architecture: String,
+    pub os_name: String,
+    pub os_version: String,
+    pub hostname: String,
+    /// Engine versions by name (`lxc`, `qemu`).
+    pub drivers: BTreeMap<String, String>,
+    /// Storage driver versions by name (`zfs`).
+    pub storage_drivers: BTreeMap<String, String>,
+    /// Facts about the kernel and the engines.
+    pub features: BTreeMap<String, bool>,
+    /// Missing features of the host, each with a remedy.
+    pub lacks: Vec<String>,
+    pub cpus: u32,
+    pub memory_total: u64,
+}
+
+/// Settings of a new cluster or a new member.
+#[derive(Debug, Clone)]
+pub struct Bootstrap {
+    pub name: MemberName,
+    /// `host:port` of the public API.
+    pub api_address: String,
+}
+
+/// Decoded join token (`lxd-incus-api` contract: base64 of JSON).
+#[derive(Debug, Clone)]
+pub struct JoinTicket {
+    pub name: MemberName,
+    /// SHA-256 of the API certificate.
+    pub fingerprint: Fingerprint,
+    pub addresses: Vec<String>,
+    /// `<token id>:<secret>`.
+    pub secret: String,
+}
+
+/// Changes to cluster membership.
+#[async_trait]
+pub trait Membership: Send + Sync {
+    /// Creates a cluster with this node as its only member.
+    async fn bootstrap(&self, wanted: Bootstrap) -> Result<(), PortError>;
+    /// Joins the cluster of `ticket` with the settings in `wanted`.
+    async fn join(&self, ticket: JoinTicket, wanted: Bootstrap) -> Result<(), PortError>;
+    /// Removes a member from the cluster, including its Raft membership. With `force`, its instances are forgotten.
+    async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError>;
+    /// Returns facts about this host.
+    fn host(&self) -> HostFacts;
+}

@@ -1,0 +1,105 @@
+//! Instances and storage volumes on their way to another server, or from one: of Basalt, LXD or Incus.
+//!
+//! ```text
+//!  source: handler --Parcel--> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
+//!                                                                        handler: what of it is wanted, makes records
+//!                                                                        '--> bring: an Arrival for them
+//! ```
+//! Either side may be the one that connects.
+
+use async_trait::async_trait;
+use axum::extract::ws::WebSocket;
+use basalt_model::{PoolName, SnapshotId, Timestamp, VolumeId};
+use basalt_types::backup_file::Config;
+use tokio::sync::oneshot;
+
+use crate::error::PortError;
+use crate::remote::Tell;
+use crate::volumes::Arrival;
+
+/// What travels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cargo {
+    /// The root volume of a container.
+    Container,
+    /// The root volume of a virtual machine.
+    Machine,
+    /// A storage volume with files.
+    Files,
+    /// A storage volume that is a disk or an ISO image.
+    Disk,
+}
+
+/// An operation of another server that waits for this one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// Its URL: `https://host:port/1.0/operations/ID`.
+    pub operation: String,
+    /// PEM of the only certificate accepted from the server; empty to trust authorities.
+    pub certificate: String,
+    /// Secrets of its two websockets.
+    pub control: String,
+    pub files: String,
+}
+
+/// The websockets to the other server.
+#[derive(Debug)]
+pub enum Way {
+    /// It connects to an operation of this member, or its client does.
+    Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
+    /// This member connects.
+    Dialled(Peer),
+}
+
+/// What is sent.
+#[derive(Debug, Clone)]
+pub struct Parcel {
+    pub cargo: Cargo,
+    /// The root volume of an instance has the instance's id.
+    pub volume: VolumeId,
+    pub pool: PoolName,
+    /// Snapshot that is sent as the volume itself; `None` for its present state.
+    pub point: Option<SnapshotId>,
+    /// Snapshots that are sent along, oldest first, as the configuration names them.
+    pub snapshots: Vec<SnapshotId>,
+    /// Configuration for the other server.
+    pub config: Config,
+    /// Whether a container may write to it meanwhile.
+    pub runs: bool,
+}
+
+/// A snapshot that the other server has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Offered {
+    pub name: String,
+    /// To the second for instances. `NEVER` if the server does not say it.
+    pub created_at: Timestamp,
+}
+
+/// Something that another server is about to send. Dropping it ends the connection.
+#[async_trait]
+pub trait Incoming: Send {
+    /// Returns the snapshots that there are, oldest first.
+    fn snapshots(&self) -> &[Offered];
+    /// Asks for the snapshots of these names. `refresh` says that there is an earlier copy here. Returns their
+    /// configuration, and that of the instance or volume. Nothing in it is checked.
+    async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
+    /// Makes the content that of volume `id`, and its snapshots those that were chosen. Tells how far that is.
+    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn Arrival>;
+    /// Tells the other server why nothing comes of it.
+    async fn refuse(self: Box<Self>, why: &str);
+}
+
+/// Takes progress texts for as long as a transfer lasts.
+pub type Telling = dyn Fn(String) + Send + Sync;
+
+/// Copies between servers. The API calls it only on the home of a volume.
+#[async_trait]
+pub trait Migrations: Send + Sync {
+    /// Checks, without connecting, that this member may connect to the server.
+    fn check(&self, peer: &Peer) -> Result<(), PortError>;
+    /// Sends a volume. Returns once the other server has all of it.
+    async fn send(&self, way: Way, parcel: Parcel, tell: Tell<'_>) -> Result<(), PortError>;
+    /// Waits for another server that sends something, and for what it says of it.
+    async fn open(&self, way: Way, cargo: Cargo) -> Result<Box<dyn Incoming>, PortError>;
+}

@@ -1,0 +1,73 @@
+//! Images on other servers: look-up, download, upload. Implemented by the node, the only component that opens
+//! connections.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use basalt_model::image::{Image, UpdateSource};
+use basalt_model::{Fingerprint, Timestamp};
+
+use crate::error::PortError;
+use crate::image::ImageFacts;
+
+/// An image on another server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemoteImage {
+    pub source: UpdateSource,
+    /// Name to look up: the alias of the source, or a fingerprint; may be empty with a URL.
+    pub name: String,
+    /// One-time secret for an image that is not public.
+    pub secret: String,
+}
+
+/// One file of an offered image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OfferedFile {
+    pub url: String,
+    /// Stated by the server, like `size`; both are verified.
+    pub sha256: Option<Fingerprint>,
+    pub size: Option<u64>,
+}
+
+/// The image that a server currently offers under the requested name.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Offer {
+    /// `None` if the server does not state it; it is then known only after the download.
+    pub fingerprint: Option<Fingerprint>,
+    /// One unified file, or metadata and root file system. A single file may also hold both parts as multipart.
+    pub files: Vec<OfferedFile>,
+    /// Properties stated by the server, in addition to those in the image itself.
+    pub properties: BTreeMap<String, String>,
+    pub filename: String,
+    pub public: bool,
+    pub expires_at: Timestamp,
+}
+
+/// Callback for the progress of a transfer, in the form that clients show: `rootfs: 42% (3.40MB/s)`.
+pub type Tell<'a> = &'a (dyn Fn(String) + Send + Sync);
+
+/// The server and project to upload an image to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PushTarget {
+    /// `https://host:port`
+    pub server: String,
+    /// PEM of the only certificate accepted from the server.
+    pub certificate: String,
+    /// Secret that the server issued for this image.
+    pub secret: String,
+    /// Project to add the image to; empty for the server's default.
+    pub project: String,
+}
+
+/// Client for image servers. Every address is checked before connecting, after redirects too.
+#[async_trait]
+pub trait Remotes: Send + Sync {
+    /// Checks, without connecting, that requests to `url` are allowed.
+    fn check(&self, url: &str) -> Result<(), PortError>;
+    /// Looks up an image. Cancel-safe.
+    async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError>;
+    /// Downloads an offered image into this member's store and verifies it. Cancelling removes the data written so far.
+    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, tell: Tell<'_>) -> Result<ImageFacts, PortError>;
+    /// Uploads an image to another server.
+    async fn push(&self, image: &Image, target: &PushTarget, tell: Tell<'_>) -> Result<(), PortError>;
+}

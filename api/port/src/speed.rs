@@ -1,0 +1,60 @@
+//! Progress and speed of transfers, as text that clients display unchanged.
+
+use std::time::Duration;
+
+/// Says how much of `what` is done, and how fast it goes: `rootfs: 42% (3.40MB/s)`. Without a total, it says how many
+/// bytes are done.
+pub fn text(what: &str, done: u64, total: Option<u64>, took: Duration) -> String {
+    let rate = size(done as f64 / took.as_secs_f64().max(0.001));
+    match total {
+        Some(total) => format!("{what}: {}% ({rate}/s)", (done.saturating_mul(100) / total.max(1)).min(100)),
+        None => format!("{what}: {} ({rate}/s)", size(done as f64)),
+    }
+}
+
+/// Says how long the rest takes if it goes on like this; `None` if that cannot be told yet.
+pub fn left(done: u64, total: u64, took: Duration) -> Option<String> {
+    if done == 0 || total == 0 {
+        return None;
+    }
+    let seconds = took.as_secs_f64() * total.saturating_sub(done) as f64 / done as f64;
+    let seconds = Duration::try_from_secs_f64(seconds).ok()?.as_secs();
+    Some(match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, seconds) => format!("{seconds}s left"),
+        (0, minutes, seconds) => format!("{minutes}m{seconds:02}s left"),
+        (hours, minutes, _) => format!("{hours}h{minutes:02}m left"),
+    })
+}
+
+/// Formats a number of bytes: `3.40MB`.
+pub fn size(bytes: f64) -> String {
+    let units = ["B", "kB", "MB", "GB", "TB"];
+    let mut value = bytes;
+    let mut unit = 0;
+    while value >= 1000.0 && unit + 1 < units.len() {
+        value /= 1000.0;
+        unit += 1;
+    }
+    format!("{value:.2}{}", units[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn says_share_and_speed() {
+        assert_eq!(text("rootfs", 1_230_000, Some(12_300_000), SECOND), "rootfs: 10% (1.23MB/s)");
+        assert_eq!(text("rootfs", 999, None, SECOND), "rootfs: 999.00B (999.00B/s)");
+        assert_eq!(text("rootfs", 20, Some(10), SECOND), "rootfs: 100% (20.00B/s)");
+    }
+
+    #[test]
+    fn says_how_long_the_rest_takes() {
+        let rest = |total| left(10, total, SECOND).unwrap();
+        assert_eq!([rest(10), rest(130), rest(750), rest(40_000)], ["0s left", "12s left", "1m14s left", "1h06m left"]);
+        assert_eq!((left(0, 10, SECOND), left(10, 0, SECOND)), (None, None));
+    }
+}

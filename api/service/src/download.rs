@@ -1,0 +1,105 @@
+//! Image downloads, shared by all requests for the same image of the same server. A download is cancelled when no
+//! request waits for it any more.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use basalt_model::Fingerprint;
+use basalt_model::image::Protocol;
+use basalt_port::image::ImageFacts;
+use basalt_port::remote::{Offer, RemoteImage, Remotes};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::Error;
+use crate::spawner::Spawner;
+
+/// Running downloads of this member.
+#[derive(Debug, Default)]
+pub(crate) struct Downloads(Mutex<BTreeMap<Origin, Weak<Download>>>);
+
+/// Identity of a download. It includes the server, because a server can falsely claim the fingerprint of another
+/// server's image.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Origin {
+    server: String,
+    protocol: Protocol,
+    certificate: String,
+    fingerprint: Option<Fingerprint>,
+}
+
+/// A download shared by all its waiters.
+#[derive(Debug)]
+pub(crate) struct Download {
+    stage: watch::Receiver<Stage>,
+    cancel: CancellationToken,
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        self.cancel.cancel();
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Stage {
+    /// In progress, with a progress text.
+    Running(String),
+    Done(Result<ImageFacts, Error>),
+}
+
+impl Downloads {
+    /// Returns the running download of `offer`, or starts one.
+    pub(crate) fn join(
+        &self,
+        remotes: &Arc<dyn Remotes>,
+        spawner: &Spawner,
+        wanted: &RemoteImage,
+        offer: &Offer,
+    ) -> Arc<Download> {
+        let key = Origin {
+            server: wanted.source.server.clone(),
+            protocol: wanted.source.protocol,
+            certificate: wanted.source.certificate.clone(),
+            fingerprint: offer.fingerprint.clone(),
+        };
+        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|_, download| download.strong_count() > 0);
+        if let Some(download) = running.get(&key).and_then(Weak::upgrade) {
+            return download;
+        }
+        let (sender, stage) = watch::channel(Stage::Running(String::new()));
+        let download = Arc::new(Download { stage, cancel: CancellationToken::new() });
+        running.insert(key, Arc::downgrade(&download));
+        let (cancel, remotes) = (download.cancel.clone(), remotes.clone());
+        let (wanted, offer) = (wanted.clone(), offer.clone());
+        spawner.spawn("image download", async move {
+            let tell = |text: String| drop(sender.send_replace(Stage::Running(text)));
+            let done = tokio::select! {
+                () = cancel.cancelled() => return,
+                done = remotes.pull(&wanted, &offer, &tell) => done,
+            };
+            sender.send_replace(Stage::Done(done.map_err(Error::from)));
+        });
+        download
+    }
+}
+
+impl Download {
+    /// Waits for the result and reports progress. Dropping the future cancels the download only if nothing else waits
+    /// for it.
+    pub(crate) async fn end(&self, progress: impl Fn(String)) -> Result<ImageFacts, Error> {
+        let mut stage = self.stage.clone();
+        loop {
+            let now = stage.borrow_and_update().clone();
+            match now {
+                Stage::Done(result) => return result,
+                Stage::Running(text) if text.is_empty() => {}
+                Stage::Running(text) => progress(text),
+            }
+            if stage.changed().await.is_err() {
+                return Err(Error::Unavailable("the download was aborted: this member is shutting down".into()));
+            }
+        }
+    }
+}

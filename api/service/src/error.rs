@@ -1,0 +1,132 @@
+//! Errors of long-running work. Users see the texts, in responses and in operations.
+
+use basalt_model::keys::InvalidKey;
+use basalt_model::{ProposeError, ReadError, Rejected};
+use basalt_port::PortError;
+
+/// Error of long-running work. Users see the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A field of the request is invalid.
+    #[error("{field}: {why}")]
+    Invalid { field: String, why: String },
+    /// The request makes no sense, or the object's state does not allow it.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Forbidden(String),
+    #[error("{0} not found")]
+    NotFound(String),
+    #[error("{0}")]
+    Conflict(String),
+    /// The object has changed since the version that the request is based on.
+    #[error("ETag doesn't match: {0}")]
+    Changed(String),
+    /// The quorum or another member is currently unreachable.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    NoSpace(String),
+    #[error("{0}")]
+    Internal(String),
+}
+
+impl Error {
+    /// Creates an error for an unacceptable field.
+    pub fn invalid(field: impl Into<String>, why: impl ToString) -> Self {
+        Error::Invalid { field: field.into(), why: why.to_string() }
+    }
+
+    /// Creates one error for all invalid keys of a configuration.
+    pub fn keys(field: &str, wrong: &[InvalidKey]) -> Self {
+        let why: Vec<String> = wrong.iter().map(ToString::to_string).collect();
+        Error::Invalid { field: field.into(), why: why.join("; ") }
+    }
+}
+
+impl From<Rejected> for Error {
+    fn from(rejected: Rejected) -> Self {
+        match rejected {
+            Rejected::NotFound { what, name } => Error::NotFound(format!("{} {name:?}", capital(&what))),
+            // An Ansible module compares this exact text.
+            Rejected::AlreadyExists { what, .. } if what == "certificate" => {
+                Error::Conflict("Certificate already in trust store".into())
+            }
+            Rejected::AlreadyExists { what, name } => {
+                Error::Conflict(format!("{} {name:?} already exists", capital(&what)))
+            }
+            Rejected::Changed { what, generation } => {
+                Error::Changed(format!("the {what} was changed by another request (now at generation {generation})"))
+            }
+            Rejected::Busy(why) => Error::Refused(why),
+            Rejected::Taken(why) => Error::Conflict(why),
+            Rejected::Invalid { field, why } => Error::Invalid { field, why },
+            Rejected::Stale(_) | Rejected::FeatureLevel { .. } => Error::Unavailable(rejected.to_string()),
+            Rejected::Token(_) => Error::Forbidden(rejected.to_string()),
+        }
+    }
+}
+
+impl From<ProposeError> for Error {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Rejected(rejected) => rejected.into(),
+            ProposeError::NoLeader(_) => {
+                Error::Unavailable(format!("{error}; nothing was changed, and lists are still available"))
+            }
+            ProposeError::Unknown(_) => {
+                Error::Unavailable(format!("{error}; the change may have been applied: check before trying again"))
+            }
+            ProposeError::Storage(_) => Error::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        Error::Unavailable(format!("{error}; nothing was changed, and lists are still available"))
+    }
+}
+
+impl From<PortError> for Error {
+    fn from(error: PortError) -> Self {
+        match error {
+            PortError::NotFound(what) => Error::NotFound(what),
+            PortError::Invalid(why) => Error::Refused(why),
+            PortError::Conflict(why) => Error::Conflict(why),
+            PortError::NotRunning => Error::Refused("Instance is not running".into()),
+            PortError::Unavailable(why) => Error::Unavailable(why),
+            PortError::NoSpace(why) => Error::NoSpace(why),
+            PortError::Internal(why) => Error::Internal(why),
+        }
+    }
+}
+
+/// Capitalises the first letter, as error texts start: `instance` becomes `Instance`.
+fn capital(what: &str) -> String {
+    let mut chars = what.chars();
+    chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_that_clients_match() {
+        let not_found = Rejected::NotFound { what: "instance".into(), name: "c1".into() };
+        assert_eq!(Error::from(not_found).to_string(), "Instance \"c1\" not found");
+        let trusted = Rejected::AlreadyExists { what: "certificate".into(), name: "ab".into() };
+        assert_eq!(Error::from(trusted).to_string(), "Certificate already in trust store");
+        assert_eq!(Error::from(PortError::NotRunning).to_string(), "Instance is not running");
+        let template = || PortError::NotFound("Template".into());
+        assert_eq!([template().to_string(), Error::from(template()).to_string()], ["Template not found"; 2]);
+    }
+
+    #[test]
+    fn without_a_quorum_it_is_unavailable() {
+        for error in [ProposeError::NoLeader("x".into()), ProposeError::Unknown("x".into())] {
+            assert!(matches!(Error::from(error), Error::Unavailable(_)));
+        }
+    }
+}

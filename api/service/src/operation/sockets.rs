@@ -1,0 +1,93 @@
+//! Streams of an operation: clients attach sockets by secret, and the operation's work receives them.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use basalt_port::secret;
+use tokio::sync::{mpsc, oneshot};
+
+/// Sockets of one secret that may wait until the work takes them.
+const QUEUE: usize = 16;
+
+/// A [`Waiting`] for each secret that can be redeemed. Only the code that creates and attaches streams knows the type of
+/// their sockets. They are kept after the end: a client whose streams attach too late has the right secrets, and reads the
+/// result from the operation.
+#[derive(Debug, Default)]
+pub(super) struct Sockets(Mutex<BTreeMap<String, Box<dyn Any + Send>>>);
+
+/// Where the next socket of a secret goes.
+#[derive(Debug)]
+pub enum Waiting<S> {
+    /// The secret works once.
+    One(oneshot::Sender<S>),
+    /// The secret works any number of times.
+    Many(mpsc::Sender<S>),
+}
+
+impl<S> Waiting<S> {
+    /// Passes a socket to the work. If that has ended meanwhile, the socket is dropped.
+    pub async fn give(self, socket: S) {
+        match self {
+            Waiting::One(work) => drop(work.send(socket)),
+            Waiting::Many(work) => drop(work.send(socket).await),
+        }
+    }
+}
+
+impl Sockets {
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<String, Box<dyn Any + Send>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add<S: Send + 'static>(&self, waiting: Waiting<S>) -> String {
+        let secret = secret::random_secret();
+        self.waiting().insert(secret.clone(), Box::new(waiting));
+        secret
+    }
+
+    pub(super) fn one<S: Send + 'static>(&self) -> (String, oneshot::Receiver<S>) {
+        let (sender, receiver) = oneshot::channel();
+        (self.add(Waiting::One(sender)), receiver)
+    }
+
+    pub(super) fn many<S: Send + 'static>(&self) -> (String, mpsc::Receiver<S>) {
+        let (sender, receiver) = mpsc::channel(QUEUE);
+        (self.add(Waiting::Many(sender)), receiver)
+    }
+
+    pub(super) fn attach<S: Send + 'static>(&self, secret: &str) -> Option<Waiting<S>> {
+        let mut all = self.waiting();
+        if let Some(Waiting::Many(sender)) = all.get(secret)?.downcast_ref::<Waiting<S>>() {
+            return Some(Waiting::Many(sender.clone()));
+        }
+        all.remove(secret)?.downcast().ok().map(|waiting| *waiting)
+    }
+
+    pub(super) fn knows(&self, secret: &str) -> bool {
+        self.waiting().contains_key(secret)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_secret_works_once_or_any_number_of_times() {
+        let sockets = Sockets::default();
+        let (once, one) = sockets.one::<u8>();
+        let (often, mut many) = sockets.many::<u8>();
+        sockets.attach(&once).unwrap().give(1u8).await;
+        assert_eq!(one.await, Ok(1));
+        assert!(sockets.attach::<u8>(&once).is_none() && !sockets.knows(&once));
+        for socket in [2u8, 3] {
+            sockets.attach(&often).unwrap().give(socket).await;
+            assert_eq!(many.recv().await, Some(socket));
+        }
+        // The work has ended: who comes late is not kept waiting.
+        drop(many);
+        sockets.attach(&often).unwrap().give(4u8).await;
+        assert!(sockets.knows(&often) && sockets.attach::<u8>("unknown").is_none());
+    }
+}

@@ -1,0 +1,283 @@
+//! Downloads images from other servers, adds them to projects and keeps them up to date.
+//!
+//! A project never gets an image just because another project has it: a server can offer a fingerprint without having
+//! the image, and a project's images belong to that project alone. So each project downloads its own copy, unless the
+//! caller has shown that it may read the other project's image: see [`share`].
+//!
+//! ```text
+//!  request --look--> offer --in the project?--> that image
+//!                     |
+//!                     '--> download (shared) --facts--> each waiter proposes the record; the first one wins
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_model::command::ImageCommand;
+use basalt_model::image::{Alias, Image, UpdateSource};
+use basalt_model::{
+    AliasKey, AliasName, Command, Fingerprint, ImageKey, ProfileName, ProjectName, StateView, Timestamp,
+};
+use basalt_port::clock;
+use basalt_port::image::ImageFacts;
+use basalt_port::remote::{Offer, RemoteImage};
+use basalt_types::operation::Class;
+use serde_json::Map;
+
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::operation::{Handle, New};
+
+/// Metadata key in which clients look for download progress.
+const PROGRESS: &str = "download_progress";
+
+/// Owner and properties of an image to be added.
+#[derive(Debug, Clone)]
+pub struct ImageOptions {
+    pub project: ProjectName,
+    pub filename: String,
+    pub public: bool,
+    pub auto_update: bool,
+    pub cached: bool,
+    pub properties: BTreeMap<String, String>,
+    pub aliases: Vec<AliasName>,
+    pub profiles: Option<Vec<ProfileName>>,
+    /// Overrides the expiry stated by the image.
+    pub expires_at: Option<Timestamp>,
+    pub last_used_at: Timestamp,
+    pub source: Option<UpdateSource>,
+}
+
+impl ImageOptions {
+    /// Returns the default options for an image of `project`.
+    pub fn of(project: ProjectName) -> Self {
+        ImageOptions {
+            project,
+            filename: String::new(),
+            public: false,
+            auto_update: false,
+            cached: false,
+            properties: BTreeMap::new(),
+            aliases: Vec::new(),
+            profiles: None,
+            expires_at: None,
+            last_used_at: Timestamp::NEVER,
+            source: None,
+        }
+    }
+
+    /// Returns the key that the image has once it is added.
+    pub fn image(&self, fingerprint: &Fingerprint) -> ImageKey {
+        ImageKey { project: self.project.clone(), name: fingerprint.clone() }
+    }
+}
+
+/// Gets an image: the project's own copy if there is one, otherwise a download.
+///
+/// # Errors
+/// The image cannot be downloaded or added; nothing is left behind.
+pub async fn pull(
+    tasks: &TaskContext,
+    wanted: &RemoteImage,
+    options: &ImageOptions,
+    handle: &Handle,
+) -> Result<Fingerprint, Error> {
+    handle.progress(PROGRESS, "Looking for the image");
+    let offer = tasks.remotes.look(wanted).await?;
+    if let Some(known) = offer.fingerprint.as_ref().filter(|f| tasks.view().images.contains_key(&options.image(f))) {
+        handle.clear(PROGRESS);
+        return Ok(known.clone());
+    }
+    let download = tasks.downloads.join(&tasks.remotes, &tasks.spawner, wanted, &offer);
+    let facts = download.end(|text| handle.progress(PROGRESS, text)).await?;
+    let fingerprint = facts.fingerprint.clone();
+    handle.clear(PROGRESS);
+    match add(tasks, facts, &offer, options).await {
+        // Another request that shared the download, or another member, added the image first.
+        Ok(()) | Err(Error::Conflict(_)) => Ok(fingerprint),
+        Err(error) => Err(error),
+    }
+}
+
+/// Adds an image that another project of this cluster has. All projects share its files, so nothing is downloaded.
+///
+/// # Errors
+/// No member can provide the files, or the image cannot be added.
+pub async fn share(tasks: &TaskContext, image: &Image, options: &ImageOptions) -> Result<(), Error> {
+    tasks.images.keep(image).await?;
+    let facts = ImageFacts {
+        fingerprint: image.fingerprint.clone(),
+        size: image.size,
+        kind: image.kind,
+        architecture: image.architecture.clone(),
+        format: image.format.clone(),
+        properties: image.properties.clone(),
+        created_at: image.created_at,
+        expires_at: image.expires_at,
+    };
+    let offer = Offer { filename: image.filename.clone(), ..Offer::default() };
+    match add(tasks, facts, &offer, options).await {
+        // The project has it already.
+        Ok(()) | Err(Error::Conflict(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Adds a received image to the project.
+///
+/// # Errors
+/// [`Error::Conflict`] if the project already has the image.
+pub async fn add(tasks: &TaskContext, facts: ImageFacts, offer: &Offer, options: &ImageOptions) -> Result<(), Error> {
+    let fingerprint = facts.fingerprint;
+    let mut properties = facts.properties;
+    properties.extend(offer.properties.clone());
+    properties.extend(options.properties.clone());
+    let names = [&options.filename, &offer.filename].into_iter().find(|name| !name.is_empty());
+    let known = |at: Timestamp| Some(at).filter(|at| *at != Timestamp::NEVER);
+    let image = Image {
+        project: options.project.clone(),
+        filename: names.map_or_else(|| format!("{fingerprint}.tar"), |name| plain_name(name)),
+        fingerprint: fingerprint.clone(),
+        kind: facts.kind,
+        architecture: facts.architecture,
+        format: facts.format,
+        size: facts.size,
+        public: options.public,
+        properties,
+        created_at: facts.created_at,
+        uploaded_at: clock::now(),
+        expires_at: options
+            .expires_at
+            .or(known(facts.expires_at))
+            .or(known(offer.expires_at))
+            .unwrap_or(Timestamp::NEVER),
+        last_used_at: options.last_used_at,
+        holders: [tasks.cluster.standing().me].into_iter().collect(),
+        cached: options.cached,
+        auto_update: options.auto_update,
+        update_source: options.source.clone(),
+        profiles: options.profiles.clone(),
+    };
+    let added = tasks.propose(Command::Image(ImageCommand::Add(Box::new(image)))).await;
+    // If the outcome is unknown, the image may have been added, so its files are kept.
+    if added.as_ref().is_err_and(|error| !matches!(error, Error::Unavailable(_))) {
+        tasks.images.release(&fingerprint);
+    }
+    match added {
+        Err(Error::Conflict(_)) => Err(Error::Conflict("Image with same fingerprint already exists".into())),
+        other => other.map(drop),
+    }
+}
+
+/// Returns a file name that is safe to display. It is sent back in a header, so it must not contain line breaks or
+/// directories.
+pub fn plain_name(name: &str) -> String {
+    let name = name.rsplit('/').next().unwrap_or_default();
+    let kept = name.chars().filter(|c| !c.is_control() && !matches!(c, '"' | '\\' | ';'));
+    kept.take(255).collect()
+}
+
+/// Gives an image the aliases named in the options; skips those that it already has.
+///
+/// # Errors
+/// Another image has the alias.
+pub async fn name(tasks: &TaskContext, fingerprint: &Fingerprint, options: &ImageOptions) -> Result<(), Error> {
+    for name in &options.aliases {
+        let id = AliasKey { project: options.project.clone(), name: name.clone() };
+        if tasks.view().aliases.get(&id).is_some_and(|alias| alias.target == *fingerprint) {
+            continue;
+        }
+        let AliasKey { project, name } = id;
+        let alias = Alias { project, name, target: fingerprint.clone(), description: String::new() };
+        tasks.propose(Command::Image(ImageCommand::SetAlias { alias, replace: false })).await?;
+    }
+    Ok(())
+}
+
+/// Returns the newest auto-updated image of the project from the same source as `wanted`, so that no server needs to be
+/// asked.
+pub fn kept(view: &StateView, project: &ProjectName, wanted: &RemoteImage) -> Option<Fingerprint> {
+    let same = |image: &&Image| image.auto_update && image.update_source.as_ref() == Some(&wanted.source);
+    let asked_by_name = !wanted.name.is_empty() && wanted.name == wanted.source.alias;
+    let newest = view.images_of(project).filter(same).max_by_key(|image| image.uploaded_at);
+    newest.filter(|_| asked_by_name).map(|image| image.fingerprint.clone())
+}
+
+/// Looks for a newer version of an image at its source, and replaces the image with it. Returns the new fingerprint.
+///
+/// If this is interrupted at any point, the next call completes it: the newer image exists, and aliases still point to
+/// the old one.
+///
+/// # Errors
+/// The source cannot be queried, or the image has none.
+pub async fn refresh(tasks: &Arc<TaskContext>, old: &Image, handle: &Handle) -> Result<Option<Fingerprint>, Error> {
+    let Some(source) = old.update_source.clone() else {
+        return Err(Error::Refused("the image did not come from another server, so it cannot be refreshed".into()));
+    };
+    let wanted = RemoteImage { name: source.alias.clone(), secret: String::new(), source: source.clone() };
+    let options = ImageOptions {
+        public: old.public,
+        auto_update: old.auto_update,
+        cached: old.cached,
+        profiles: old.profiles.clone(),
+        last_used_at: old.last_used_at,
+        source: Some(source),
+        ..ImageOptions::of(old.project.clone())
+    };
+    let newer = pull(tasks, &wanted, &options, handle).await?;
+    if newer == old.fingerprint {
+        return Ok(None);
+    }
+    for alias in tasks.view().aliases.values().filter(|alias| alias.image() == old.id()) {
+        let alias = Alias { target: newer.clone(), ..alias.clone() };
+        tasks.propose(Command::Image(ImageCommand::SetAlias { alias, replace: true })).await?;
+    }
+    match tasks.propose(Command::Image(ImageCommand::Remove(old.id()))).await {
+        // Already removed, or in use by an instance that is being created: then the next refresh removes it.
+        Ok(_) | Err(Error::NotFound(_) | Error::Refused(_)) => Ok(Some(newer)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Looks for a newer version of an image at its source, as an operation visible to users. Returns whether there was
+/// one.
+///
+/// # Errors
+/// The source cannot be queried.
+pub async fn refresh_image(tasks: &Arc<TaskContext>, id: &ImageKey) -> Result<bool, Error> {
+    let Some(image) = tasks.view().images.get(id).cloned() else { return Ok(false) };
+    let new = New {
+        class: Class::Task,
+        description: "Refreshing image",
+        resources: vec![("images", url(&image.fingerprint))],
+        project: Some(image.project.clone()).filter(|project| !project.is_default()),
+        may_cancel: true,
+        ..New::default()
+    };
+    let (sender, outcome) = tokio::sync::oneshot::channel();
+    let refreshing = tasks.clone();
+    tasks.operations.start(new, |handle| async move {
+        let newer = refresh(&refreshing, &image, &handle).await;
+        // The caller may have given up.
+        let _ = sender.send(newer.clone().map(|newer| newer.is_some()));
+        newer.map(|_| Map::new())
+    });
+    outcome.await.unwrap_or_else(|_| Err(Error::Refused("the image refresh was cancelled".into())))
+}
+
+/// Returns the URL of an image.
+pub fn url(fingerprint: &Fingerprint) -> String {
+    format!("/1.0/images/{fingerprint}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_files_are_only_names() {
+        assert_eq!(plain_name("../../etc/passwd"), "passwd");
+        assert_eq!(plain_name("a\r\nSet-Cookie: x\"; y"), "aSet-Cookie: x y");
+        assert_eq!(plain_name(&"x".repeat(999)).len(), 255);
+    }
+}

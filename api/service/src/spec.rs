@@ -1,0 +1,371 @@
+//! Builds a [`Spec`](basalt_model::instance::Spec) from user input. Checks every rule that can be checked before asking
+//! the cluster; each error names its field.
+
+mod clash;
+mod complete;
+mod failover_without_standby;
+mod fixed_address;
+mod held_device;
+pub mod lost_interface;
+pub mod machine;
+mod nat;
+pub mod root_disk;
+mod saved_memory;
+pub mod taken_port;
+mod unsupported;
+
+use std::collections::BTreeMap;
+
+use basalt_model::architecture::kernel_name;
+use basalt_model::device::{self, Device, Passthrough};
+use basalt_model::instance::Kind;
+use basalt_model::keys::{self, Entry, InvalidKey, instance};
+use basalt_model::{ClusterState, ProfileName, ProjectName, StateView};
+use basalt_types::{Devices, Map};
+
+use crate::error::Error;
+pub use clash::check_users;
+pub use complete::{complete, warnings};
+
+/// Parses an instance type.
+///
+/// # Errors
+/// Unknown type.
+pub fn kind(text: &str) -> Result<Kind, Error> {
+    match text {
+        "container" => Ok(Kind::Container),
+        "virtual-machine" => Ok(Kind::VirtualMachine),
+        _ => Err(Error::invalid("type", format!("{text:?} is neither container nor virtual-machine"))),
+    }
+}
+
+/// Parses an architecture, and returns the kernel's name for it.
+///
+/// # Errors
+/// Unknown architecture.
+pub fn architecture(text: &str) -> Result<String, Error> {
+    kernel_name(text).map(str::to_owned).map_err(|why| Error::invalid("architecture", why))
+}
+
+/// Configuration that a user has written, and the one that it replaces. Values that stay the same are not checked: an
+/// earlier release may have accepted more, and the user may not have set them in this request.
+#[derive(Debug)]
+pub struct Given<'a> {
+    config: Map,
+    present: Option<&'a Map>,
+}
+
+impl<'a> Given<'a> {
+    pub fn over(present: &'a Map, config: Map) -> Self {
+        Given { config, present: Some(present) }
+    }
+}
+
+impl From<Map> for Given<'_> {
+    fn from(config: Map) -> Self {
+        Given { config, present: None }
+    }
+}
+
+/// Checks the keys of an instance or a profile, and removes unset ones.
+///
+/// # Errors
+/// Names all unknown and invalid keys.
+pub fn config<'a>(state: &ClusterState, given: impl Into<Given<'a>>) -> Result<Map, Error> {
+    let Given { mut config, present } = given.into();
+    unsupported::keys(&config)?;
+    match present {
+        Some(present) => check_new(state, instance::TABLE, &config, present)?,
+        None => check(state, instance::TABLE, &config)?,
+    }
+    config.retain(|_, value| !value.is_empty());
+    Ok(config)
+}
+
+/// Returns the volatile keys that `given` would change, except for those that users `may_set`.
+pub fn changed_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Vec<String> {
+    let is_changed = |key: &str, value: &str| present.get(key).map_or("", String::as_str) != value;
+    let is_ours = |key: &str| instance::VOLATILE.rest(key).is_some() && !may_set(key);
+    let changed = given.iter().filter(|(key, value)| is_ours(key) && is_changed(key, value));
+    changed.map(|(key, _)| key.clone()).collect()
+}
+
+/// Refuses to change volatile keys, which belong to Basalt, except for those that users `may_set`.
+///
+/// # Errors
+/// Names the key.
+pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
+    match changed_volatile(present, given, may_set).first() {
+        Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: Basalt sets it itself")),
+        None => Ok(()),
+    }
+}
+
+/// Checks that all members accept the keys of `table` in `config`.
+///
+/// # Errors
+/// Names every invalid key.
+pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Result<(), Error> {
+    plain_text("config", config)?;
+    keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
+    // Storage volumes have the same key.
+    let key = &instance::BACKUPS_TARGET;
+    match key.of(config).filter(|target| !state.vaults.contains_key(target)) {
+        None => Ok(()),
+        Some(target) => {
+            let why = format!("there is no backup target {target}: create it with `basalt backup target create`");
+            Err(Error::invalid(format!("config.{key}"), why))
+        }
+    }
+}
+
+/// Like [`check`], for a configuration that replaces the `present` one. Values that stay the same are not checked, as in
+/// [`Given`].
+pub fn check_new(state: &ClusterState, table: &'static [Entry], config: &Map, present: &Map) -> Result<(), Error> {
+    check(state, table, &new_values(config, present))
+}
+
+/// Returns the part of a configuration that differs from the `present` one.
+pub fn new_values(config: &Map, present: &Map) -> Map {
+    let is_new = |(key, value): &(&String, &String)| present.get(*key) != Some(*value);
+    config.iter().filter(is_new).map(|(key, value)| (key.clone(), value.clone())).collect()
+}
+
+/// Rejects zero bytes in values, which end a C string, and control characters in keys, which can end a line.
+pub fn plain_text(field: &str, map: &Map) -> Result<(), Error> {
+    for (key, value) in map {
+        if key.is_empty() || key.chars().any(char::is_control) {
+            return Err(Error::invalid(field, format!("{key:?} is not a key")));
+        }
+        if value.contains('\0') {
+            return Err(Error::invalid(format!("{field}.{key}"), "must not contain a NUL byte"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the devices of an instance or a profile, and removes unset keys. Values that are already `present` are not
+/// checked: an earlier release may have accepted more, and the user may not have set them in this request.
+///
+/// # Errors
+/// Names the device and the key at fault.
+pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> Result<Devices, Error> {
+    for properties in given.values_mut() {
+        properties.retain(|_, value| !value.is_empty());
+    }
+    for (name, properties) in changed(&given, present) {
+        let good = !name.is_empty()
+            && name.len() <= 63
+            && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
+        if !good {
+            let why = "is not a device name: give one of at most 63 letters, digits, dots, dashes and underscores";
+            return Err(Error::invalid("devices", format!("{name:?} {why}")));
+        }
+        plain_text(&format!("devices.{name}"), properties)?;
+        unsupported::device(properties).map_err(|wrong| invalid_device(name, wrong))?;
+        let checked = device::validate(properties, present.get(name), state.feature_level);
+        checked.map_err(|wrong| invalid_device(name, wrong))?;
+    }
+    let all = given.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
+    own_places(all, &given, present)?;
+    Ok(given)
+}
+
+/// Checks that no device in `given` takes the interface name or the path of another one, except those that already have
+/// it in `present`: a guest with such devices does not start.
+fn own_places(
+    all: impl IntoIterator<Item = (String, Device)>,
+    given: &Devices,
+    present: &Devices,
+) -> Result<(), Error> {
+    let mut taken = BTreeMap::new();
+    for (name, device) in all {
+        let Some(place) = place(device) else { continue };
+        let Some(other) = taken.insert(place.clone(), name.clone()) else { continue };
+        let had = |old: &Map| device::parse(old).ok().and_then(self::place).as_ref() == Some(&place);
+        let is_new = |name: &String| given.get(name) != present.get(name) && !present.get(name).is_some_and(had);
+        let (wrong, holder) = if is_new(&name) { (name, other) } else { (other, name) };
+        if is_new(&wrong) {
+            let (key, value) = place;
+            let why = format!("{value:?} is taken by device {holder}");
+            return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
+        }
+    }
+    Ok(())
+}
+
+/// Returns what no other device of the instance may have: the key, and its value.
+fn place(device: Device) -> Option<(&'static str, String)> {
+    match device {
+        Device::Nic(nic) => nic.name.map(|name| (keys::nic::NAME.name(), name)),
+        Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
+        Device::Volume(disk) => Some(match disk.path {
+            Some(path) => (keys::disk::PATH.name(), path.trim_end_matches('/').to_owned()),
+            // A machine would take them for two disks.
+            None => (keys::disk::SOURCE.name(), format!("{}/{}", disk.pool, disk.volume)),
+        }),
+        Device::Unix(file) => Some((keys::unix::PATH.name(), file.path)),
+        Device::Root(_) => Some((keys::disk::PATH.name(), "/".to_owned())),
+        Device::Tpm => Some((keys::tpm::TYPE.name(), "tpm".to_owned())),
+        Device::Passthrough(Passthrough::Pci(address)) => Some((keys::pci::ADDRESS.name(), address.to_string())),
+        Device::Drive(drive) if drive.is_for_agent() => Some((keys::disk::SOURCE.name(), drive.source)),
+        Device::Drive(_) | Device::Proxy(_) | Device::Passthrough(_) | Device::None => None,
+    }
+}
+
+fn changed<'a>(given: &'a Devices, present: &'a Devices) -> impl Iterator<Item = (&'a String, &'a Map)> {
+    given.iter().filter(|(name, properties)| present.get(*name) != Some(*properties))
+}
+
+fn invalid_device(name: &str, wrong: InvalidKey) -> Error {
+    Error::invalid(format!("devices.{name}.{}", wrong.key), wrong.why)
+}
+
+/// Checks that profiles exist, and that none is listed twice.
+///
+/// # Errors
+/// Names the profile.
+pub fn profiles(view: &StateView, project: &ProjectName, given: &[String]) -> Result<Vec<ProfileName>, Error> {
+    let mut names: Vec<ProfileName> = Vec::new();
+    for text in given {
+        let name = ProfileName::new(text.as_str()).map_err(|e| Error::invalid("profiles", e))?;
+        if view.profile_of(project, &name).is_none() {
+            return Err(Error::invalid("profiles", format!("Profile {text:?} doesn't exist")));
+        }
+        if names.contains(&name) {
+            return Err(Error::invalid("profiles", format!("{text:?} is listed twice")));
+        }
+        names.push(name);
+    }
+    Ok(names)
+}
+
+/// Returns the configuration after a `PUT`. Volatile keys belong to Basalt and stay, except interface addresses.
+pub fn replaced_config(present: &Map, given: Map) -> Given<'_> {
+    let mut config: Map = given.into_iter().filter(|(key, _)| instance::is_editable(key)).collect();
+    for (key, value) in present.iter().filter(|(key, _)| instance::VOLATILE.rest(key).is_some()) {
+        config.entry(key.clone()).or_insert_with(|| value.clone());
+    }
+    Given::over(present, config)
+}
+
+/// Returns the configuration after a `PATCH`: merged; an empty value unsets a key.
+pub fn merged(present: &Map, given: Map) -> Map {
+    let mut config = present.clone();
+    for (key, value) in given {
+        match value.is_empty() {
+            true => config.remove(&key),
+            false => config.insert(key, value),
+        };
+    }
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn names_what_is_wrong() {
+        let text = |e: Error| e.to_string();
+        assert!(
+            text(config(&ClusterState::default(), map(&[("colour", "red")])).unwrap_err())
+                .contains("Unknown configuration key")
+        );
+        assert!(
+            text(config(&ClusterState::default(), map(&[("user.a\nb", "x")])).unwrap_err()).starts_with("config: ")
+        );
+        assert!(
+            text(config(&ClusterState::default(), map(&[("user.a", "x\0")])).unwrap_err())
+                .starts_with("config.user.a: ")
+        );
+        let disk = [("root".to_owned(), map(&[("type", "disk"), ("path", "/")]))].into_iter().collect::<Devices>();
+        let none = Devices::new();
+        let refused = devices(&ClusterState::default(), disk.clone(), &none).unwrap_err();
+        assert!(text(refused).starts_with("devices.root.pool: "));
+        assert_eq!(devices(&ClusterState::default(), disk.clone(), &disk).unwrap(), disk, "it was there before");
+        let odd = [("a/b".to_owned(), map(&[("type", "none")]))].into_iter().collect();
+        assert!(devices(&ClusterState::default(), odd, &none).is_err());
+    }
+
+    #[test]
+    fn volatile_keys_survive_a_put() {
+        let present = map(&[("volatile.uuid", "1"), ("user.a", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:01")]);
+        let given = map(&[("volatile.uuid", "2"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]);
+        let after = replaced_config(&present, given);
+        assert_eq!(after.config, map(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]));
+    }
+
+    #[test]
+    fn volatile_keys_are_not_changed() {
+        let present = map(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:01")]);
+        let refused = |given: &[(&str, &str)]| keep_volatile(&present, &map(given), instance::is_editable).err();
+        assert!(refused(&[("volatile.uuid", "1"), ("volatile.eth0.hwaddr", "00:16:3e:00:00:02")]).is_none());
+        for (key, value) in [("volatile.uuid", "2"), ("volatile.uuid", ""), ("volatile.idmap.base", "0")] {
+            assert!(refused(&[(key, value)]).unwrap().to_string().starts_with(&format!("config.{key}: ")), "{value:?}");
+        }
+    }
+
+    #[test]
+    fn what_was_stored_can_be_kept() {
+        let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        let stored = map(&[("raw.lxc", "nonsense")]);
+        let edited = map(&[("raw.lxc", "nonsense"), ("user.a", "1")]);
+        assert_eq!(config(&state, Given::over(&stored, edited.clone())).unwrap(), edited);
+        assert!(config(&state, edited).unwrap_err().to_string().contains("raw.lxc"));
+    }
+
+    #[test]
+    fn devices_take_each_place_once() {
+        let state = ClusterState::default();
+        let nic = |name: &str| map(&[("type", "nic"), ("network", "br0"), ("name", name)]);
+        let mount = |path: &str| map(&[("type", "disk"), ("source", "/srv"), ("path", path)]);
+        let two = |a: Map, b: Map| Devices::from([("a".to_owned(), a), ("b".to_owned(), b)]);
+        let none = Devices::new();
+        assert!(devices(&state, two(nic("eth0"), nic("eth1")), &none).is_ok());
+        let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
+        for (twice, field) in
+            [(nic("eth0"), "devices.b.name: "), (mount("/mnt"), "devices.b.path: "), (root, "devices.b.path: ")]
+        {
+            let both = two(twice.clone(), twice.clone());
+            assert!(devices(&state, both.clone(), &none).unwrap_err().to_string().starts_with(field));
+            assert!(devices(&state, both.clone(), &both).is_ok(), "they were there before");
+            let mut edited = both.clone();
+            edited.get_mut("a").unwrap().insert("user.a".into(), "b".into());
+            assert!(devices(&state, edited, &both).is_ok(), "another key has changed");
+        }
+        let file = map(&[("type", "unix-char"), ("source", "/dev/null"), ("path", "/mnt")]);
+        let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        let refused = devices(&state, two(file, mount("/mnt")), &none).unwrap_err();
+        assert!(refused.to_string().starts_with("devices.b.path: "), "{refused}");
+        let volume = map(&[("type", "disk"), ("pool", "p"), ("source", "data")]);
+        let refused = devices(&state, two(volume.clone(), volume), &none).unwrap_err();
+        assert_eq!(refused.to_string(), "devices.b.source: \"p/data\" is taken by device a");
+        // The new device is at fault, wherever it is in the list.
+        let present = Devices::from([("b".to_owned(), mount("/mnt"))]);
+        let refused = devices(&state, two(mount("/mnt/"), mount("/mnt")), &present).unwrap_err();
+        assert!(refused.to_string().starts_with("devices.a.path: "), "{refused}");
+    }
+
+    /// Clients unset a key by an empty value.
+    #[test]
+    fn devices_have_no_unset_keys() {
+        let nic = |more: &[(&str, &str)]| -> Devices {
+            let keys = [&[("type", "nic"), ("network", "br0")][..], more].concat();
+            [("eth0".to_owned(), map(&keys))].into()
+        };
+        let unset = nic(&[("limits.max", ""), ("ipv4.address", "")]);
+        for present in [Devices::new(), unset.clone(), nic(&[("limits.max", "1Mbit")])] {
+            assert_eq!(devices(&ClusterState::default(), unset.clone(), &present).unwrap(), nic(&[]));
+        }
+    }
+
+    #[test]
+    fn patch_merges_and_unsets() {
+        let after = merged(&map(&[("user.a", "1"), ("user.b", "2")]), map(&[("user.a", ""), ("user.c", "3")]));
+        assert_eq!(after, map(&[("user.b", "2"), ("user.c", "3")]));
+    }
+}

@@ -1,0 +1,230 @@
+//! Devices of profiles that would take the place of another one in a container: its path, or the name of its interface.
+//! Two interfaces of one name keep the container from starting, so they are refused. Two disks at one path are
+//! accepted, as in Incus and earlier releases, and a warning says that one hides the other.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use basalt_model::device::Device;
+use basalt_model::instance::{Kind, Spec};
+use basalt_model::keys::nic;
+use basalt_model::profile::Profile;
+use basalt_model::{ClusterState, ProjectName};
+use basalt_types::Devices;
+
+use super::place;
+use crate::error::Error;
+
+/// Two devices in one place.
+struct Clash {
+    key: &'static str,
+    value: String,
+    devices: [String; 2],
+}
+
+impl Clash {
+    /// Whether a container with both does not start.
+    fn is_fatal(&self) -> bool {
+        self.key == nic::NAME.name()
+    }
+}
+
+impl fmt::Display for Clash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Clash { key, value, devices: [one, other] } = self;
+        write!(f, "the devices {one} and {other} would both have {key}={value}")
+    }
+}
+
+/// Returns the devices of an instance without the disks of its profiles whose path one of its `own` disks has.
+pub(super) fn without_hidden(devices: Vec<(String, Device)>, own: &Devices) -> Vec<(String, Device)> {
+    let path = |device: &Device| {
+        matches!(device, Device::Mount(_) | Device::Volume(_)).then(|| place(device.clone())).flatten()
+    };
+    let is_own = |name: &String| own.contains_key(name);
+    let taken: Vec<_> = devices.iter().filter(|(name, _)| is_own(name)).filter_map(|(_, disk)| path(disk)).collect();
+    let stays = |(name, device): &(String, Device)| is_own(name) || path(device).is_none_or(|at| !taken.contains(&at));
+    devices.into_iter().filter(stays).collect()
+}
+
+/// Checks a container that gets other profiles or devices than the `present` ones.
+///
+/// # Errors
+/// Names two interfaces that clash, unless two had that name before.
+pub(super) fn check(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    present: Option<&Spec>,
+) -> Result<(), Error> {
+    match of_spec(state, project, spec, present).into_iter().find(Clash::is_fatal) {
+        Some(clash) => Err(Error::invalid("profiles", clash)),
+        None => Ok(()),
+    }
+}
+
+/// Returns a warning for such a container if one of its disks hides another one.
+pub(super) fn warning(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    present: Option<&Spec>,
+) -> Option<String> {
+    let clash = of_spec(state, project, spec, present).into_iter().find(|clash| !clash.is_fatal())?;
+    Some(format!("{clash}: one hides the other"))
+}
+
+fn of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Spec>) -> Vec<Clash> {
+    let is_same = |present: &Spec| (&present.profiles, &present.devices) == (&spec.profiles, &spec.devices);
+    if spec.kind != Kind::Container || present.is_some_and(is_same) {
+        return Vec::new();
+    }
+    let before = present.map(|present| state.parsed_devices(project, present)).unwrap_or_default();
+    find(before, state.parsed_devices(project, spec))
+}
+
+/// Checks the containers that use `profile`, which gets other `devices`. `sees` tells whether the caller may know of
+/// those in a project. Returns a warning if a disk hides another one in one of them.
+///
+/// # Errors
+/// Names the profile's interface, and the first container in which another one has its name.
+pub fn check_users(
+    state: &ClusterState,
+    profile: &Profile,
+    devices: &Devices,
+    sees: impl Fn(&ProjectName) -> bool,
+) -> Result<Option<String>, Error> {
+    if *devices == profile.devices {
+        return Ok(None);
+    }
+    let mut after = state.clone();
+    let changed = Profile { devices: devices.clone(), ..profile.clone() };
+    after.profiles.insert((profile.project.clone(), profile.name.clone()), changed);
+    let users = state.profile_users(&profile.project, &profile.name);
+    let mut warning = None;
+    for user in users.filter(|user| user.spec.kind == Kind::Container) {
+        let parsed = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
+        for clash in find(parsed(state), parsed(&after)) {
+            let is_fatal = clash.is_fatal();
+            let Clash { key, value, devices: [one, other] } = clash;
+            let is_new = |name: &String| devices.get(name) != profile.devices.get(name);
+            let (wrong, holder) = if is_new(&one) { (one, other) } else { (other, one) };
+            let whose = if sees(&user.project) { format!("instance {}", user.name) } else { "an instance".to_owned() };
+            let why = format!("{value:?} is taken by device {holder} of {whose}");
+            if is_fatal {
+                return Err(Error::invalid(format!("devices.{wrong}.{key}"), why));
+            }
+            warning.get_or_insert_with(|| format!("device {wrong}: {key} {why}: one hides the other"));
+        }
+    }
+    Ok(warning)
+}
+
+/// Returns the places that several devices have `after` a change, unless several had them `before`.
+fn find(before: Vec<(String, Device)>, after: Vec<(String, Device)>) -> Vec<Clash> {
+    let mut shared: BTreeMap<(&str, String), usize> = BTreeMap::new();
+    for held in before.into_iter().filter_map(|(_, device)| place(device)) {
+        *shared.entry(held).or_default() += 1;
+    }
+    let mut taken = BTreeMap::new();
+    let clash = |(name, device): (String, Device)| {
+        // The cluster itself sees to it that there is one root disk.
+        let wanted = place(device).filter(|(_, value)| value != "/")?;
+        let other = taken.insert(wanted.clone(), name.clone())?;
+        let is_new = shared.get(&wanted).is_none_or(|devices| *devices < 2);
+        is_new.then_some(Clash { key: wanted.0, value: wanted.1, devices: [other, name] })
+    };
+    after.into_iter().filter_map(clash).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::testing::{self, map};
+    use basalt_model::{StateView, Version};
+
+    use super::super::complete;
+    use super::*;
+
+    fn disk(path: &str) -> Devices {
+        [("shared".to_owned(), map(&[("type", "disk"), ("source", "/srv"), ("path", path)]))].into()
+    }
+
+    fn nic(device: &str, name: &str) -> Devices {
+        [(device.to_owned(), map(&[("type", "nic"), ("nictype", "p2p"), ("name", name)]))].into()
+    }
+
+    #[test]
+    fn a_profile_takes_no_place_from_devices_of_its_users() {
+        let (mut state, mut user) = (ClusterState::default(), testing::instance("c1"));
+        let profile = testing::profile("default");
+        state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
+        user.spec.devices = nic("own", "eth5");
+        user.spec.devices.insert("data".into(), map(&[("type", "disk"), ("source", "/etc"), ("path", "/data")]));
+        state.instances.insert(user.id, user);
+        let told = |devices: &Devices, sees: bool| {
+            check_users(&state, &profile, devices, |_| sees).map_err(|error| error.to_string())
+        };
+        let refused = "devices.more.name: \"eth5\" is taken by device own of ";
+        assert_eq!(told(&nic("more", "eth5"), true), Err(format!("{refused}instance c1")));
+        assert_eq!(told(&nic("more", "eth5"), false), Err(format!("{refused}an instance")));
+        assert_eq!(told(&nic("more", "eth6"), true), Ok(None));
+        let hidden = "device shared: path \"/data\" is taken by device data of instance c1: one hides the other";
+        assert_eq!(told(&disk("/data"), true), Ok(Some(hidden.to_owned())));
+        assert_eq!(told(&disk("/more"), true), Ok(None));
+        let held = Profile { devices: nic("more", "eth5"), ..profile.clone() };
+        state.profiles.insert((held.project.clone(), held.name.clone()), held.clone());
+        let mut edited = held.devices.clone();
+        edited.get_mut("more").unwrap().insert("mtu".into(), "1400".into());
+        assert!(check_users(&state, &held, &edited, |_| true).is_ok(), "they were there before");
+    }
+
+    #[test]
+    fn an_instance_gets_no_two_profiles_with_one_place() {
+        let (mut state, mut spec) = (ClusterState::default(), testing::instance("c1").spec);
+        let present = spec.clone();
+        for (name, device) in [("default", "a"), ("more", "b")] {
+            let nic = map(&[("type", "nic"), ("nictype", "p2p"), ("name", "eth0")]);
+            let profile = Profile { devices: [(device.to_owned(), nic)].into(), ..testing::profile(name) };
+            spec.profiles = vec![profile.name.clone()];
+            state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
+        }
+        let check = |spec: &Spec, present| check(&state, &ProjectName::default_project(), spec, present);
+        assert!(check(&spec, Some(&present)).is_ok(), "one replaces the other");
+        spec.profiles.extend(present.profiles.clone());
+        let refused = check(&spec, Some(&present)).unwrap_err().to_string();
+        assert_eq!(refused, "profiles: the devices a and b would both have name=eth0");
+        assert!(check(&spec, Some(&spec)).is_ok(), "they were there before");
+    }
+
+    #[test]
+    fn an_instance_may_have_a_disk_at_the_path_of_a_profile() {
+        let (mut state, before) = (ClusterState::default(), testing::instance("c1").spec);
+        let profile = Profile { devices: disk("/data"), ..testing::profile("default") };
+        state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
+        let view = StateView::new(Version(1), Arc::new(state));
+        let devices = [("own".to_owned(), disk("/data/").remove("shared").unwrap())].into();
+        let (spec, project) = (Spec { devices, ..before.clone() }, ProjectName::default_project());
+        assert_eq!(complete(&view, &project, spec.clone(), Some(&before)).unwrap(), spec);
+        let told = warning(&view, &project, &spec, Some(&before)).unwrap();
+        assert_eq!(told, "the devices own and shared would both have path=/data: one hides the other");
+    }
+
+    #[test]
+    fn disks_of_two_profiles_may_share_a_path() {
+        let (mut state, mut spec) = (ClusterState::default(), testing::instance("c1").spec);
+        spec.profiles.clear();
+        for (name, device) in [("default", "a"), ("more", "b")] {
+            let devices = [(device.to_owned(), disk("/data").remove("shared").unwrap())].into();
+            let profile = Profile { devices, ..testing::profile(name) };
+            spec.profiles.push(profile.name.clone());
+            state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
+        }
+        let project = ProjectName::default_project();
+        assert!(check(&state, &project, &spec, None).is_ok(), "earlier releases accept it");
+        let told = warning(&state, &project, &spec, None).unwrap();
+        assert_eq!(told, "the devices a and b would both have path=/data: one hides the other");
+        assert_eq!(warning(&state, &project, &spec, Some(&spec)), None, "it was there before");
+    }
+}

@@ -1,0 +1,154 @@
+//! The last steps with a whole spec, whose type, keys, devices and profiles have to go together.
+//!
+//! A spec often replaces the `present` one. What stays the same is not checked, as in [`Given`](super::Given).
+
+use basalt_model::device::{self, Device};
+use basalt_model::instance::{Instance, Kind, Spec};
+use basalt_model::keys::{self, instance};
+use basalt_model::level::HARDWARE_LEVEL;
+use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::restriction::check_machine_folders;
+use basalt_model::{ClusterState, Mac, ProjectName, StateView};
+use basalt_types::{Devices, Map};
+use rand::Rng;
+
+use super::{
+    changed, clash, failover_without_standby, fixed_address, invalid_device, machine, nat, new_values, own_places,
+    root_disk, taken_port,
+};
+use crate::error::Error;
+
+/// Completes a spec assembled from user input: checks its keys against its type, and its devices against its engine and
+/// its profiles, and gives every interface without an address an unused one (`volatile.<device>.hwaddr`).
+///
+/// # Errors
+/// Names the keys that are for the other type, or the device that cannot be used and the key at fault.
+pub fn complete(
+    view: &StateView,
+    project: &ProjectName,
+    mut spec: Spec,
+    present: Option<&Spec>,
+) -> Result<Spec, Error> {
+    let (config, devices) = replaced(present);
+    let new = new_values(&spec.config, config);
+    keys::check_kind(&new, spec.kind).map_err(|wrong| Error::keys("config", &wrong))?;
+    // New instances only go to members that have as many.
+    if present.is_some() && spec.kind == Kind::VirtualMachine {
+        check_processors(view, &new)?;
+    }
+    let parsed = view.parsed_devices(project, &spec);
+    if present.is_none_or(|present| (&present.devices, &present.profiles) != (&spec.devices, &spec.profiles)) {
+        check_engine(view, project, &spec, devices)?;
+        own_places(clash::without_hidden(parsed.clone(), &spec.devices), &spec.devices, devices)?;
+        clash::check(view, project, &spec, present)?;
+        nat::check(view, project, &spec, devices)?;
+    }
+    machine::check(view, project, &spec, present)?;
+    for (name, device) in parsed {
+        if device.nic().is_some_and(|nic| nic.mac.is_none()) {
+            spec.config.entry(instance::hwaddr(&name)).or_insert_with(|| free_mac(view).to_string());
+        }
+    }
+    Ok(spec)
+}
+
+/// Returns what users should know of a spec that is accepted and replaces that of `present`: values that have no effect,
+/// or not yet.
+pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Option<&Instance>) -> Vec<String> {
+    let (config, devices) = replaced(present.map(|present| &present.spec));
+    let new = new_values(&spec.config, config);
+    let ignored = keys::ignored(&new, spec.kind).join(", ");
+    let ignored = (!ignored.is_empty()).then(|| format!("without effect on {}: {ignored}", spec.kind.plural()));
+    let mut all: Vec<String> = ignored.into_iter().collect();
+    all.extend(root_disk::warning(state, Some(spec.kind), &spec.devices, devices));
+    if present.is_none() && spec.kind == Kind::VirtualMachine {
+        let pool = state.root_pool(project, spec).and_then(|name| state.pools.get(&name));
+        all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));
+    }
+    all.extend(clash::warning(state, project, spec, present.map(|present| &present.spec)));
+    all.extend(present.and_then(|present| machine::warning(state, spec, present)));
+    all.extend(taken_port::warnings(state, &spec.devices, devices));
+    all.extend(fixed_address::warnings(state, project, spec, present));
+    all.extend(failover_without_standby::warning(state, project, spec, present.map(|present| &present.spec)));
+    all
+}
+
+/// Returns the configuration and the devices that a spec replaces.
+fn replaced(present: Option<&Spec>) -> (&Map, &Devices) {
+    static NO_CONFIG: Map = Map::new();
+    static NO_DEVICES: Devices = Devices::new();
+    present.map_or((&NO_CONFIG, &NO_DEVICES), |present| (&present.config, &present.devices))
+}
+
+/// Checks that the instance's engine supports its own devices. Devices of its profiles, which containers and virtual
+/// machines share, are not checked: an engine leaves out those that it does not support.
+///
+/// # Errors
+/// Names the device and the key at fault.
+fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
+    for (name, properties) in changed(&spec.devices, present) {
+        let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
+        device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
+        if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
+            let allowed = match state.feature_level < HARDWARE_LEVEL {
+                true => {
+                    Err("some members run a release that gives no folders to virtual machines: upgrade them first"
+                        .into())
+                }
+                false => check_machine_folders(state, project),
+            };
+            allowed.map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a member can start a virtual machine with its new number of CPUs.
+///
+/// # Errors
+/// All members are too small.
+fn check_processors(state: &ClusterState, new: &Map) -> Result<(), Error> {
+    let Some(Cpu::Count(wanted)) = instance::LIMITS_CPU.of(new) else { return Ok(()) };
+    let Some(cpus) = state.members.values().map(|member| member.announced.cpus).max() else { return Ok(()) };
+    let most = most_processors(cpus);
+    if wanted <= most {
+        return Ok(());
+    }
+    let why = format!("{wanted} is too much: the largest member can start machines with at most {most} CPUs");
+    Err(Error::invalid(format!("config.{}", instance::LIMITS_CPU), why))
+}
+
+fn free_mac(view: &StateView) -> Mac {
+    loop {
+        let mut bytes = [0x00, 0x16, 0x3e, 0, 0, 0];
+        rand::rng().fill(&mut bytes[3..]);
+        if !view.instances.has_mac(Mac(bytes)) {
+            return Mac(bytes);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::NodeId;
+    use basalt_model::testing::{map, member};
+
+    use super::*;
+
+    #[test]
+    fn some_member_can_start_a_machine_with_its_processors() {
+        let mut state = ClusterState::default();
+        for (number, cpus) in [(1, 2), (2, 4)] {
+            let mut member = member(NodeId(number), &format!("n{number}"));
+            member.announced.cpus = cpus;
+            state.members.insert(member.id, member);
+        }
+        let check = |cpus: &str| check_processors(&state, &map(&[("limits.cpu", cpus)])).map_err(|e| e.to_string());
+        assert_eq!(check("16"), Ok(()));
+        let refused = check("500").unwrap_err();
+        assert!(
+            refused.starts_with("config.limits.cpu: 500 is too much") && refused.ends_with("at most 16 CPUs"),
+            "{refused}"
+        );
+    }
+}

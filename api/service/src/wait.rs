@@ -1,0 +1,311 @@
+//! Waits until the home of an instance has carried out a request, as the replicated state shows.
+
+pub mod backup;
+mod configuration;
+mod failover;
+mod progress;
+mod root;
+mod transfer;
+pub mod vault;
+pub mod volume;
+
+use std::time::{Duration, Instant};
+
+use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::evacuation::{Order, Task};
+use basalt_model::instance::{Instance, Intent, Phase, Placement, StopMode};
+use basalt_model::keys::instance::SECURITY_PROTECTION_DELETE;
+use basalt_model::member::{Health, Member};
+use basalt_model::snapshot::Stage;
+use basalt_model::{Command, InstanceId, NodeId, SnapshotId, StateView};
+use basalt_port::clock;
+
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::operation::Handle;
+
+pub use configuration::{Outcome, configured, is_older, news, waits_for_start, without_older};
+pub use failover::{Fate, taken_over};
+pub use root::{moved, not_started, rebuilt, received, refreshed, restored};
+pub use transfer::{following, rounds, transferred};
+
+/// Interval between quorum checks.
+const LOOK: Duration = Duration::from_secs(5);
+/// How long a wait continues without a quorum.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long to wait for the remains of a failed creation to disappear.
+const CLEANUP: Duration = Duration::from_secs(120);
+
+/// Calls `look` on every state change until it returns a result.
+async fn until<T>(
+    tasks: &TaskContext,
+    mut look: impl FnMut(&StateView) -> Option<Result<T, Error>>,
+) -> Result<T, Error> {
+    let mut view = tasks.view();
+    let mut blind: Option<Instant> = None;
+    loop {
+        if let Some(answer) = look(&view) {
+            return answer;
+        }
+        tokio::select! {
+            next = tasks.cluster.changed_since(view.version) => view = next,
+            () = tokio::time::sleep(LOOK) => {
+                let stale = tasks.cluster.standing().stale;
+                let since = blind.get_or_insert_with(Instant::now);
+                match stale {
+                    false => blind = None,
+                    true if since.elapsed() > PATIENCE => {
+                        return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
+                    }
+                    true => {}
+                }
+            }
+        }
+    }
+}
+
+/// Returns an error if the home of an instance is offline.
+pub fn lost_home(view: &StateView, instance: &Instance) -> Option<Error> {
+    let (node, _) = instance.placement.home()?;
+    let member = view.members.get(&node)?;
+    matches!(member.health, Health::Offline { .. }).then(|| {
+        Error::Unavailable(format!("member {}, which hosts instance {}, is offline", member.name, instance.name))
+    })
+}
+
+/// Like [`lost_home`], for a request that is stored and will therefore be carried out later.
+fn put_off(view: &StateView, instance: &Instance) -> Option<Error> {
+    lost_home(view, instance)
+        .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
+}
+
+/// Waits until a new instance exists and, if requested, runs. Deletes the instance if it cannot be created.
+///
+/// # Errors
+/// The instance could not be created, or could not be started; in the latter case it is kept.
+pub async fn created(tasks: &TaskContext, id: InstanceId, handle: &Handle) -> Result<(), Error> {
+    handle.progress(PROGRESS, "Looking for a member");
+    let made = until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
+        };
+        creation(view, instance, handle)
+    });
+    match following(tasks, (handle, PROGRESS), id.into(), made).await {
+        Ok(Made::Whole) => Ok(()),
+        Ok(Made::NotStarted(why)) => Err(Error::Refused(why)),
+        Err(error) => {
+            undo(tasks, id).await;
+            Err(error)
+        }
+    }
+}
+
+/// Metadata key in which clients look for creation progress.
+const PROGRESS: &str = "create_instance_progress";
+
+/// Result of a creation.
+enum Made {
+    Whole,
+    /// The instance exists but could not be started. It is kept, stopped.
+    NotStarted(String),
+}
+
+fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Result<Made, Error>> {
+    if let Placement::Unplaced { refused } = &instance.placement {
+        return match refused {
+            Some(why) => Some(Err(Error::Refused(why.clone()))),
+            None => {
+                handle.progress(PROGRESS, "Looking for a member");
+                None
+            }
+        };
+    }
+    if let Some(lost) = lost_home(view, instance) {
+        return Some(Err(lost));
+    }
+    let Some(report) = instance.current_report() else {
+        let home = instance.placement.home().and_then(|(node, _)| view.members.get(&node));
+        let home = home.map(|m| m.name.to_string()).unwrap_or_default();
+        handle.progress(PROGRESS, format!("Creating the root file system on {home}"));
+        return None;
+    };
+    let why = || report.reason.clone().unwrap_or_else(|| "the member gave no reason".into());
+    match report.phase {
+        Phase::Failed if !report.made => Some(Err(Error::Refused(format!("Failed creating instance: {}", why())))),
+        Phase::Failed => Some(Ok(Made::NotStarted(format!("Failed to start: {}", why())))),
+        Phase::Running | Phase::Frozen => Some(Ok(Made::Whole)),
+        Phase::Stopped if !instance.settled() => {
+            handle.progress(PROGRESS, "Starting");
+            None
+        }
+        Phase::Stopped => match (&report.reason, instance.run.intent) {
+            (Some(why), Intent::Running) => Some(Ok(Made::NotStarted(format!("Failed to start: {why}")))),
+            (Some(_) | None, _) => Some(Ok(Made::Whole)),
+        },
+    }
+}
+
+/// Deletes the remains of a failed creation, so that the name is free again.
+async fn undo(tasks: &TaskContext, id: InstanceId) {
+    unprotect(tasks, id).await;
+    let delete = InstanceCommand::SetRun {
+        id,
+        intent: Intent::Deleted,
+        restart: false,
+        stop: StopMode { force: true, timeout_secs: None },
+        at: clock::now(),
+    };
+    match tasks.propose(Command::Instance(delete)).await {
+        Ok(_) => {
+            let gone = until(tasks, |view| (!view.instances.contains_key(&id)).then_some(Ok(())));
+            // The deletion is recorded, so the instance is removed even if this times out.
+            let _ = tokio::time::timeout(CLEANUP, gone).await;
+        }
+        Err(Error::NotFound(_)) => {}
+        Err(error) => tracing::warn!(instance = %id, %error, "cannot clean up after a failed instance creation"),
+    }
+}
+
+/// Allows an instance to be deleted. Its protection is meant for a whole one.
+async fn unprotect(tasks: &TaskContext, id: InstanceId) {
+    let view = tasks.view();
+    let Some(mut spec) = view.instances.get(&id).map(|instance| instance.spec.clone()) else { return };
+    if spec.config.remove(SECURITY_PROTECTION_DELETE.name()).is_some() {
+        let update = InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) };
+        if let Err(error) = tasks.propose(Command::Instance(update)).await {
+            tracing::warn!(instance = %id, %error, "cannot end the protection of a failed instance creation");
+        }
+    }
+}
+
+/// Waits until the home has settled request number `request`.
+///
+/// # Errors
+/// The home refused the request, could not carry it out, or is offline.
+pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
+    until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            // An ephemeral instance is deleted when it stops.
+            return Some(match wanted {
+                Phase::Stopped => Ok(()),
+                Phase::Running | Phase::Frozen | Phase::Failed => {
+                    Err(Error::Refused("the instance was deleted meanwhile".into()))
+                }
+            });
+        };
+        if let Some(lost) = put_off(view, instance) {
+            return Some(Err(lost));
+        }
+        let report = instance.current_report().filter(|r| r.request >= request)?;
+        Some(match (report.phase == wanted, &report.reason) {
+            (true, None) => Ok(()),
+            // The instance may be running, but not as requested: a restart was refused, for example.
+            (_, Some(why)) => Err(Error::Refused(why.clone())),
+            (false, None) if report.phase == Phase::Failed => Err(Error::Refused("instance failed: see log".into())),
+            // The instance ended, or a later request replaced this one.
+            (false, None) => Ok(()),
+        })
+    })
+    .await
+}
+
+/// Waits until a deleted instance is gone.
+///
+/// # Errors
+/// The home could not delete the instance, or is offline.
+pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
+    until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
+        if let Some(lost) = put_off(view, instance) {
+            return Some(Err(lost));
+        }
+        let report = instance.current_report().filter(|r| r.request >= request && r.phase == Phase::Failed)?;
+        report.reason.clone().map(|why| Err(Error::Refused(why)))
+    })
+    .await
+}
+
+/// Waits until an order to evacuate or restore a member is carried out.
+///
+/// # Errors
+/// Some instances could not be moved, another order has replaced this one, or the member is offline.
+pub async fn carried_out(tasks: &TaskContext, node: NodeId, order: Order, handle: &Handle) -> Result<(), Error> {
+    until(tasks, |view| {
+        let Some(member) = view.members.get(&node) else {
+            return Some(Err(Error::Refused("the member was removed meanwhile".into())));
+        };
+        match member.order {
+            Some(other) if other.at != order.at => {
+                return Some(Err(Error::Refused("replaced by a later evacuation or restore".into())));
+            }
+            Some(_) => {}
+            None => {
+                let failures = progress::evacuation_failures(view, order.at);
+                return Some(failures.map_or(Ok(()), |why| Err(incomplete(member, order, why))));
+            }
+        }
+        if let Health::Offline { .. } = member.health {
+            let why = format!("member {} is offline: the operation will resume once it is back online", member.name);
+            return Some(Err(Error::Unavailable(why)));
+        }
+        if let Some(text) = progress::evacuation(view, order.at) {
+            handle.progress("evacuation_progress", text);
+        }
+        None
+    })
+    .await
+}
+
+/// Returns the error for an order that could not be carried out for some instances.
+fn incomplete(member: &Member, order: Order, why: String) -> Error {
+    Error::Refused(match order.task {
+        Task::Evacuate(_) => why,
+        Task::Restore => format!("{why}. Once that is solved, restore {} again", member.name),
+    })
+}
+
+/// Waits until the home has taken a snapshot. Removes the record if the snapshot could not be taken.
+///
+/// # Errors
+/// The home could not take the snapshot, or is offline.
+pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
+    let outcome = until(tasks, |view| {
+        let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
+        let (Some(home), Some(snapshot)) = (view.instances.get(&instance), view.snapshots.get(&(instance, id))) else {
+            return gone();
+        };
+        match &snapshot.stage {
+            Stage::Ready | Stage::Former => Some(Ok(())),
+            Stage::Doomed => gone(),
+            Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}")))),
+            Stage::Wanted | Stage::Coming => lost_home(view, home).map(Err),
+        }
+    })
+    .await;
+    let failed =
+        |view: &StateView| view.snapshots.get(&(instance, id)).is_some_and(|s| matches!(s.stage, Stage::Failed { .. }));
+    if outcome.is_err() && failed(&tasks.view()) {
+        // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
+        let delete = Command::Snapshot(SnapshotCommand::Delete { instance, id });
+        if let Err(error) = tasks.propose(delete).await {
+            tracing::warn!(snapshot = %id, %error, "cannot delete the record of a failed snapshot");
+        }
+    }
+    outcome
+}
+
+/// Waits until the home has removed a snapshot.
+///
+/// # Errors
+/// The home is offline.
+pub async fn snapshot_gone(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
+    until(tasks, |view| {
+        let home = view.instances.get(&instance).filter(|_| view.snapshots.contains_key(&(instance, id)));
+        match home {
+            None => Some(Ok(())),
+            Some(home) => lost_home(view, home).map(Err),
+        }
+    })
+    .await
+}

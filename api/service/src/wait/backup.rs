@@ -1,0 +1,85 @@
+//! Waits until the home of an instance or a storage volume has made or removed a backup, or has unpacked one.
+
+use basalt_model::command::{BackupCommand, VolumeCommand};
+use basalt_model::snapshot::Stage;
+use basalt_model::{Command, InstanceId, SnapshotId, StateView, VolumeId};
+use basalt_port::PortError;
+
+use super::{created, undo, until, volume};
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::operation::Handle;
+
+/// Returns an error if the home of a volume is offline. The root volume of an instance has the instance's id.
+pub fn lost_home(view: &StateView, id: VolumeId) -> Option<Error> {
+    match view.instances.get(&InstanceId(id.0)) {
+        Some(instance) => super::lost_home(view, instance),
+        None => volume::lost_home(view, view.volumes.get(&id)?),
+    }
+}
+
+/// Waits until a backup can be downloaded. Removes the record if the backup could not be made.
+///
+/// # Errors
+/// The home could not make the backup, or is offline.
+pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    let outcome = until(tasks, |view| {
+        let gone = || Some(Err(Error::Refused("the backup was deleted meanwhile, or its volume was replaced".into())));
+        let Some(backup) = view.backups.get(&(of, id)) else { return gone() };
+        match &backup.stage {
+            Stage::Ready => Some(Ok(())),
+            Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
+            Stage::Wanted => lost_home(view, of).map(Err),
+            Stage::Doomed | Stage::Coming | Stage::Former => gone(),
+        }
+    })
+    .await;
+    if outcome.is_err() && tasks.view().backups.contains_key(&(of, id)) {
+        // If this fails, the leader removes the record after a while.
+        let delete = Command::Backup(BackupCommand::Delete { volume: of, id });
+        if let Err(error) = tasks.propose(delete).await {
+            tracing::warn!(backup = %id, %error, "cannot delete a backup that failed");
+        }
+    }
+    outcome
+}
+
+/// Waits until the home has removed a backup.
+///
+/// # Errors
+/// The home is offline.
+pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    until(tasks, |view| match view.backups.contains_key(&(of, id)) {
+        false => Some(Ok(())),
+        true => lost_home(view, of).map(Err),
+    })
+    .await
+}
+
+/// Waits until an instance whose content comes from outside exists. `delivery` brings the content. Deletes the instance
+/// if that fails.
+///
+/// # Errors
+/// The content could not be delivered, or the instance could not be made of it.
+pub async fn unpacked(
+    tasks: &TaskContext,
+    id: InstanceId,
+    delivery: impl Future<Output = Result<(), PortError>>,
+    handle: &Handle,
+) -> Result<(), Error> {
+    if let Err(error) = delivery.await {
+        undo(tasks, id).await;
+        return Err(error.into());
+    }
+    created(tasks, id, handle).await
+}
+
+/// Deletes an instance or a storage volume that was restored, and cannot be kept.
+pub async fn discard(tasks: &TaskContext, id: VolumeId) {
+    if tasks.view().instances.contains_key(&InstanceId(id.0)) {
+        return undo(tasks, InstanceId(id.0)).await;
+    }
+    if let Err(error) = tasks.propose(Command::Volume(VolumeCommand::Delete { id })).await {
+        tracing::warn!(volume = %id, %error, "cannot clean up after a failed restore");
+    }
+}

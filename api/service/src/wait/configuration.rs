@@ -1,0 +1,223 @@
+//! Waits until a running guest follows its configuration.
+
+use std::time::Duration;
+
+use basalt_model::instance::{Instance, Phase, Spec};
+use basalt_model::level::IN_FORCE_LEVEL;
+use basalt_model::member::Member;
+use basalt_model::{Generation, InstanceId, StateView};
+use basalt_port::error::HINT;
+
+use super::until;
+use crate::context::TaskContext;
+use crate::error::Error;
+
+/// How long the home may take to change a running guest. It continues after that, but nobody waits for it.
+const LIMIT: Duration = Duration::from_secs(10);
+/// How drivers end what they say about a change that a guest gets only when it starts again.
+const NEXT_START: &str = "at its next start";
+/// How the text about such a change begins.
+const WAITS: &str = "saved, but not in force yet: ";
+/// Whether a running guest follows a change of its configuration. The texts are for users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// It does, or it does not run, or its home is of a release that does not report this.
+    InForce,
+    /// Not yet. The text says when it will.
+    Late(String),
+    /// Its home cannot apply the change, for this reason.
+    Refused(String),
+}
+
+/// Waits until a running guest follows `generation` of its instance's configuration, for at most [`LIMIT`].
+///
+/// # Errors
+/// There is no quorum.
+pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generation) -> Result<Outcome, Error> {
+    let late = |home: &Member, when: &str| {
+        let name = &home.name;
+        Outcome::Late(format!("saved, but not in force yet on {name}: it applies when the member {when}"))
+    };
+    let followed = until(tasks, |view| {
+        let Some((instance, home)) = reporting(view, id) else { return Some(Ok(Outcome::InForce)) };
+        let Some(report) = instance.current_report() else { return Some(Ok(Outcome::InForce)) };
+        match report.phase {
+            Phase::Stopped | Phase::Failed => Some(Ok(Outcome::InForce)),
+            Phase::Running | Phase::Frozen if report.generation >= generation => Some(Ok(match &report.reason {
+                None => Outcome::InForce,
+                Some(why) if waits_for_start(why) => Outcome::Late(format!("{WAITS}{why}")),
+                Some(why) => Outcome::Refused(why.clone()),
+            })),
+            Phase::Running | Phase::Frozen if !view.online(home.id) => Some(Ok(late(home, "is back online"))),
+            Phase::Running | Phase::Frozen => None,
+        }
+    });
+    match tokio::time::timeout(LIMIT, followed).await {
+        Ok(outcome) => outcome,
+        Err(_) => Ok(match reporting(&tasks.view(), id) {
+            Some((_, home)) => late(home, "has finished its other work"),
+            None => Outcome::InForce,
+        }),
+    }
+}
+
+/// Whether everything that a running guest does not follow, according to its home, only waits for its next start.
+pub fn waits_for_start(reason: &str) -> bool {
+    parts(reason).all(|part| part.contains(NEXT_START))
+}
+
+/// Whether the home had told all of `reason` already when the instance was as `before`: then no later change is to
+/// blame.
+pub fn is_older(reason: &str, before: &Instance) -> bool {
+    let Some(told) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
+    // The first part may follow an introduction.
+    let is_same = |part: &str| parts(told).any(|old| part.ends_with(old) || old.ends_with(part));
+    parts(reason).all(is_same)
+}
+
+/// Leaves out of an outcome what the home had told already when the instance was as `before`, except about keys and
+/// devices that `after` has changed. A refusal that says nothing new stays whole: it may keep the guest from following any
+/// change.
+pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
+    let old = &before.spec;
+    if old.profiles != after.profiles {
+        return outcome;
+    }
+    let keys = old.config.keys().chain(after.config.keys());
+    let devices = old.devices.keys().chain(after.devices.keys());
+    let changed: Vec<&String> = keys
+        .filter(|key| old.config.get(*key) != after.config.get(*key))
+        .chain(devices.filter(|name| old.devices.get(*name) != after.devices.get(*name)))
+        .collect();
+    let new = |reason: &str| without_older(reason, before, &changed);
+    match outcome {
+        Outcome::InForce => outcome,
+        Outcome::Late(late) => match late.strip_prefix(WAITS).map(new) {
+            Some(Some(new)) => Outcome::Late(format!("{WAITS}{new}")),
+            Some(None) => Outcome::InForce,
+            None => Outcome::Late(late),
+        },
+        Outcome::Refused(why) => match new(&why) {
+            Some(new) if waits_for_start(&new) => Outcome::Late(format!("{WAITS}{new}")),
+            Some(new) => Outcome::Refused(new),
+            None => Outcome::Refused(why),
+        },
+    }
+}
+
+/// Leaves out of a reason what the home had told already when the instance was as `before`, except about the `changed`
+/// keys and devices. Returns `None` if nothing is left.
+pub fn without_older(reason: &str, before: &Instance, changed: &[&String]) -> Option<String> {
+    let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| names(part, name));
+    let new: Vec<&str> = parts(reason).filter(is_new).collect();
+    let hint = reason.find(HINT).map_or("", |at| &reason[at..]);
+    (!new.is_empty()).then(|| format!("{}{hint}", new.join("; ")))
+}
+
+/// Whether a text has this name of a key or a device as a word: `cd` is not meant by `cd2`.
+fn names(text: &str, name: &str) -> bool {
+    text.split([' ', ':', ',', '=', '(', ')', '"']).any(|word| word == name)
+}
+
+/// Splits what a home says: one part for each device and limit.
+fn parts(reason: &str) -> impl Iterator<Item = &str> {
+    reason.split(HINT).next().unwrap_or_default().split("; ")
+}
+
+/// Returns the instance and its home, if that reports on the guest.
+fn reporting(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
+    let instance = view.instances.get(&id)?;
+    let home = view.members.get(&instance.placement.home()?.0)?;
+    (home.announced.feature_level >= IN_FORCE_LEVEL).then_some((instance, home))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Placement, Report};
+    use basalt_model::{Epoch, NodeId, Timestamp, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_part_of_what_was_told_is_nothing_new() {
+        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let mut before = testing::instance("c1");
+        before.placement = Placement::On { node: NodeId(1), epoch };
+        assert!(!is_older("device a: no", &before));
+        let reason = Some("could not change the running instance: device a: no; device b: no".to_owned());
+        before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
+        for (reason, expected) in [
+            ("could not change the running instance: device a: no; device b: no", true),
+            ("could not change the running instance: device b: no", true),
+            ("device a: no (the log of member node1 has the details)", true),
+            ("could not change the running instance: device b: no (the log of member node1 has the details)", true),
+            ("could not change the running instance: device c: no", false),
+            ("device a: no; device b: no; device c: no", false),
+        ] {
+            assert_eq!(is_older(reason, &before), expected, "{reason}");
+        }
+    }
+
+    #[test]
+    fn what_waits_is_told_when_it_changes() {
+        let [cpu, memory] = ["cpu", "memory"].map(|limit| format!("could not apply limits.{limit}: at its next start"));
+        let mut before = testing::instance("v1");
+        let epoch = Epoch(1);
+        before.placement = Placement::On { node: NodeId(1), epoch };
+        before.report = Some(Report {
+            epoch,
+            generation: Generation(1),
+            phase: Phase::Running,
+            made: true,
+            request: 0,
+            reason: Some(cpu.clone()),
+            at: Timestamp(1),
+        });
+        let told = |key: &str, reason: &str| {
+            let mut after = before.spec.clone();
+            after.config.insert(key.to_owned(), "3".to_owned());
+            news(Outcome::Late(format!("{WAITS}{reason}")), &before, &after)
+        };
+        let both = format!("could not change the running instance: {cpu}; {memory}");
+        assert_eq!(told("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
+        assert_eq!(told("limits.memory", &cpu), Outcome::InForce);
+        assert_eq!(told("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
+        let offline = "saved, but not in force yet on node1: it applies when the member is back online".to_owned();
+        let offline = Outcome::Late(offline);
+        assert_eq!(news(offline.clone(), &before, &before.spec), offline);
+    }
+
+    #[test]
+    fn a_refusal_is_about_the_change_alone() {
+        let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
+        let old = "device cd2: the machine gets this disk on sata at its next start; device eth1: no bridge br9";
+        let mut before = testing::instance("v1");
+        before.placement = Placement::On { node: NodeId(1), epoch };
+        let reason = Some(old.to_owned());
+        before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
+        let mut after = before.spec.clone();
+        after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
+        let told = |reason: String| news(Outcome::Refused(reason), &before, &after);
+        let missing = "device cd: no such file (the log of member node1 has the details)";
+        assert_eq!(told(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
+        let waits = "device cd: it comes at its next start";
+        assert_eq!(told(format!("{waits}; {old}")), Outcome::Late(format!("{WAITS}{waits}")));
+        assert_eq!(told(old.to_owned()), Outcome::Refused(old.to_owned()));
+    }
+
+    #[test]
+    fn one_failure_among_changes_that_wait_counts() {
+        let waits = "device eth1: it gets this interface at its next start";
+        for (reason, expected) in [
+            (waits.to_owned(), true),
+            (format!("could not change the instance: {waits}; device eth2: it loses this one at its next start"), true),
+            (format!("{waits} (the log of member node1 has the details)"), true),
+            (format!("{waits}; device eth2: this member has no bridge br9"), false),
+            (format!("device eth0: this member has no bridge br9; {waits}"), false),
+            (format!("{waits}; could not apply limits.memory: Invalid argument"), false),
+            ("device eth1: no room for it; until its next start, the machine keeps what it had".to_owned(), false),
+        ] {
+            assert_eq!(waits_for_start(&reason), expected, "{reason}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Waits for root file systems that are moved, rebuilt, refreshed or restored.
+
+use basalt_model::instance::{CopyOf, Instance, Intent, LiveStage, Phase};
+use basalt_model::{Epoch, InstanceId};
+use basalt_port::PortError;
+use tokio::time::{Duration, Instant};
+
+use super::{following, lost_home, progress, put_off, settled, until};
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::operation::Handle;
+
+/// Metadata key in which clients look for progress.
+const PROGRESS: &str = "fs_progress";
+
+/// Waits until a move has ended. Returns how long the guest was down, if it was `live`.
+///
+/// # Errors
+/// The instance was not moved, or does not run at its new home.
+pub async fn moved(
+    tasks: &TaskContext,
+    (id, landing): (InstanceId, Epoch),
+    live: bool,
+    handle: &Handle,
+) -> Result<Option<Duration>, Error> {
+    let mut down = None;
+    let moved = until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
+        };
+        if let Some(moving) = instance.placement.moving() {
+            if moving.stage().is_some_and(|stage| stage != LiveStage::Copying) && down.is_none() {
+                down = Some(Instant::now());
+                handle.commit();
+            }
+            handle.progress(PROGRESS, progress::migration(view, moving));
+            // Not a failure if the home is unreachable: it comes back, or the other end aborts the move.
+            return None;
+        }
+        let (_, epoch) = instance.placement.home()?;
+        Some(match (epoch >= landing, &instance.pending.move_failed) {
+            (true, _) if live && !instance.settled() => {
+                handle.progress(PROGRESS, "Starting the instance");
+                return lost_home(view, instance).map(Err);
+            }
+            (true, _)
+                if live
+                    && instance.run.intent == Intent::Running
+                    && down.is_some()
+                    && instance.phase() != Some(Phase::Running) =>
+            {
+                let why = instance.current_report().and_then(|report| report.reason.clone()).unwrap_or_default();
+                Err(Error::Refused(format!("The instance was moved, but does not run there: {why}")))
+            }
+            (true, _) => Ok(down.map(|begun| begun.elapsed())),
+            (false, Some(why)) => Err(Error::Refused(format!("Failed moving instance: {why}"))),
+            (false, None) => Err(Error::Refused("Failed moving instance: the move was aborted".into())),
+        })
+    });
+    following(tasks, (handle, PROGRESS), id.into(), moved).await
+}
+
+/// Waits until the root file system has been rebuilt under `epoch`.
+///
+/// # Errors
+/// The home could not rebuild the root file system, or is offline.
+pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: &Handle) -> Result<(), Error> {
+    let rebuilt = until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
+        };
+        // A later request replaced the rebuild, which is possible only after it has succeeded or failed.
+        if instance.placement.home().is_none_or(|(_, now)| now != epoch) {
+            return Some(Ok(()));
+        }
+        if let Some(lost) = lost_home(view, instance) {
+            return Some(Err(lost));
+        }
+        let Some(report) = instance.current_report() else {
+            handle.progress(PROGRESS, "Rebuilding the root file system");
+            return None;
+        };
+        let kept = if instance.pending.kept_root.is_some() { ", which stays as it was" } else { "" };
+        match (report.made, report.phase) {
+            (true, _) if kept.is_empty() => Some(Ok(())),
+            (true, _) | (false, Phase::Failed) => {
+                let why = report.reason.as_deref().unwrap_or("the member gave no reason");
+                Some(Err(Error::Refused(format!("Failed rebuilding the root file system{kept}: {why}"))))
+            }
+            (false, Phase::Stopped | Phase::Running | Phase::Frozen) => None,
+        }
+    });
+    following(tasks, (handle, PROGRESS), id.into(), rebuilt).await
+}
+
+/// Waits until the refresh of an instance from `source` has ended.
+///
+/// # Errors
+/// The instance has kept its old content, or its home is offline.
+pub async fn refreshed(tasks: &TaskContext, id: InstanceId, source: &CopyOf, handle: &Handle) -> Result<(), Error> {
+    handle.progress(PROGRESS, "Refreshing the root file system");
+    let refreshed = until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
+        };
+        match instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
+            true => put_off(view, instance).map(Err),
+            false => Some(outcome(instance)),
+        }
+    });
+    following(tasks, (handle, PROGRESS), id.into(), refreshed).await
+}
+
+/// Waits until the refresh with number `request` has ended. `delivery` brings its content from outside the cluster.
+///
+/// # Errors
+/// The instance has kept its old content, or its home is offline.
+pub async fn received(
+    tasks: &TaskContext,
+    id: InstanceId,
+    request: u64,
+    delivery: impl Future<Output = Result<(), PortError>>,
+) -> Result<(), Error> {
+    let delivered = delivery.await;
+    // Even if that has failed, nothing else can begin before its home has said so.
+    let ended = until(tasks, |view| {
+        let Some(instance) = view.instances.get(&id) else {
+            return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
+        };
+        match instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.request == request) {
+            true => put_off(view, instance).map(Err),
+            false => Some(outcome(instance)),
+        }
+    });
+    let ended = ended.await;
+    delivered?;
+    ended
+}
+
+/// Says how the last refresh has ended.
+fn outcome(instance: &Instance) -> Result<(), Error> {
+    match &instance.pending.refresh_failed {
+        Some(why) => {
+            Err(Error::Refused(format!("Failed refreshing the root file system, which stays as it was: {why}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Waits until an instance is restored, and its guest in the `wanted` phase again, which `request` asked for.
+///
+/// # Errors
+/// The instance has kept its old content, its guest could not be started, or its home is offline.
+pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
+    // The guest starts again in any case.
+    let settled = settled(tasks, id, request, wanted).await;
+    let view = tasks.view();
+    let Some(instance) = view.instances.get(&id) else { return settled };
+    match &instance.pending.restore_failed {
+        Some(why) => {
+            Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
+        }
+        None if wanted == Phase::Running && instance.pending.restore.is_none() => settled.map_err(not_started),
+        None => settled,
+    }
+}
+
+/// Says of a start that failed after a restore that the content has been replaced all the same.
+pub fn not_started(error: Error) -> Error {
+    match error {
+        Error::Refused(why) => {
+            Error::Refused(format!("The snapshot was restored, but the instance did not start: {why}"))
+        }
+        other => other,
+    }
+}

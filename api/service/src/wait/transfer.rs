@@ -1,0 +1,114 @@
+//! Tells how far the transfer of a volume is, above all while something waits for its end.
+
+use std::time::Duration;
+
+use basalt_model::instance::{Instance, LiveStage, Move, Origin};
+use basalt_model::{InstanceId, NodeId, StateView, VolumeId};
+use basalt_port::speed;
+use basalt_port::transfer::{Rounds, Transfer};
+
+use crate::context::TaskContext;
+use crate::operation::Handle;
+
+/// Time between two looks: each one asks a member, and is an event for every listener of the operation.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Waits for `end`, and shows meanwhile how far the transfer of `volume` is: share, speed and time left, under the
+/// metadata key `key`.
+pub async fn following<T>(
+    tasks: &TaskContext,
+    (handle, key): (&Handle, &str),
+    volume: VolumeId,
+    end: impl Future<Output = T>,
+) -> T {
+    tokio::pin!(end);
+    loop {
+        tokio::select! {
+            ended = &mut end => return ended,
+            text = next(tasks, volume) => {
+                if let Some(text) = text {
+                    handle.progress(key, text);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the next text, after a while; `None` if there is nothing to tell.
+async fn next(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
+    tokio::time::sleep(PERIOD).await;
+    transferred(tasks, volume).await.map(|(text, _)| text)
+}
+
+/// Returns how far the transfer of a volume is, as operations show it, and how long it has taken; `None` for what is not
+/// known.
+pub async fn transferred(tasks: &TaskContext, volume: VolumeId) -> Option<(String, Option<Duration>)> {
+    let view = tasks.view();
+    let node = receiver(&view, volume)?;
+    let name = &view.members.get(&node)?.name;
+    let moving = view.instances.get(&InstanceId(volume.0)).and_then(|instance| instance.placement.moving());
+    let rounds = async {
+        match moving.and_then(Move::stage) {
+            Some(LiveStage::Copying) => tasks.transfers.rounds(node, volume).await,
+            Some(_) | None => None,
+        }
+    };
+    let (transfer, rounds) = tokio::join!(tasks.transfers.to(node, volume), rounds);
+    Some((text(&format!("Copying to {name}"), transfer, rounds)?, transfer.map(|transfer| transfer.took)))
+}
+
+fn text(what: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Option<String> {
+    let copied = transfer.map(|Transfer { done, total, took }| {
+        let text = speed::text(what, done, Some(total).filter(|total| *total > 0), took);
+        match speed::left(done, total, took) {
+            Some(left) => format!("{text}, {left}"),
+            None => text,
+        }
+    });
+    // The first round copies everything, and tells nothing about the changes.
+    let Some(Rounds { count, last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
+    let (copied, last) = (copied.unwrap_or_else(|| what.to_owned()), last.as_secs_f64());
+    Some(format!("{copied}; after {count} rounds, the last changes would take {last:.1} s"))
+}
+
+/// Returns in how many rounds the volume of an instance was copied that has just been moved while it ran. `None` if its home
+/// does not tell.
+pub async fn rounds(tasks: &TaskContext, id: InstanceId) -> Option<u64> {
+    let (home, _) = tasks.view().instances.get(&id)?.placement.home()?;
+    let rounds = tasks.transfers.rounds(home, id.into()).await?;
+    Some(rounds.count).filter(|count| *count > 0)
+}
+
+/// Returns the member to which a volume may be on its way.
+fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
+    match view.instances.get(&InstanceId(volume.0)) {
+        Some(instance) => match instance.placement.moving() {
+            Some(moving) => moving.to,
+            None => instance.placement.home().filter(|_| is_coming(instance)).map(|(node, _)| node),
+        },
+        None => view.volumes.get(&volume).map(|volume| volume.home),
+    }
+}
+
+/// Whether the instance gets its content from another one, or from a backup.
+fn is_coming(instance: &Instance) -> bool {
+    let comes = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
+    instance.pending.refresh.is_some() || comes && !instance.made()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_changes_are_estimated_after_two_rounds() {
+        let transfer = Some(Transfer { done: 10, total: 20, took: Duration::from_secs(1) });
+        let rounds = |count| Some(Rounds { count, last: Duration::from_millis(420) });
+        let told = |transfer, rounds| text("Copying to b", transfer, rounds).unwrap_or_default();
+        assert_eq!(told(transfer, rounds(1)), "Copying to b: 50% (10.00B/s), 1s left");
+        let estimate = "; after 3 rounds, the last changes would take 0.4 s";
+        assert_eq!(told(transfer, rounds(3)), format!("Copying to b: 50% (10.00B/s), 1s left{estimate}"));
+        assert_eq!(told(None, rounds(3)), format!("Copying to b{estimate}"));
+        assert_eq!(text("Copying to b", None, rounds(1)), None);
+    }
+}

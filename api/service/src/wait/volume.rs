@@ -1,0 +1,194 @@
+//! Waits until the home of a storage volume has carried out a request.
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::member::Health;
+use basalt_model::volume::{Report, Stage, Volume};
+use basalt_model::{Command, SnapshotId, StateView, VolumeId, snapshot};
+use basalt_port::PortError;
+
+use super::{following, until};
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::operation::Handle;
+
+/// Metadata key in which clients look for progress.
+const PROGRESS: &str = "create_volume_progress";
+
+fn deleted() -> Error {
+    Error::Refused("the storage volume was deleted meanwhile".into())
+}
+
+/// Returns an error if the home of a storage volume is offline.
+pub fn lost_home(view: &StateView, volume: &Volume) -> Option<Error> {
+    let member = view.members.get(&volume.home)?;
+    matches!(member.health, Health::Offline { .. }).then(|| {
+        Error::Unavailable(format!("member {}, which has storage volume {}, is offline", member.name, volume.name))
+    })
+}
+
+/// Like [`lost_home`], for a request that is stored and will therefore be carried out later.
+fn put_off(view: &StateView, volume: &Volume) -> Option<Error> {
+    lost_home(view, volume)
+        .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
+}
+
+/// Waits until a new volume is available. Deletes the volume if it cannot be made. Tells `handle`, if there is one, how
+/// far the work is.
+///
+/// # Errors
+/// The volume could not be made, or its home is offline.
+pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Option<&'a Handle>>) -> Result<(), Error> {
+    let handle = handle.into();
+    let made = until(tasks, |view| {
+        let Some(volume) = view.volumes.get(&id) else { return Some(Err(deleted())) };
+        match &volume.stage {
+            Stage::Ready => Some(Ok(())),
+            Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating storage volume: {reason}")))),
+            Stage::Doomed => Some(Err(deleted())),
+            Stage::Wanted => {
+                if let Some(handle) = handle {
+                    let home = view.members.get(&volume.home).map(|member| member.name.to_string());
+                    let home = home.unwrap_or_default();
+                    handle.progress(PROGRESS, format!("Creating the storage volume on {home}"));
+                }
+                lost_home(view, volume).map(Err)
+            }
+        }
+    });
+    let outcome = match handle {
+        Some(handle) => following(tasks, (handle, PROGRESS), id, made).await,
+        None => made.await,
+    };
+    if let Err(error) = &outcome
+        && !given_up(tasks, id).await
+    {
+        tracing::warn!(volume = %id, %error, "the storage volume is there after all");
+        return Ok(());
+    }
+    outcome
+}
+
+/// Waits until a new volume whose content comes from outside is available. `delivery` brings the content. Deletes the
+/// volume if that fails.
+///
+/// # Errors
+/// The content could not be delivered, or the volume could not be made of it.
+pub async fn filled(
+    tasks: &TaskContext,
+    id: VolumeId,
+    delivery: impl Future<Output = Result<(), PortError>>,
+    handle: &Handle,
+) -> Result<(), Error> {
+    if let Err(error) = delivery.await
+        && given_up(tasks, id).await
+    {
+        return Err(error.into());
+    }
+    made(tasks, id, handle).await
+}
+
+/// Gives up a volume that is not available yet, and deletes its remains, which frees its name at once. One that has become
+/// available meanwhile stays, as it may have taken the place of another one. Returns whether it is given up.
+async fn given_up(tasks: &TaskContext, id: VolumeId) -> bool {
+    if let Some(Volume { epoch, stage: Stage::Wanted, .. }) = tasks.view().volumes.get(&id) {
+        let report = Report::Failed { reason: "the request was given up".into() };
+        // From now on its home cannot complete it. If the home was first, this changes nothing.
+        tidied(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
+    }
+    match tasks.view().volumes.get(&id).map(|volume| &volume.stage) {
+        Some(Stage::Ready) => return false,
+        Some(Stage::Failed { .. }) => tidied(tasks, id, VolumeCommand::Delete { id }).await,
+        Some(Stage::Wanted | Stage::Doomed) | None => {}
+    }
+    true
+}
+
+async fn tidied(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
+    match tasks.propose(Command::Volume(command)).await {
+        Ok(_) | Err(Error::NotFound(_)) => {}
+        Err(error) => tracing::warn!(volume = %id, %error, "cannot clean up after a failed storage volume"),
+    }
+}
+
+/// Waits until the work with number `job` on a volume's content has ended: a restore or a refresh.
+///
+/// # Errors
+/// The content could not be replaced and stays as it was, or the home is offline.
+pub async fn ended(tasks: &TaskContext, id: VolumeId, job: u64) -> Result<(), Error> {
+    until(tasks, |view| {
+        let Some(volume) = view.volumes.get(&id).filter(|volume| volume.stage != Stage::Doomed) else {
+            return Some(Err(deleted()));
+        };
+        // Later work can begin only once this has ended.
+        if volume.job.number > job {
+            return Some(Ok(()));
+        }
+        match (&volume.job.work, &volume.job.failed) {
+            (Some(_), _) => put_off(view, volume).map(Err),
+            (None, Some(why)) => Some(Err(Error::Refused(why.clone()))),
+            (None, None) => Some(Ok(())),
+        }
+    })
+    .await
+}
+
+/// Waits until a deleted volume is gone.
+///
+/// # Errors
+/// The home is offline.
+pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
+    until(tasks, |view| match view.volumes.get(&id) {
+        None => Some(Ok(())),
+        Some(volume) => put_off(view, volume).map(Err),
+    })
+    .await
+}
+
+/// Waits until the home has taken a snapshot of a volume. Removes the record if the snapshot could not be taken.
+///
+/// # Errors
+/// The home could not take the snapshot, or is offline.
+pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    let outcome = until(tasks, |view| {
+        let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
+        let (Some(home), Some(found)) = (view.volumes.get(&volume), view.volume_snapshots.get(&(volume, id))) else {
+            return gone();
+        };
+        match &found.stage {
+            snapshot::Stage::Ready | snapshot::Stage::Former => Some(Ok(())),
+            snapshot::Stage::Doomed => gone(),
+            snapshot::Stage::Failed { reason } => {
+                Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
+            }
+            snapshot::Stage::Wanted | snapshot::Stage::Coming => lost_home(view, home).map(Err),
+        }
+    })
+    .await;
+    let failed = |view: &StateView| {
+        let found = view.volume_snapshots.get(&(volume, id));
+        found.is_some_and(|found| matches!(found.stage, snapshot::Stage::Failed { .. }))
+    };
+    if outcome.is_err() && failed(&tasks.view()) {
+        // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
+        let delete = Command::Volume(VolumeCommand::DeleteSnapshot { volume, id });
+        if let Err(error) = tasks.propose(delete).await {
+            tracing::warn!(snapshot = %id, %error, "cannot delete the record of a failed snapshot");
+        }
+    }
+    outcome
+}
+
+/// Waits until the home has removed a snapshot of a volume.
+///
+/// # Errors
+/// The home is offline.
+pub async fn snapshot_gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+    until(tasks, |view| {
+        let home = view.volumes.get(&volume).filter(|_| view.volume_snapshots.contains_key(&(volume, id)));
+        match home {
+            None => Some(Ok(())),
+            Some(home) => put_off(view, home).map(Err),
+        }
+    })
+    .await
+}

@@ -1,0 +1,545 @@
+//! Files of guests that run their own SFTP server, as the agent inside a virtual machine does.
+//!
+//! ```text
+//!   call --> FileServers --> a new stream --> INIT --> requests, responses in the same order --> closed
+//!   open file or folder: the same, and the stream stays with it
+//! ```
+//! **Invariants.** Each call has its own stream, so an abandoned call cannot disturb another. Responses are not
+//! trusted: packets are bounded, and invalid ones end the stream. Some server functions do more than [`Files`] promises
+//! (`remove` also removes folders, `rename` replaces the target); those cases are checked first.
+//!
+//! **Failure.** A guest that stops in the middle of a call, or does not respond in time, counts as unreachable.
+
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_port::PortError;
+use basalt_port::files::{
+    ByteStream, FileAttributes, FileEntry, FileError, FileKind, FileServers, Files, OpenDir, OpenFile, OpenOptions,
+    SetAttributes, Tree,
+};
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::Mutex;
+
+use crate::wire::{self, Fields, MAX_PACKET, Malformed, Packets, VERSION};
+use crate::{BUFFER, CREATE, EXCLUSIVE, READ, TRUNCATE, WRITE, bad};
+
+/// Time limit for one call to a server.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// Bytes of data in one packet. Every server accepts this size, and some return no more.
+const PIECE: usize = 32 * 1024;
+/// Longest file name, in bytes.
+const MAX_NAME: usize = 255;
+
+/// Request codes.
+mod ask {
+    pub(super) const OPEN: u8 = 3;
+    pub(super) const READ: u8 = 5;
+    pub(super) const WRITE: u8 = 6;
+    pub(super) const LSTAT: u8 = 7;
+    pub(super) const FSTAT: u8 = 8;
+    pub(super) const SETSTAT: u8 = 9;
+    pub(super) const FSETSTAT: u8 = 10;
+    pub(super) const OPENDIR: u8 = 11;
+    pub(super) const READDIR: u8 = 12;
+    pub(super) const REMOVE: u8 = 13;
+    pub(super) const MKDIR: u8 = 14;
+    pub(super) const RMDIR: u8 = 15;
+    pub(super) const STAT: u8 = 17;
+    pub(super) const RENAME: u8 = 18;
+    pub(super) const READLINK: u8 = 19;
+    pub(super) const SYMLINK: u8 = 20;
+    pub(super) const EXTENDED: u8 = 200;
+}
+
+/// Files of the guests whose SFTP servers `S` connects to.
+#[derive(Debug)]
+pub struct ServedFiles<S>(pub S);
+
+/// Response from a server.
+enum Answer {
+    Done,
+    End,
+    Handle(Vec<u8>),
+    Data(Bytes),
+    Names(VecDeque<FileEntry>),
+    Attributes(FileAttributes),
+}
+
+/// Target of a request.
+#[derive(Clone, Copy)]
+enum Subject<'a> {
+    Path(&'a Path),
+    Handle(&'a [u8]),
+}
+
+impl Subject<'_> {
+    fn write(self, out: &mut Packets) {
+        match self {
+            Subject::Path(path) => out.string(path.as_os_str().as_bytes()),
+            Subject::Handle(handle) => out.string(handle),
+        }
+    }
+}
+
+fn lost(why: impl std::fmt::Display) -> FileError {
+    PortError::Unavailable(format!("lost the connection to the guest's file server: {why}")).into()
+}
+
+fn odd() -> FileError {
+    lost("unexpected type of response")
+}
+
+/// Stream with buffered requests.
+struct Session {
+    stream: BufReader<Box<dyn ByteStream>>,
+    out: Packets,
+    last: u32,
+    /// Whether responses are still unread. After an abandoned call, later responses would not match their requests.
+    busy: bool,
+}
+
+impl Session {
+    async fn open(servers: &impl FileServers, tree: Tree) -> Result<Self, FileError> {
+        let stream = BufReader::with_capacity(BUFFER, servers.connect(tree).await?);
+        let mut session = Session { stream, out: Packets::default(), last: 0, busy: false };
+        session.out.packet(1, |out| out.u32(VERSION));
+        let greeting = async {
+            session.flush().await?;
+            let packet = session.packet().await?;
+            let mut fields = Fields(&packet);
+            match (fields.byte(), fields.u32()) {
+                (Ok(2), Ok(VERSION)) => Ok(()),
+                _ => Err(bad("unsupported protocol version")),
+            }
+        };
+        timed(greeting).await?;
+        session.busy = false;
+        Ok(session)
+    }
+
+    fn put(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) {
+        self.last = self.last.wrapping_add(1);
+        let id = self.last;
+        self.out.packet(kind, |out| {
+            out.u32(id);
+            fill(out);
+        });
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        if std::mem::replace(&mut self.busy, true) {
+            return Err(bad("an earlier request was aborted"));
+        }
+        self.stream.write_all(self.out.bytes()).await?;
+        self.stream.flush().await?;
+        self.out.clear();
+        Ok(())
+    }
+
+    async fn packet(&mut self) -> io::Result<Vec<u8>> {
+        let length = self.stream.read_u32().await? as usize;
+        if length > MAX_PACKET {
+            return Err(bad(format!("invalid packet length: {length} bytes")));
+        }
+        let mut packet = vec![0; length];
+        self.stream.read_exact(&mut packet).await?;
+        Ok(packet)
+    }
+
+    /// Sends the buffered requests and reads `count` responses. Returns the first refusal, but reads the others too.
+    async fn exchange(&mut self, count: u32) -> Result<Vec<Answer>, FileError> {
+        let first = self.last.wrapping_sub(count).wrapping_add(1);
+        let exchange = async {
+            self.flush().await?;
+            let mut answers = Vec::new();
+            for n in 0..count {
+                let (id, answer) = answer(&self.packet().await?).map_err(bad)?;
+                if id != first.wrapping_add(n) {
+                    return Err(bad("response to a different request"));
+                }
+                answers.push(answer);
+            }
+            self.busy = false;
+            Ok(answers)
+        };
+        timed(exchange).await?.into_iter().collect()
+    }
+
+    async fn ask(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Answer, FileError> {
+        self.put(kind, fill);
+        self.exchange(1).await?.pop().ok_or_else(odd)
+    }
+
+    /// Marks the session as unusable and returns the error.
+    fn give_up(&mut self, why: &str) -> FileError {
+        self.busy = true;
+        lost(why)
+    }
+
+    async fn run(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<(), FileError> {
+        let Answer::Done = self.ask(kind, fill).await? else { return Err(odd()) };
+        Ok(())
+    }
+
+    async fn handle(&mut self, kind: u8, fill: impl FnOnce(&mut Packets)) -> Result<Vec<u8>, FileError> {
+        let Answer::Handle(handle) = self.ask(kind, fill).await? else { return Err(odd()) };
+        Ok(handle)
+    }
+
+    async fn attributes(&mut self, kind: u8, of: Subject<'_>) -> Result<FileAttributes, FileError> {
+        let Answer::Attributes(found) = self.ask(kind, |out| of.write(out)).await? else { return Err(odd()) };
+        Ok(found)
+    }
+
+    /// Returns the type of the entry at `path`, if there is one.
+    async fn kind(&mut self, how: u8, path: &Path) -> Result<Option<FileKind>, FileError> {
+        match self.attributes(how, Subject::Path(path)).await {
+            Ok(found) => Ok(Some(found.kind)),
+            Err(FileError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets attributes one at a time: a new owner clears bits of the mode, and every change sets the time.
+    async fn set(&mut self, of: Subject<'_>, mut set: SetAttributes) -> Result<(), FileError> {
+        let (look, change) = match of {
+            Subject::Path(_) => (ask::STAT, ask::SETSTAT),
+            Subject::Handle(_) => (ask::FSTAT, ask::FSETSTAT),
+        };
+        if set.uid.is_some() != set.gid.is_some() {
+            let now = self.attributes(look, of).await?;
+            set.uid = set.uid.or(Some(now.uid));
+            set.gid = set.gid.or(Some(now.gid));
+        }
+        let none = SetAttributes::default();
+        for part in [
+            SetAttributes { size: set.size, ..none },
+            SetAttributes { uid: set.uid, gid: set.gid, ..none },
+            SetAttributes { mode: set.mode, ..none },
+            SetAttributes { times: set.times, ..none },
+        ] {
+            if part != none {
+                self.run(change, |out| {
+                    of.write(out);
+                    out.set(&part);
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, handle: &[u8], offset: u64, length: usize) -> Result<Bytes, FileError> {
+        let mut data = Vec::new();
+        while data.len() < length {
+            let pieces = (length - data.len()).div_ceil(PIECE);
+            for n in 0..pieces {
+                let at = data.len() + n * PIECE;
+                self.put(ask::READ, |out| {
+                    out.string(handle);
+                    out.u64(offset.saturating_add(at as u64));
+                    out.u32(u32::try_from((length - at).min(PIECE)).unwrap_or(u32::MAX));
+                });
+            }
+            for answer in self.exchange(u32::try_from(pieces).unwrap_or(u32::MAX)).await? {
+                let piece = match answer {
+                    Answer::Data(piece) => piece,
+                    Answer::End => Bytes::new(),
+                    Answer::Done | Answer::Handle(_) | Answer::Names(_) | Answer::Attributes(_) => return Err(odd()),
+                };
+                if piece.is_empty() {
+                    return Ok(data.into());
+                }
+                data.extend_from_slice(&piece);
+                // Data after a short piece would not be contiguous with it.
+                if piece.len() < PIECE {
+                    break;
+                }
+            }
+        }
+        data.truncate(length);
+        Ok(data.into())
+    }
+
+    async fn write(&mut self, handle: &[u8], offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        let mut count = 0;
+        for (n, piece) in bytes.chunks(PIECE).enumerate() {
+            self.put(ask::WRITE, |out| {
+                out.string(handle);
+                out.u64(offset.saturating_add((n * PIECE) as u64));
+                out.string(piece);
+            });
+            count += 1;
+        }
+        self.exchange(count).await.map(drop)
+    }
+}
+
+async fn timed<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, FileError> {
+    tokio::time::timeout(DEADLINE, work).await.map_err(lost)?.map_err(lost)
+}
+
+/// Parses a response and the id of its request.
+fn answer(packet: &[u8]) -> Result<(u32, Result<Answer, FileError>), Malformed> {
+    let mut fields = Fields(packet);
+    let (kind, id) = (fields.byte()?, fields.u32()?);
+    let answer = match kind {
+        101 => match fields.u32()? {
+            0 => Ok(Answer::Done),
+            1 => Ok(Answer::End),
+            code => Err(refusal(code, &String::from_utf8_lossy(fields.string().unwrap_or_default()))),
+        },
+        102 => Ok(Answer::Handle(fields.string()?.to_vec())),
+        103 => Ok(Answer::Data(Bytes::copy_from_slice(fields.string()?))),
+        104 => {
+            let mut names = VecDeque::new();
+            for _ in 0..fields.u32()? {
+                let (name, _long) = (fields.string()?, fields.string()?);
+                names.push_back(FileEntry {
+                    name: OsStr::from_bytes(name).to_owned(),
+                    attributes: wire::file(&mut fields)?,
+                });
+            }
+            Ok(Answer::Names(names))
+        }
+        105 => Ok(Answer::Attributes(wire::file(&mut fields)?)),
+        _ => return Err(Malformed),
+    };
+    Ok((id, answer))
+}
+
+/// Converts an error. The protocol has only two specific codes; other reasons are found at the end of the text.
+fn refusal(code: u32, text: &str) -> FileError {
+    let ends = |with: &[&str]| with.iter().any(|with| text.to_ascii_lowercase().ends_with(with));
+    match code {
+        2 => FileError::NotFound,
+        3 => FileError::Permission,
+        _ if ends(&["permission denied", "operation not permitted"]) => FileError::Permission,
+        _ if ends(&["file exists"]) => FileError::Exists,
+        _ if ends(&["directory not empty"]) => FileError::NotEmpty,
+        _ if ends(&["is a directory"]) => FileError::IsDir,
+        _ if ends(&["not a directory"]) => FileError::NotDir,
+        _ if ends(&["too many levels of symbolic links"]) => FileError::Loop,
+        _ if ends(&["no space left on device", "disk quota exceeded"]) => FileError::NoSpace(None),
+        _ if ends(&["read-only file system"]) => FileError::ReadOnly,
+        _ => FileError::Other(text.to_owned()),
+    }
+}
+
+/// Open file, with the stream on which it is open.
+struct Opened {
+    session: Mutex<Session>,
+    handle: Vec<u8>,
+    append: bool,
+}
+
+#[async_trait]
+impl OpenFile for Opened {
+    async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+        self.session.lock().await.read(&self.handle, offset, length).await
+    }
+
+    async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
+        let mut session = self.session.lock().await;
+        let offset = match self.append {
+            true => session.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await?.size,
+            false => offset,
+        };
+        session.write(&self.handle, offset, &bytes).await
+    }
+
+    async fn attributes(&self) -> Result<FileAttributes, FileError> {
+        self.session.lock().await.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await
+    }
+
+    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
+        self.session.lock().await.set(Subject::Handle(&self.handle), set).await
+    }
+
+    async fn sync(&self) -> Result<(), FileError> {
+        let sync = |out: &mut Packets| {
+            out.string(wire::FSYNC);
+            out.string(&self.handle);
+        };
+        self.session.lock().await.run(ask::EXTENDED, sync).await
+    }
+}
+
+/// Folder being listed.
+struct Listed {
+    session: Mutex<Session>,
+    handle: Vec<u8>,
+    rest: VecDeque<FileEntry>,
+    /// Number of further responses that may contain only `.` and `..`. A server may send them one at a time.
+    dots: u8,
+}
+
+/// Whether an entry can have this name. The guest is not trusted, and callers may build paths from the name.
+fn is_name(name: &OsStr) -> bool {
+    let name = name.as_bytes();
+    (1..=MAX_NAME).contains(&name.len()) && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
+}
+
+fn is_dots(name: &OsStr) -> bool {
+    name == "." || name == ".."
+}
+
+#[async_trait]
+impl OpenDir for Listed {
+    async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
+        while self.rest.is_empty() {
+            let session = self.session.get_mut();
+            match session.ask(ask::READDIR, |out| out.string(&self.handle)).await? {
+                Answer::Names(names) => self.rest = names,
+                Answer::End => return Ok(Vec::new()),
+                Answer::Done | Answer::Handle(_) | Answer::Data(_) | Answer::Attributes(_) => return Err(odd()),
+            }
+            let dots = self.rest.iter().any(|entry| is_dots(&entry.name));
+            self.rest.retain(|entry| is_name(&entry.name) && !is_dots(&entry.name));
+            if self.rest.is_empty() {
+                // Otherwise a guest could keep this loop running forever.
+                let left = self.dots.checked_sub(1).filter(|_| dots);
+                self.dots = left.ok_or_else(|| session.give_up("directory listing without file names"))?;
+            }
+        }
+        let count = count.min(self.rest.len());
+        Ok(self.rest.drain(..count).collect())
+    }
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    Path::new("/").join(path)
+}
+
+fn flags(how: OpenOptions) -> u32 {
+    let wanted = [
+        (how.read, READ),
+        (how.write, WRITE),
+        (how.create.is_some(), CREATE),
+        (how.truncate, TRUNCATE),
+        (how.exclusive, EXCLUSIVE),
+    ];
+    wanted.into_iter().filter(|(wanted, _)| *wanted).map(|(_, flag)| flag).sum()
+}
+
+impl<S: FileServers> ServedFiles<S> {
+    async fn session(&self, tree: Tree) -> Result<Session, FileError> {
+        Session::open(&self.0, tree).await
+    }
+
+    /// Sends a request with two paths.
+    async fn pair(&self, tree: Tree, how: (u8, &[u8]), paths: [&Path; 2]) -> Result<(), FileError> {
+        let (kind, extension) = how;
+        let fill = |out: &mut Packets| {
+            if kind == ask::EXTENDED {
+                out.string(extension);
+            }
+            paths.into_iter().for_each(|path| out.string(path.as_os_str().as_bytes()));
+        };
+        self.session(tree).await?.run(kind, fill).await
+    }
+}
+
+#[async_trait]
+impl<S: FileServers> Files for ServedFiles<S> {
+    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
+        let how = if follow { ask::STAT } else { ask::LSTAT };
+        self.session(tree).await?.attributes(how, Subject::Path(&absolute(path))).await
+    }
+
+    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
+        self.session(tree).await?.set(Subject::Path(&absolute(path)), set).await
+    }
+
+    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
+        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let found = session.kind(ask::STAT, &path).await?;
+        match found {
+            Some(FileKind::File) | None => {}
+            Some(FileKind::Dir) => return Err(FileError::IsDir),
+            Some(_) => return Err(FileError::Invalid("Not a regular file".into())),
+        }
+        let open = |out: &mut Packets| {
+            Subject::Path(&path).write(out);
+            out.u32(flags(how));
+            out.set(&SetAttributes::default());
+        };
+        let handle = session.handle(ask::OPEN, open).await?;
+        if let (Some(mode), None) = (how.create, found) {
+            let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
+            session.set(Subject::Handle(&handle), mode).await?;
+        }
+        Ok(Arc::new(Opened { session: Mutex::new(session), handle, append: how.append }))
+    }
+
+    async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
+        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let handle = session.handle(ask::OPENDIR, |out| Subject::Path(&path).write(out)).await?;
+        Ok(Box::new(Listed { session: Mutex::new(session), handle, rest: VecDeque::new(), dots: 2 }))
+    }
+
+    async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
+        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        let mode = SetAttributes { mode: Some(mode), ..SetAttributes::default() };
+        let make = |out: &mut Packets| {
+            Subject::Path(&path).write(out);
+            out.set(&mode);
+        };
+        session.run(ask::MKDIR, make).await?;
+        // Some servers ignore the mode.
+        session.set(Subject::Path(&path), mode).await
+    }
+
+    async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
+        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        match session.kind(ask::LSTAT, &path).await? {
+            Some(FileKind::Dir) => Err(FileError::IsDir),
+            Some(_) | None => session.run(ask::REMOVE, |out| Subject::Path(&path).write(out)).await,
+        }
+    }
+
+    async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
+        let (mut session, path) = (self.session(tree).await?, absolute(path));
+        match session.kind(ask::LSTAT, &path).await? {
+            Some(FileKind::Dir) | None => session.run(ask::RMDIR, |out| Subject::Path(&path).write(out)).await,
+            Some(_) => Err(FileError::NotDir),
+        }
+    }
+
+    async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
+        let (from, to) = (absolute(from), absolute(to));
+        if replace {
+            return self.pair(tree, (ask::EXTENDED, wire::POSIX_RENAME), [&from, &to]).await;
+        }
+        match self.session(tree).await?.kind(ask::LSTAT, &to).await? {
+            Some(_) => Err(FileError::Exists),
+            None => self.pair(tree, (ask::RENAME, b""), [&from, &to]).await,
+        }
+    }
+
+    async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
+        self.pair(tree, (ask::SYMLINK, b""), [target, &absolute(path)]).await
+    }
+
+    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
+        self.pair(tree, (ask::EXTENDED, wire::HARD_LINK), [&absolute(existing), &absolute(path)]).await
+    }
+
+    async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
+        let path = absolute(path);
+        let answer = self.session(tree).await?.ask(ask::READLINK, |out| Subject::Path(&path).write(out)).await?;
+        let Answer::Names(mut names) = answer else { return Err(odd()) };
+        names.pop_front().map(|entry| entry.name.into()).ok_or_else(odd)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,15 @@
+//! The port through which requests are forwarded. The API itself never opens a connection to another member.
+
+use async_trait::async_trait;
+use axum::body::Body;
+use basalt_model::NodeId;
+use basalt_port::PortError;
+
+/// Connections to other members.
+#[async_trait]
+pub trait Peers: Send + Sync {
+    /// Forwards a request to `node` unchanged, including streams and upgrades (websockets), and returns the response.
+    /// The request carries the caller's identity; `node` trusts it because it arrives over the cluster's own mutual
+    /// TLS.
+    async fn forward(&self, node: NodeId, request: http::Request<Body>) -> Result<http::Response<Body>, PortError>;
+}

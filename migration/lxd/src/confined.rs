@@ -1,0 +1,161 @@
+//! rsync, which sees nothing of this host but one volume.
+//!
+//! ```text
+//!  agent --stdin, stdout--> PROGRAM rsync JOB: a root of its own --exec--> rsync ... /volume/
+//!                             /volume   folders of the volume, as the other server expects them
+//!                             /usr ...  the program itself, read-only
+//! ```
+//! As a receiver, rsync does what the other server says: whatever that is, it cannot read or write anything else. All mounts
+//! end with the process, even if the agent is killed.
+
+use std::convert::Infallible;
+use std::ffi::CString;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_runtime::{CommandRunner, ExecError, Invocation, Streaming};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::{chdir, dup2_stdin, dup2_stdout, execvp, pivot_root};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::files;
+
+/// First argument of the program that makes it run rsync.
+pub const COMMAND: &str = files::PROGRAM;
+/// Where rsync finds the volume.
+pub(super) const VOLUME: &str = "/volume/";
+/// Folders that programs need.
+const SYSTEM: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
+/// No volume takes longer. A connection that is lost ends it much earlier.
+const DEADLINE: Duration = Duration::from_secs(14 * 24 * 3600);
+const NONE: Option<&str> = None;
+
+/// Runs rsync on this host.
+#[derive(Debug, Clone)]
+pub struct Rsync {
+    runner: Arc<dyn CommandRunner>,
+    /// `basaltd`.
+    program: PathBuf,
+    /// An empty folder. Only the processes themselves see what they mount there.
+    scratch: PathBuf,
+}
+
+/// What one process does.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Job {
+    /// Folders and files of the volume by the names that they have in `/volume`. An empty name is the folder itself.
+    pub(super) parts: Vec<(String, PathBuf)>,
+    pub(super) sends: bool,
+    pub(super) arguments: Vec<String>,
+}
+
+impl Rsync {
+    /// Uses the program that runs now, even if an upgrade has replaced its file.
+    pub fn new(runner: Arc<dyn CommandRunner>, scratch: PathBuf) -> Self {
+        Rsync { runner, program: format!("/proc/{}/exe", std::process::id()).into(), scratch }
+    }
+
+    /// Uses another `basaltd`, for tests: they are other programs.
+    #[must_use]
+    pub fn with_program(self, program: PathBuf) -> Self {
+        Rsync { program, ..self }
+    }
+
+    /// Starts rsync. Its input and output are the connection to the other one.
+    pub(super) async fn start(&self, job: &Job) -> Result<Streaming, ExecError> {
+        let failed = |source| ExecError::Spawn { program: COMMAND.into(), source };
+        tokio::fs::create_dir_all(&self.scratch).await.map_err(failed)?;
+        let job = serde_json::to_string(job).map_err(|error| failed(error.into()))?;
+        let invocation = Invocation::new(self.program.to_string_lossy())
+            .args([COMMAND.to_owned(), self.scratch.to_string_lossy().into_owned(), job])
+            .folder("/")
+            .deadline(DEADLINE);
+        self.runner.stream(invocation).await
+    }
+}
+
+/// Becomes rsync. Call it before there are other threads: they would stay outside.
+///
+/// # Errors
+/// The arguments are wrong, a mount is refused, or there is no rsync.
+pub fn run(arguments: &[String]) -> io::Result<Infallible> {
+    let [scratch, job] = arguments else {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "rsync: the agent starts this itself"));
+    };
+    let job: Job = serde_json::from_str(job)?;
+    // rsync must not have them, and they may have the numbers that `files::CONNECT` needs.
+    basalt_runtime::inherited::close()?;
+    if job.sends {
+        give_connection()?;
+    }
+    confine(Path::new(scratch), &job)?;
+    let text = |text: &str| CString::new(text).map_err(io::Error::from);
+    let all = std::iter::once(files::PROGRAM).chain(job.arguments.iter().map(String::as_str));
+    let all = all.map(text).collect::<io::Result<Vec<CString>>>()?;
+    execvp(&all[0], &all).map_err(|error| match error {
+        nix::errno::Errno::ENOENT => io::Error::other("rsync is not installed on this member"),
+        other => other.into(),
+    })
+}
+
+/// Leaves the connection open where [`files::CONNECT`] looks for it. What rsync itself says must not get into it.
+fn give_connection() -> io::Result<()> {
+    // They become files 3 and 4, as no others are open.
+    fcntl(io::stdin(), FcntlArg::F_DUPFD(3))?;
+    fcntl(io::stdout(), FcntlArg::F_DUPFD(3))?;
+    let null = File::options().read(true).write(true).open("/dev/null")?;
+    dup2_stdin(&null)?;
+    Ok(dup2_stdout(&null)?)
+}
+
+/// Changes to a root that has nothing but the volume and programs.
+fn confine(root: &Path, job: &Job) -> io::Result<()> {
+    let closed = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
+    mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=4m"))?;
+    for name in SYSTEM {
+        let (from, to) = (Path::new("/").join(name), root.join(name));
+        match from.symlink_metadata() {
+            Ok(found) if found.is_symlink() => symlink(std::fs::read_link(&from)?, &to)?,
+            Ok(found) if found.is_dir() => bind(&from, &to, closed | MsFlags::MS_RDONLY)?,
+            Ok(_) | Err(_) => {}
+        }
+    }
+    std::fs::create_dir(root.join("dev"))?;
+    bind(Path::new("/dev/null"), &root.join("dev/null"), MsFlags::MS_NOSUID)?;
+    let volume = root.join(VOLUME.trim_matches('/'));
+    std::fs::create_dir(&volume)?;
+    let access = if job.sends { MsFlags::MS_RDONLY } else { MsFlags::empty() };
+    for (name, from) in &job.parts {
+        bind(from, &volume.join(name), closed | MsFlags::MS_NOEXEC | access)?;
+    }
+    chdir(root)?;
+    // The old root is then above the new one, and goes.
+    pivot_root(".", ".")?;
+    umount2(".", MntFlags::MNT_DETACH)?;
+    chdir("/")?;
+    Ok(mount(NONE, "/", NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | closed, NONE)?)
+}
+
+/// Shows a folder or file at another place, which is made if it is missing.
+fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
+    let at = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
+    let make = || match from.metadata()?.is_dir() {
+        true => std::fs::create_dir(to),
+        false => File::create_new(to).map(drop),
+    };
+    match make() {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(error)),
+        Ok(()) | Err(_) => {}
+    }
+    let bound = mount(Some(from), to, NONE, MsFlags::MS_BIND, NONE)
+        .and_then(|()| mount(NONE, to, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, NONE));
+    bound.map_err(|error| at(error.into()))
+}

@@ -1,0 +1,36 @@
+//! The one volume that another cluster may have.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_model::{Epoch, SnapshotId, VolumeId};
+use basalt_transfer::volume::VolumeSender;
+use basalt_transfer::{Library, Loan, Refusal, Request};
+
+/// Lends what was offered, and nothing else: whoever asks is not a member.
+#[derive(Debug)]
+pub(super) struct Offered {
+    pub(super) sender: Arc<VolumeSender>,
+    pub(super) volume: VolumeId,
+    pub(super) epoch: Epoch,
+    pub(super) point: Option<SnapshotId>,
+    pub(super) snapshots: Vec<SnapshotId>,
+}
+
+impl Offered {
+    fn has(&self, request: &Request) -> bool {
+        (request.source, request.epoch, request.point) == (self.volume, self.epoch, self.point)
+            && request.target_epoch.is_none()
+            && request.snapshots.iter().all(|(snapshot, _)| self.snapshots.contains(snapshot))
+    }
+}
+
+#[async_trait]
+impl Library for Offered {
+    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+        match self.has(request) {
+            true => self.sender.lend(request).await,
+            false => Err(Refusal { why: "this was not offered".into(), passes: false }),
+        }
+    }
+}

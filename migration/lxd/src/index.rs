@@ -1,0 +1,146 @@
+//! The index that follows the headers: the configuration of a backup file, in JSON and with names in capital letters.
+
+use basalt_port::PortError;
+use basalt_types::backup_file::Config;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+/// Each name here, and on the way.
+const NAMES: [(&str, &str); 5] = [
+    ("container", "Container"),
+    ("snapshots", "Snapshots"),
+    ("pool", "Pool"),
+    ("volume", "Volume"),
+    ("volume_snapshots", "VolumeSnapshots"),
+];
+/// Largest index in bytes. Each snapshot takes a few kB.
+pub(super) const MOST: usize = 16 << 20;
+
+/// Answer to an index.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Receipt {
+    status_code: u16,
+    error: String,
+    refresh: Option<bool>,
+}
+
+impl Default for Receipt {
+    fn default() -> Self {
+        Receipt { status_code: 200, error: String::new(), refresh: None }
+    }
+}
+
+impl Receipt {
+    pub(super) fn write(refresh: bool) -> Vec<u8> {
+        // Text and numbers can always be written.
+        serde_json::to_vec(&Receipt { refresh: Some(refresh), ..Receipt::default() }).unwrap_or_default()
+    }
+
+    /// Reads the answer of the other server.
+    ///
+    /// # Errors
+    /// It refuses the index.
+    pub(super) fn check(text: &[u8]) -> Result<(), PortError> {
+        let receipt: Receipt = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
+        match receipt.status_code {
+            200 => Ok(()),
+            _ => Err(PortError::Invalid(format!("the other server refuses it: {}", receipt.error))),
+        }
+    }
+}
+
+pub(super) fn write(config: &Config) -> Result<Vec<u8>, PortError> {
+    let failed = |error: serde_json::Error| PortError::Internal(error.to_string());
+    let mut found = serde_json::to_value(config).map_err(failed)?;
+    let take = |(ours, theirs): (&str, &str)| {
+        let value = found.get_mut(ours).map(Value::take).unwrap_or_default();
+        // Other servers look for the snapshots in both lists.
+        let value = if value.is_null() && ours.ends_with("snapshots") { json!([]) } else { value };
+        (theirs.to_owned(), value)
+    };
+    let renamed: Map<String, Value> = NAMES.into_iter().map(take).collect();
+    serde_json::to_vec(&json!({"config": renamed})).map_err(failed)
+}
+
+/// Reads the index of another server. What it says has to be checked.
+pub(super) fn read(text: &[u8]) -> Result<Config, PortError> {
+    let mut found: Value = serde_json::from_slice(text).map_err(|error| unreadable(&error))?;
+    let mut config = found.get_mut("config").map(Value::take).unwrap_or_default();
+    let take = |(ours, theirs): (&str, &str)| Some((ours.to_owned(), without_nulls(config.get_mut(theirs)?.take())?));
+    let renamed: Map<String, Value> = NAMES.into_iter().filter_map(take).collect();
+    serde_json::from_value(Value::Object(renamed)).map_err(|error| unreadable(&error))
+}
+
+fn unreadable(error: &serde_json::Error) -> PortError {
+    PortError::Invalid(format!("what the other server says of it cannot be read: {error}"))
+}
+
+/// Leaves out what is `null`: an empty list or map, for example.
+fn without_nulls(value: Value) -> Option<Value> {
+    match value {
+        Value::Null => None,
+        Value::Object(fields) => {
+            let kept = fields.into_iter().filter_map(|(name, value)| Some((name, without_nulls(value)?)));
+            Some(Value::Object(kept.collect()))
+        }
+        Value::Array(values) => Some(Value::Array(values.into_iter().filter_map(without_nulls).collect())),
+        other => Some(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_types::{instance, volume};
+
+    use super::*;
+
+    /// From Incus 6.0.4.
+    const VOLUME: &str = r#"{"config":{"Container":null,"Snapshots":null,"Pool":null,"Profiles":null,"Volume":{"config":
+        {"size":"8MiB"},"description":"","name":"b1","type":"custom","used_by":null,"location":"none","content_type":"block",
+        "project":"default","created_at":"2026-12-24T02:33:32.703693292Z"},"VolumeSnapshots":[{"description":"",
+        "expires_at":"0001-01-01T00:00:00Z","name":"vs1","config":{"size":"0"},"content_type":"filesystem",
+        "created_at":"2026-12-24T02:33:32.614337727Z"}],"Bucket":null,"BucketKeys":null}}"#;
+    /// From LXD 5.0.2, without most of its keys.
+    const CONTAINER: &str = r#"{"config":{"Container":{"architecture":"x86_64","config":{"user.a":"b",
+        "volatile.last_state.idmap":"[]"},"devices":{},"ephemeral":false,"profiles":["default"],"stateful":false,
+        "description":"","created_at":"2026-12-24T02:33:33.023651986Z","expanded_config":null,"expanded_devices":{"root":
+        {"path":"/","pool":"default","type":"disk"}},"name":"c1","status":"Stopped","status_code":102,
+        "last_used_at":"1970-01-01T00:00:00Z","location":"none","type":"container","project":"default"},"Snapshots":[],
+        "Pool":{"config":{"source":"/x"},"description":"","name":"default","driver":"dir","used_by":null,
+        "status":"Created","locations":["none"]},"Profiles":[],"Volume":null,"VolumeSnapshots":[]}}"#;
+
+    #[test]
+    fn other_servers_are_understood() {
+        let config = read(VOLUME.as_bytes()).unwrap();
+        let volume = config.volume.unwrap();
+        assert_eq!((volume.name.as_str(), volume.config["size"].as_str()), ("b1", "8MiB"));
+        assert_eq!((config.volume_snapshots[0].name.as_str(), config.container), ("vs1", None));
+        let container = read(CONTAINER.as_bytes()).unwrap().container.unwrap();
+        assert_eq!((container.name.as_str(), container.profiles.len()), ("c1", 1));
+        for bad in ["", "[]", r#"{"config":{"Container":5}}"#] {
+            let config = read(bad.as_bytes());
+            assert!(config.is_err() || config.unwrap() == Config::default(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn what_is_written_can_be_read() {
+        let container = instance::Instance { name: "c1".into(), ..instance::Instance::default() };
+        let snapshots = vec![instance::Snapshot { name: "s1".into(), ..instance::Snapshot::default() }];
+        let volume_snapshots = vec![volume::Snapshot { name: "s1".into(), ..volume::Snapshot::default() }];
+        let config = Config { container: Some(container), snapshots, volume_snapshots, ..Config::default() };
+        let text = write(&config).unwrap();
+        assert_eq!(read(&text).unwrap(), config);
+        let empty: Value = serde_json::from_slice(&write(&Config::default()).unwrap()).unwrap();
+        assert_eq!(empty["config"]["VolumeSnapshots"], json!([]));
+    }
+
+    #[test]
+    fn a_receipt_may_be_a_refusal() {
+        assert_eq!(Receipt::write(true), br#"{"StatusCode":200,"Error":"","Refresh":true}"#);
+        Receipt::check(br#"{"StatusCode":200,"Error":"","Refresh":false}"#).unwrap();
+        let refused = Receipt::check(br#"{"StatusCode":400,"Error":"no room","Refresh":null}"#).unwrap_err();
+        assert!(refused.to_string().contains("no room"));
+    }
+}

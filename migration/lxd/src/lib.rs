@@ -1,0 +1,89 @@
+//! Copies of instances and volumes to and from other servers: Basalt, LXD and Incus. The messages are in
+//! [`crate::protocol`].
+//!
+//! ```text
+//!  API --Parcel--> send ---> headers, index ---> a session of our own, if the other side is Basalt
+//!                                          '---> rsync and disks
+//!  API <-Incoming- receive: headers, index ---> Arrivals --agent--> Build: state by state
+//! ```
+//! **Invariants.** Addresses that users name are checked like those of image servers. The other server is not trusted, and
+//! neither is rsync, which does what that server says: see [`confined`]. Another cluster gets the one volume that it was
+//! offered. **Failure.** Whichever side fails tells the other one why. Nothing of a volume is visible before all of it has
+//! come.
+
+mod confined;
+mod export;
+mod index;
+mod link;
+pub mod protocol;
+mod receive;
+mod send;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use basalt_port::PortError;
+use basalt_port::migration::{Cargo, Incoming, Migrations, Parcel, Peer, Way};
+use basalt_port::remote::Tell;
+use basalt_remote::NodeRemotes;
+use basalt_remote::meter::Meter;
+use basalt_runtime::{ExecError, chain};
+use basalt_transfer::external::Arrivals;
+use basalt_transfer::volume::VolumeSender;
+
+use crate::protocol::header::Form;
+
+pub use confined::{COMMAND, Rsync, run};
+
+/// Copies between servers, through the agent and its pools.
+#[derive(Debug)]
+pub struct NodeMigrations {
+    pub remotes: Arc<NodeRemotes>,
+    pub sender: Arc<VolumeSender>,
+    pub arrivals: Arc<Arrivals>,
+    pub rsync: Rsync,
+}
+
+#[async_trait]
+impl Migrations for NodeMigrations {
+    fn check(&self, peer: &Peer) -> Result<(), PortError> {
+        self.remotes.judge(&link::url(peer, "")?)
+    }
+
+    async fn send(&self, way: Way, parcel: Parcel, tell: Tell<'_>) -> Result<(), PortError> {
+        let sockets = self.connect(way).await?;
+        send::send(self, sockets, &parcel, tell).await
+    }
+
+    async fn open(&self, way: Way, cargo: Cargo) -> Result<Box<dyn Incoming>, PortError> {
+        let sockets = self.connect(way).await?;
+        receive::open(self, sockets, cargo).await
+    }
+}
+
+fn form(cargo: Cargo) -> Form {
+    match cargo {
+        Cargo::Container | Cargo::Files => Form::Files,
+        Cargo::Machine | Cargo::Disk => Form::Disk,
+    }
+}
+
+/// Counts bytes that were passed on.
+fn add(meter: &Mutex<Meter<'_>>, bytes: u64) {
+    let mut meter = meter.lock().unwrap_or_else(PoisonError::into_inner);
+    meter.add(usize::try_from(bytes).unwrap_or(usize::MAX));
+}
+
+/// Says why rsync has failed.
+fn rsync_failed(error: &ExecError) -> String {
+    let said: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
+    match said.is_empty() {
+        true => chain(error),
+        false => format!("rsync failed: {}", said.join("; ")),
+    }
+}
+
+/// The other server is gone, or does not keep to the protocol.
+fn lost(error: std::io::Error) -> PortError {
+    PortError::Unavailable(format!("the copy to or from the other server has failed: {error}"))
+}

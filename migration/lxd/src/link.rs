@@ -1,0 +1,113 @@
+//! The two websockets to another server, whoever connects.
+
+use std::future::ready;
+use std::io;
+use std::time::Duration;
+
+use axum::extract::ws;
+use basalt_port::PortError;
+use basalt_port::migration::{Peer, Way};
+use basalt_remote::error::Error;
+use basalt_remote::server::query;
+use basalt_remote::url::Url;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::{WebSocketStream, tungstenite};
+
+use crate::NodeMigrations;
+use crate::protocol::{Message, Socket};
+
+/// How long the other server, or its client, may take to connect.
+const ATTACH: Duration = Duration::from_secs(30);
+/// Largest message in bytes, as at our own websockets. The other servers send 32 kB, but indexes in one piece.
+const MESSAGE: usize = 16 << 20;
+
+/// Both websockets.
+#[derive(Debug)]
+pub(super) struct Sockets {
+    pub(super) control: Socket,
+    pub(super) files: Socket,
+}
+
+/// The URL of a websocket of an operation.
+pub(super) fn url(peer: &Peer, secret: &str) -> Result<Url, Error> {
+    let operation = peer.operation.split('?').next().unwrap_or_default();
+    Url::parse(&format!("{operation}/websocket{}", query(&[("secret", secret)])))
+}
+
+impl NodeMigrations {
+    /// Connects to the other server, or waits until it has connected.
+    pub(super) async fn connect(&self, way: Way) -> Result<Sockets, PortError> {
+        match way {
+            Way::Awaited { control, files } => {
+                let both = async { Some((control.await.ok()?, files.await.ok()?)) };
+                let (control, files) = tokio::time::timeout(ATTACH, both)
+                    .await
+                    .ok()
+                    .flatten()
+                    .ok_or_else(|| PortError::Unavailable("the other server did not connect in time".into()))?;
+                Ok(Sockets { control: served(control), files: served(files) })
+            }
+            Way::Dialled(peer) => {
+                let access = self.remotes.access(&peer.certificate).await?;
+                let open = |secret: String| {
+                    let (peer, access) = (&peer, &access);
+                    async move { self.remotes.fetcher.websocket(access, &url(peer, &secret)?).await }
+                };
+                // In this order: some servers wait for the first one only so long.
+                let control = open(peer.control.clone()).await?;
+                let files = open(peer.files.clone()).await?;
+                Ok(Sockets { control: dialled(control).await, files: dialled(files).await })
+            }
+        }
+    }
+}
+
+/// Converts a websocket that was opened from outside.
+fn served(socket: ws::WebSocket) -> Socket {
+    let (out, input) = socket.split();
+    let out = out.sink_map_err(io::Error::other).with(|message: Message| {
+        ready(io::Result::Ok(match message {
+            Message::Bytes(bytes) => ws::Message::Binary(bytes),
+            Message::End => ws::Message::Text("".into()),
+        }))
+    });
+    let input = input.filter_map(|message| {
+        ready(match message {
+            Ok(ws::Message::Binary(bytes)) => Some(Ok(Message::Bytes(bytes))),
+            Ok(ws::Message::Text(text)) => Some(Ok(text_message(text.into()))),
+            Ok(ws::Message::Ping(_) | ws::Message::Pong(_) | ws::Message::Close(_)) => None,
+            Err(error) => Some(Err(io::Error::other(error))),
+        })
+    });
+    Socket { out: Box::pin(out), input: Box::pin(input) }
+}
+
+/// Converts a websocket that this member has opened.
+async fn dialled(connection: Upgraded) -> Socket {
+    let config = WebSocketConfig::default().max_message_size(Some(MESSAGE)).max_frame_size(Some(MESSAGE));
+    let socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Client, Some(config)).await;
+    let (out, input) = socket.split();
+    let out = out.sink_map_err(io::Error::other).with(|message: Message| {
+        ready(io::Result::Ok(match message {
+            Message::Bytes(bytes) => tungstenite::Message::Binary(bytes),
+            Message::End => tungstenite::Message::Text("".into()),
+        }))
+    });
+    let input = input.filter_map(|message| {
+        ready(match message {
+            Ok(tungstenite::Message::Binary(bytes)) => Some(Ok(Message::Bytes(bytes))),
+            Ok(tungstenite::Message::Text(text)) => Some(Ok(text_message(text.into()))),
+            Ok(_) => None,
+            Err(error) => Some(Err(io::Error::other(error))),
+        })
+    });
+    Socket { out: Box::pin(out), input: Box::pin(input) }
+}
+
+fn text_message(text: Bytes) -> Message {
+    if text.is_empty() { Message::End } else { Message::Bytes(text) }
+}

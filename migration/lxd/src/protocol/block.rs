@@ -1,0 +1,81 @@
+//! Disks, byte by byte.
+
+use std::io::{self, SeekFrom};
+
+use basalt_transfer::frame::bad;
+use futures_util::StreamExt;
+use tokio::fs::File;
+use tokio::io::{AsyncSeekExt, AsyncWriteExt};
+
+use super::socket::{Message, Socket, closed, pass_out};
+
+/// Holes are made in multiples of this.
+const HOLE: usize = 4096;
+
+/// Sends a whole disk. `tell` counts the bytes.
+pub async fn send(socket: &mut Socket, disk: File, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+    pass_out(disk, &mut socket.out, tell).await
+}
+
+/// Writes what the other side sends to an empty disk, and leaves holes for zeros. Returns the number of bytes; more than
+/// `most` are an error. `tell` counts them.
+pub async fn receive(socket: &mut Socket, disk: &mut File, most: u64, tell: &(dyn Fn(u64) + Sync)) -> io::Result<u64> {
+    let mut length = 0;
+    loop {
+        let piece = match socket.input.next().await.transpose()?.ok_or_else(closed)? {
+            Message::End => break,
+            Message::Bytes(piece) => piece,
+        };
+        if most.saturating_sub(length) < piece.len() as u64 {
+            return Err(bad("is larger than the disk"));
+        }
+        for part in piece.chunks(HOLE) {
+            if part.iter().any(|byte| *byte != 0) {
+                disk.seek(SeekFrom::Start(length)).await?;
+                disk.write_all(part).await?;
+            }
+            length += part.len() as u64;
+        }
+        tell(piece.len() as u64);
+    }
+    disk.flush().await?;
+    disk.sync_all().await?;
+    Ok(length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::socket::pair;
+
+    #[tokio::test]
+    async fn a_disk_arrives_with_its_holes() {
+        let folder = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| folder.path().join(name));
+        let mut data = vec![0; 3 << 20];
+        data[5_000] = 1;
+        data[(2 << 20) + 1] = 2;
+        std::fs::write(&from, &data).unwrap();
+        std::fs::File::create(&to).unwrap().set_len(data.len() as u64).unwrap();
+        for (most, fits) in [(data.len() as u64, true), (2 << 20, false)] {
+            let (mut near, mut far) = pair();
+            let disk = File::open(&from).await.unwrap();
+            let mut copy = File::options().write(true).open(&to).await.unwrap();
+            let (_, received) = tokio::join!(
+                async {
+                    let sent = send(&mut near, disk, &|_| ()).await;
+                    drop(near);
+                    sent
+                },
+                async {
+                    let received = receive(&mut far, &mut copy, most, &|_| ()).await;
+                    drop(far);
+                    received
+                },
+            );
+            assert_eq!(received.ok(), fits.then_some(data.len() as u64));
+        }
+        assert!(std::fs::read(&to).unwrap() == data);
+        assert!(std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(&to).unwrap()) * 512 < 1 << 20);
+    }
+}

@@ -1,0 +1,351 @@
+//! Messages of the control socket: protobuf, one in each binary message.
+//!
+//! What the other servers need is always there, also where it means nothing here. What they send may lack anything.
+
+use std::io;
+
+use basalt_model::{Epoch, SnapshotId, VolumeId};
+use basalt_transfer::frame::{VERSION, bad};
+use prost::Message as _;
+
+use super::socket::{Message, Socket, closed};
+
+/// A copy of a container that runs, but whose memory stays behind: its files are sent twice.
+const RUNS: i32 = 2;
+/// Version of the index that follows.
+const INDEX: u32 = 1;
+
+/// How a volume travels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// A tree of files, by rsync. Every server can do that.
+    Files,
+    /// A disk, byte by byte. That of a virtual machine comes after its small files, by rsync.
+    Disk,
+}
+
+impl Form {
+    /// Its number in a header. Others are the formats of file systems.
+    fn number(self) -> i32 {
+        match self {
+            Form::Files => 0,
+            Form::Disk => 4,
+        }
+    }
+}
+
+/// Offer of the source, and answer of the target.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Header {
+    /// Number of a [`Form`], or of a format that needs the same file system on both sides.
+    #[prost(int32, required, tag = "1")]
+    pub form: i32,
+    /// How the memory of the guest travels, if it runs.
+    #[prost(int32, optional, tag = "2")]
+    pub memory: Option<i32>,
+    /// By how much the owners of files are shifted at the source.
+    #[prost(message, repeated, tag = "3")]
+    pub owners: Vec<Shift>,
+    /// Names of the snapshots that can be sent, or that are wanted, oldest first.
+    #[prost(string, repeated, tag = "4")]
+    pub names: Vec<String>,
+    /// The same snapshots.
+    #[prost(message, repeated, tag = "5")]
+    pub snapshots: Vec<Snapshot>,
+    /// Whether parts of the memory are sent ahead.
+    #[prost(bool, optional, tag = "7")]
+    pub memory_ahead: Option<bool>,
+    /// What both rsyncs can do.
+    #[prost(message, optional, tag = "8")]
+    pub rsync: Option<Features>,
+    /// Whether the target has the volume already.
+    #[prost(bool, optional, tag = "9")]
+    pub refresh: Option<bool>,
+    /// Size of the disk in bytes. 0 for a storage volume of files.
+    #[prost(int64, optional, tag = "11")]
+    pub size: Option<i64>,
+    /// Version of the index that can follow.
+    #[prost(uint32, optional, tag = "13")]
+    pub index: Option<u32>,
+    /// Basalt only: the source offers a session, or the target opens one.
+    #[prost(message, optional, tag = "1000")]
+    pub session: Option<Offer>,
+}
+
+/// A range of owner ids.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Shift {
+    /// Whether it is for users.
+    #[prost(bool, required, tag = "1")]
+    pub users: bool,
+    /// Whether it is for groups.
+    #[prost(bool, required, tag = "2")]
+    pub groups: bool,
+    /// First id on disk.
+    #[prost(int32, required, tag = "3")]
+    pub disk: i32,
+    /// First id in the guest.
+    #[prost(int32, required, tag = "4")]
+    pub guest: i32,
+    /// Number of ids.
+    #[prost(int32, required, tag = "5")]
+    pub count: i32,
+}
+
+/// A snapshot, with the configuration that the instance had then.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Snapshot {
+    /// Its name, without that of the instance or volume.
+    #[prost(string, required, tag = "1")]
+    pub name: String,
+    /// Keys of the instance itself, or of the volume.
+    #[prost(message, repeated, tag = "2")]
+    pub config: Vec<Pair>,
+    /// Names of profiles.
+    #[prost(string, repeated, tag = "3")]
+    pub profiles: Vec<String>,
+    /// Whether the instance is deleted when it stops.
+    #[prost(bool, required, tag = "4")]
+    pub ephemeral: bool,
+    /// Devices of the instance itself.
+    #[prost(message, repeated, tag = "5")]
+    pub devices: Vec<Device>,
+    /// LXD's number of the architecture.
+    #[prost(int32, required, tag = "6")]
+    pub architecture: i32,
+    /// Whether it has the guest's memory.
+    #[prost(bool, required, tag = "7")]
+    pub stateful: bool,
+    /// Seconds since 1970 for instances, nanoseconds for volumes. LXD says 0 for volumes.
+    #[prost(int64, optional, tag = "8")]
+    pub created: Option<i64>,
+    /// Last use of the instance, in seconds.
+    #[prost(int64, optional, tag = "9")]
+    pub used: Option<i64>,
+    /// For instances, in seconds. For volumes it means nothing.
+    #[prost(int64, optional, tag = "10")]
+    pub expires: Option<i64>,
+}
+
+/// A key with its value.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Pair {
+    /// The key.
+    #[prost(string, required, tag = "1")]
+    pub key: String,
+    /// Its value.
+    #[prost(string, required, tag = "2")]
+    pub value: String,
+}
+
+/// A device.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Device {
+    /// Its name.
+    #[prost(string, required, tag = "1")]
+    pub name: String,
+    /// Its properties.
+    #[prost(message, repeated, tag = "2")]
+    pub config: Vec<Pair>,
+}
+
+/// What both sides do with rsync. Each of them passes the same options to it, or the two do not understand each other.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Features {
+    /// Extended attributes are sent.
+    #[prost(bool, optional, tag = "1")]
+    pub xattrs: Option<bool>,
+    /// What the source lacks is deleted.
+    #[prost(bool, optional, tag = "2")]
+    pub delete: Option<bool>,
+    /// Data are compressed.
+    #[prost(bool, optional, tag = "3")]
+    pub compress: Option<bool>,
+    /// The target may answer. All servers since 2018 do.
+    #[prost(bool, optional, tag = "4")]
+    pub answers: Option<bool>,
+}
+
+/// A session of Basalt for the volume: see [`basalt_transfer::Sessions`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Offer {
+    /// Version of its frames.
+    #[prost(uint32, required, tag = "1")]
+    pub version: u32,
+    /// Id of the volume at the source.
+    #[prost(string, required, tag = "2")]
+    pub volume: String,
+    /// Epoch of the volume there.
+    #[prost(uint64, required, tag = "3")]
+    pub epoch: u64,
+    /// The snapshot whose state is sent as the volume; empty for the present state.
+    #[prost(string, required, tag = "4")]
+    pub point: String,
+    /// Ids of the snapshots that can be sent, in the order of their names.
+    #[prost(string, repeated, tag = "5")]
+    pub snapshots: Vec<String>,
+}
+
+/// Says at the end whether the copy was successful, or before that why it was not.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Verdict {
+    /// Whether the target has everything.
+    #[prost(bool, required, tag = "1")]
+    pub success: bool,
+    /// What went wrong.
+    #[prost(string, optional, tag = "2")]
+    pub why: Option<String>,
+}
+
+impl Verdict {
+    /// The copy has failed.
+    pub fn failed(why: impl Into<String>) -> Self {
+        Verdict { success: false, why: Some(why.into()) }
+    }
+}
+
+impl Features {
+    /// For trees: all but compression, which costs more time than it saves in most networks.
+    const FILES: Features =
+        Features { xattrs: Some(true), delete: Some(true), compress: Some(false), answers: Some(true) };
+    /// For the small files of virtual machines: the other servers agree on nothing there, whatever they say.
+    const NONE: Features =
+        Features { xattrs: Some(false), delete: Some(false), compress: Some(false), answers: Some(false) };
+
+    fn of(form: Form) -> Self {
+        match form {
+            Form::Files => Self::FILES,
+            Form::Disk => Self::NONE,
+        }
+    }
+
+    /// Returns what both sides can do.
+    fn common(self, other: Option<Features>) -> Self {
+        let other = other.unwrap_or(Self::NONE);
+        let both = |one: Option<bool>, other: Option<bool>| Some(one == Some(true) && other == Some(true));
+        Features {
+            xattrs: both(self.xattrs, other.xattrs),
+            delete: both(self.delete, other.delete),
+            compress: both(self.compress, other.compress),
+            answers: both(self.answers, other.answers),
+        }
+    }
+}
+
+impl Offer {
+    /// Offers a session for a volume in its present state, or in that of a snapshot.
+    pub fn new(volume: VolumeId, epoch: Epoch, point: Option<SnapshotId>, snapshots: &[SnapshotId]) -> Self {
+        Offer {
+            version: VERSION.into(),
+            volume: volume.to_string(),
+            epoch: epoch.0,
+            point: point.map(|point| point.to_string()).unwrap_or_default(),
+            snapshots: snapshots.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl Header {
+    /// The offer of a source.
+    pub fn offer(form: Form, snapshots: Vec<Snapshot>) -> Self {
+        Header {
+            form: form.number(),
+            names: snapshots.iter().map(|snapshot| snapshot.name.clone()).collect(),
+            snapshots,
+            memory_ahead: Some(false),
+            rsync: Some(Features::of(form)),
+            index: Some(INDEX),
+            ..Header::default()
+        }
+    }
+
+    /// Says that the guest runs meanwhile.
+    pub fn while_running(self) -> Self {
+        Header { memory: Some(RUNS), ..self }
+    }
+
+    /// The answer of a target that wants these snapshots.
+    pub fn answer(&self, form: Form, wanted: &[String], refresh: bool) -> Self {
+        let all = self.names.iter().enumerate().filter(|(_, name)| wanted.contains(name));
+        let known = self.snapshots.len() == self.names.len();
+        Header {
+            form: form.number(),
+            memory: self.memory.filter(|memory| *memory == RUNS),
+            names: all.clone().map(|(_, name)| name.clone()).collect(),
+            snapshots: all.filter(|_| known).map(|(at, _)| self.snapshots[at].clone()).collect(),
+            memory_ahead: Some(false),
+            rsync: Some(Features::of(form).common(self.rsync)),
+            refresh: Some(refresh),
+            size: self.size,
+            index: Some(self.index.unwrap_or_default().min(INDEX)),
+            ..Header::default()
+        }
+    }
+
+    /// Whether an index follows.
+    pub fn has_index(&self) -> bool {
+        self.index.is_some_and(|version| version > 0)
+    }
+
+    /// Whether the files are sent once more at the end, as the guest runs.
+    pub fn comes_twice(&self) -> bool {
+        self.memory == Some(RUNS) && self.form == Form::Files.number()
+    }
+
+    /// What both sides do with rsync, if this is the answer to an offer for `form`.
+    pub fn features(&self, form: Form) -> Features {
+        Features::of(form).common(self.rsync)
+    }
+
+    /// Returns the session that the source offers, if this program understands it.
+    pub fn session(&self) -> Option<&Offer> {
+        let known = |offer: &&Offer| offer.version == u32::from(VERSION) && offer.snapshots.len() == self.names.len();
+        self.session.as_ref().filter(known)
+    }
+
+    /// Checks an answer to an offer for `form`.
+    ///
+    /// # Errors
+    /// The other side wants something that was not offered.
+    pub fn check(&self, offer: &Header, form: Form) -> io::Result<()> {
+        match self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
+            true => Ok(()),
+            false => Err(bad("asks for what was not offered")),
+        }
+    }
+}
+
+/// Sends a message.
+pub async fn send(control: &mut Socket, message: &impl prost::Message) -> io::Result<()> {
+    control.send(Message::Bytes(message.encode_to_vec().into())).await
+}
+
+/// Returns the header that the other side sends.
+///
+/// # Errors
+/// The connection is lost, or the other side says why it cannot go on.
+pub async fn receive(control: &mut Socket) -> io::Result<Header> {
+    let Message::Bytes(bytes) = control.receive().await?.ok_or_else(closed)? else { return Err(bad("is no header")) };
+    match Header::decode(bytes.clone()) {
+        Ok(header) => Ok(header),
+        Err(_) => match Verdict::decode(bytes) {
+            Ok(verdict) => Err(io::Error::other(verdict.why.unwrap_or_default())),
+            Err(_) => Err(bad("is no header")),
+        },
+    }
+}
+
+/// Waits for what the other side says at the end. `None` if it only closes the connection, as LXD does.
+///
+/// # Errors
+/// The connection is lost.
+pub async fn verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
+    match control.receive().await? {
+        None => Ok(None),
+        Some(Message::Bytes(bytes)) => Verdict::decode(bytes).map(Some).map_err(|_| bad("is no verdict")),
+        Some(Message::End) => Err(bad("is no verdict")),
+    }
+}
+
+#[cfg(test)]
+mod tests;

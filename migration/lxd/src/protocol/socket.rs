@@ -1,0 +1,171 @@
+//! Sockets that carry messages, such as websockets. Streams of bytes go over them one after the other.
+
+use std::fmt::{self, Debug};
+use std::io;
+use std::pin::Pin;
+
+use basalt_transfer::frame::bad;
+use bytes::{Bytes, BytesMut};
+use futures_util::{Sink, SinkExt, Stream, StreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// Bytes that are read at once. The other servers send such pieces, too.
+const PIECE: usize = 64 << 10;
+
+/// One message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Message {
+    /// A part of a stream, or a message of its own.
+    Bytes(Bytes),
+    /// The end of a stream: an empty text. The socket stays open.
+    End,
+}
+
+/// Takes messages to the other side.
+pub type Out = Pin<Box<dyn Sink<Message, Error = io::Error> + Send>>;
+/// Brings messages from the other side. It ends when the socket is closed, and may be asked again after that.
+pub type In = Pin<Box<dyn Stream<Item = io::Result<Message>> + Send>>;
+
+/// Both directions of a socket.
+pub struct Socket {
+    /// To the other side.
+    pub out: Out,
+    /// From the other side.
+    pub input: In,
+}
+
+impl Debug for Socket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Socket").finish_non_exhaustive()
+    }
+}
+
+impl Socket {
+    /// Sends one message.
+    pub async fn send(&mut self, message: Message) -> io::Result<()> {
+        self.out.send(message).await
+    }
+
+    /// Returns the next message; `None` once the other side has closed the socket.
+    pub async fn receive(&mut self) -> io::Result<Option<Message>> {
+        self.input.next().await.transpose()
+    }
+
+    /// Sends a short text, and its end.
+    pub async fn send_text(&mut self, text: Vec<u8>) -> io::Result<()> {
+        self.send(Message::Bytes(text.into())).await?;
+        self.send(Message::End).await
+    }
+
+    /// Returns all bytes up to the next end; more than `most` are an error.
+    pub async fn receive_text(&mut self, most: usize) -> io::Result<Bytes> {
+        let mut text = BytesMut::new();
+        loop {
+            match self.receive().await?.ok_or_else(closed)? {
+                Message::End => return Ok(text.freeze()),
+                Message::Bytes(piece) if text.len() + piece.len() > most => return Err(bad("is too long")),
+                Message::Bytes(piece) => text.extend_from_slice(&piece),
+            }
+        }
+    }
+
+    /// Tells the other side that nothing more comes.
+    pub async fn close(&mut self) {
+        // It may have closed the socket before.
+        let _ = self.out.close().await;
+    }
+}
+
+/// The error for a socket that was closed too early.
+pub(super) fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the other server has closed the connection")
+}
+
+/// Sends all that `from` has as one stream. `tell` counts the bytes.
+pub async fn pass_out(mut from: impl AsyncRead + Unpin, out: &mut Out, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+    let mut piece = BytesMut::new();
+    loop {
+        piece.reserve(PIECE);
+        if from.read_buf(&mut piece).await? == 0 {
+            return out.send(Message::End).await;
+        }
+        tell(piece.len() as u64);
+        out.send(Message::Bytes(piece.split().freeze())).await?;
+    }
+}
+
+/// Writes one stream to `to`, and ends that. The stream is read to its end, even if nobody takes it any more. `tell` counts
+/// the bytes.
+pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+    let mut is_open = true;
+    loop {
+        match input.next().await.transpose()?.ok_or_else(closed)? {
+            Message::End => break,
+            Message::Bytes(piece) => {
+                tell(piece.len() as u64);
+                // Why a program has ended is in its status.
+                is_open = is_open && to.write_all(&piece).await.is_ok();
+            }
+        }
+    }
+    // The program may have ended by itself.
+    let _ = to.shutdown().await;
+    Ok(())
+}
+
+/// Returns two sockets that are connected with each other.
+#[cfg(test)]
+pub(crate) fn pair() -> (Socket, Socket) {
+    let half = |sender: tokio::sync::mpsc::Sender<Message>, receiver: tokio::sync::mpsc::Receiver<Message>| Socket {
+        out: Box::pin(futures_util::sink::unfold(sender, |sender, message| async move {
+            sender.send(message).await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+            Ok(sender)
+        })),
+        input: Box::pin(
+            futures_util::stream::unfold(receiver, |mut receiver| async move {
+                Some((Ok(receiver.recv().await?), receiver))
+            })
+            // As websockets do, it stays at its end.
+            .fuse(),
+        ),
+    };
+    let ((near, far_in), (far, near_in)) = (tokio::sync::mpsc::channel(8), tokio::sync::mpsc::channel(8));
+    (half(near, near_in), half(far, far_in))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn streams_follow_one_another() {
+        let (mut near, mut far) = pair();
+        let data: Vec<u8> = (0..300_000u32).map(|n| n as u8).collect();
+        let send = async {
+            for part in [&data[..], b"", &data[..7]] {
+                pass_out(part, &mut near.out, &|_| ()).await.unwrap();
+            }
+            near.send_text(b"{}".to_vec()).await.unwrap();
+            near.close().await;
+        };
+        let receive = async {
+            for part in [&data[..], b"", &data[..7]] {
+                let mut got = Vec::new();
+                pass_in(&mut far.input, &mut got, &|_| ()).await.unwrap();
+                assert_eq!(got, part);
+            }
+            assert_eq!(far.receive_text(2).await.unwrap(), "{}");
+        };
+        tokio::join!(send, receive);
+        drop(near);
+        assert_eq!(far.receive().await.unwrap(), None);
+        assert!(far.receive_text(9).await.is_err(), "it was closed before the end");
+    }
+
+    #[tokio::test]
+    async fn a_text_has_a_limit() {
+        let (mut near, mut far) = pair();
+        near.send_text(vec![0; 9]).await.unwrap();
+        assert!(far.receive_text(8).await.is_err());
+    }
+}

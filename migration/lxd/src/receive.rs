@@ -1,0 +1,351 @@
+//! The target's side.
+//!
+//! ```text
+//!  open: offer --> choose: answer, index --> bring: an Arrival --agent--> Fill: a Build, state by state --> verdict
+//! ```
+
+mod tree;
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_backup::archive::owners;
+use basalt_model::keys::volume;
+use basalt_model::{Epoch, SnapshotId, Timestamp, VolumeId};
+use basalt_port::PortError;
+use basalt_port::migration::{Cargo, Incoming, Offered, Telling};
+use basalt_port::volumes::Arrival;
+use basalt_remote::meter::Meter;
+use basalt_step::StepError;
+use basalt_step::port_error::refused;
+use basalt_step::user_error::answer;
+use basalt_storage::shift::Ids;
+use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::external::{Arrivals, Fill};
+use basalt_transfer::{Connection, Link, Scratch, Target, Way, Wish, fetch};
+use basalt_types::backup_file::{Config, Index};
+use tokio::fs::File;
+use tokio::io::DuplexStream;
+
+use crate::link::Sockets;
+use crate::protocol::begin::{Begun, begin};
+use crate::protocol::header::{self, Form, Header, Offer, Verdict};
+use crate::protocol::socket::{pass_in, pass_out};
+use crate::protocol::{Socket, block};
+use crate::{NodeMigrations, Rsync, add, form, index, lost};
+
+/// How long the other side may take for its offer, and for the index.
+const ANSWER: Duration = Duration::from_secs(120);
+/// How long the other side may take to close the connection after the end.
+const LINGER: Duration = Duration::from_secs(5);
+/// Bytes that a session has on the way from the socket.
+const BUFFER: usize = 1 << 20;
+/// What a volume is made in, in errors.
+const PLACE: &str = "the storage pool";
+/// Disks are made in multiples of this.
+const ROUNDED: u64 = 8192;
+
+/// Waits for an offer.
+pub(super) async fn open(
+    node: &NodeMigrations,
+    mut sockets: Sockets,
+    cargo: Cargo,
+) -> Result<Box<dyn Incoming>, PortError> {
+    let offer = tokio::time::timeout(ANSWER, header::receive(&mut sockets.control)).await;
+    let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+    let snapshots = offered(&offer, cargo);
+    Ok(Box::new(Transfer {
+        sockets,
+        cargo,
+        answer: offer.answer(form(cargo), &[], false),
+        offer,
+        snapshots,
+        config: Config::default(),
+        arrivals: node.arrivals.clone(),
+        rsync: node.rsync.clone(),
+        scratch: node.sender.scratch(),
+    }))
+}
+
+/// Returns the snapshots of an offer, with the times that it has.
+fn offered(offer: &Header, cargo: Cargo) -> Vec<Offered> {
+    let micros = |created: i64| match cargo {
+        Cargo::Container | Cargo::Machine => created.saturating_mul(1_000_000),
+        Cargo::Files | Cargo::Disk => created / 1000,
+    };
+    let is_known = offer.snapshots.len() == offer.names.len();
+    let at = |number: usize| offer.snapshots.get(number).filter(|_| is_known)?.created.map(micros);
+    let all = offer.names.iter().enumerate().map(|(number, name)| {
+        let created_at = at(number).and_then(|at| u64::try_from(at).ok()).map_or(Timestamp::NEVER, Timestamp);
+        Offered { name: name.clone(), created_at }
+    });
+    all.collect()
+}
+
+/// A volume of another server.
+#[derive(Debug)]
+struct Transfer {
+    sockets: Sockets,
+    cargo: Cargo,
+    offer: Header,
+    answer: Header,
+    snapshots: Vec<Offered>,
+    config: Config,
+    arrivals: Arc<Arrivals>,
+    rsync: Rsync,
+    scratch: Scratch,
+}
+
+#[async_trait]
+impl Incoming for Transfer {
+    fn snapshots(&self) -> &[Offered] {
+        &self.snapshots
+    }
+
+    async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
+        self.answer = self.offer.answer(form(self.cargo), names, refresh);
+        self.answer.session = self.offer.session().cloned();
+        let Sockets { control, files } = &mut self.sockets;
+        header::send(control, &self.answer).await.map_err(lost)?;
+        if self.answer.has_index() {
+            let text = tokio::time::timeout(ANSWER, files.receive_text(index::MOST)).await;
+            let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+            self.config = index::read(&text)?;
+            files.send_text(index::Receipt::write(refresh)).await.map_err(lost)?;
+        }
+        Ok(self.config.clone())
+    }
+
+    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn Arrival> {
+        Box::new(Landing { transfer: *self, id, snapshots, tell })
+    }
+
+    async fn refuse(mut self: Box<Self>, why: &str) {
+        self.end(&Verdict::failed(why)).await;
+    }
+}
+
+impl Transfer {
+    /// Tells the other side how it went, and gives it time to close the connection.
+    async fn end(&mut self, verdict: &Verdict) {
+        let control = &mut self.sockets.control;
+        if header::send(control, verdict).await.is_ok() {
+            let _ = tokio::time::timeout(LINGER, header::verdict(control)).await;
+        }
+        control.close().await;
+    }
+
+    /// How the owners in the volume and in each snapshot are shifted.
+    fn owners(&self) -> Result<(Ids, Vec<Ids>), PortError> {
+        owners::of(&Index { snapshots: self.answer.names.clone(), config: self.config.clone(), ..Index::default() })
+    }
+
+    /// Most bytes that a disk may have. LXD says it only in the configuration of the volume.
+    fn disk(&self, to: &NewVolume) -> u64 {
+        let said = self.offer.size.and_then(|size| u64::try_from(size).ok()).filter(|size| *size > 0);
+        let configured = || volume::SIZE.of(&self.config.volume.as_ref()?.config);
+        said.or_else(configured).or(to.size).unwrap_or(basalt_model::volume::DISK_SIZE)
+    }
+}
+
+/// A volume of another server that has a record here.
+struct Landing {
+    transfer: Transfer,
+    id: VolumeId,
+    snapshots: Vec<SnapshotId>,
+    tell: Box<Telling>,
+}
+
+impl std::fmt::Debug for Landing {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Landing").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl Arrival for Landing {
+    async fn deliver(self: Box<Self>) -> Result<(), PortError> {
+        let (id, arrivals) = (self.id, Arc::clone(&self.transfer.arrivals));
+        arrivals.offer(id, self).await.map_err(refused)
+    }
+}
+
+#[async_trait]
+impl Fill for Landing {
+    async fn fill(mut self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+        let filled = self.receive(store, to).await;
+        let verdict = match &filled {
+            Ok(()) => Verdict { success: true, why: None },
+            Err(error) => Verdict::failed(answer(error.to_string())),
+        };
+        self.transfer.end(&verdict).await;
+        filled
+    }
+}
+
+impl Landing {
+    async fn receive(&mut self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+        let refresh = self.transfer.answer.refresh == Some(true);
+        let scratch = self.transfer.scratch.clone();
+        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: Way::Any };
+        if let Some(session) = self.transfer.answer.session.clone() {
+            return self.session(target, &session).await;
+        }
+        let Some(Begun { mut build, temporary }) = begin(target).await? else { return Ok(()) };
+        let made = async {
+            self.states(&mut *build, to, refresh).await?;
+            build.finish().await?;
+            Ok::<(), StepError>(())
+        };
+        let made = made.await;
+        if let Some(temporary) = temporary {
+            scratch.end(store, to.id, temporary).await;
+        }
+        made
+    }
+
+    /// Fetches the volume of another cluster in a session.
+    async fn session(&mut self, target: Target<'_>, offer: &Offer) -> Result<(), StepError> {
+        let all = self.transfer.offer.names.iter().zip(&offer.snapshots);
+        let wanted = all.filter(|(name, _)| self.transfer.answer.names.contains(name));
+        let theirs = wanted.map(|(_, id)| id.parse().map_err(wrong)).collect::<Result<Vec<SnapshotId>, StepError>>()?;
+        let point = match offer.point.as_str() {
+            "" => Point::Now,
+            id => Point::Snapshot(id.parse().map_err(wrong)?),
+        };
+        let wish = Wish {
+            source: offer.volume.parse().map_err(wrong)?,
+            epoch: Epoch(offer.epoch),
+            target_epoch: None,
+            selection: Selection { point, snapshots: theirs.into_iter().zip(self.snapshots.iter().copied()).collect() },
+            rate: None,
+        };
+        let (near, far) = tokio::io::duplex(BUFFER);
+        let (from, to) = tokio::io::split(near);
+        let link = Once(Mutex::new(Some(far)));
+        let meter = Mutex::new(Meter::new("volume", None, &*self.tell));
+        let Sockets { control, files } = &mut self.transfer.sockets;
+        let Socket { out, input } = files;
+        let count = |bytes| add(&meter, bytes);
+        let carry = async { tokio::try_join!(pass_out(from, out, &|_| ()), pass_in(input, to, &count)).map(drop) };
+        let progress = Progress::new();
+        let mut fetched = std::pin::pin!(fetch(&link, target, &wish, &progress));
+        let lost = tokio::select! {
+            fetched = &mut fetched => return Ok(fetched.map(drop)?),
+            carried = carry => match carried {
+                // The last bytes have come.
+                Ok(()) => return Ok(fetched.await.map(drop)?),
+                Err(error) => error.to_string(),
+            },
+            verdict = header::verdict(control) => match verdict {
+                Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
+                Err(error) => error.to_string(),
+            },
+        };
+        Err(StepError::PeerGone(format!("the other cluster has stopped sending the volume: {lost}")))
+    }
+
+    /// Receives the snapshots and the volume, each into a state that begins with the one before.
+    async fn states(&mut self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
+        let (main, of_snapshots) = self.transfer.owners().map_err(|error| StepError::Refused(error.to_string()))?;
+        if of_snapshots.len() != self.snapshots.len() {
+            return Err("the other server has other snapshots than it has offered".into());
+        }
+        let mut keep = refresh;
+        for (snapshot, ids) in self.snapshots.clone().into_iter().zip(of_snapshots) {
+            self.state(build, (to, keep), &ids, 1).await?;
+            build.snapshot(snapshot, snapshot.into()).await?;
+            keep = true;
+        }
+        let times = if self.transfer.answer.comes_twice() { 2 } else { 1 };
+        self.state(build, (to, keep), &main, times).await
+    }
+
+    async fn state(
+        &mut self,
+        build: &mut dyn Build,
+        (to, keep): (&NewVolume, bool),
+        ids: &Ids,
+        times: usize,
+    ) -> Result<(), StepError> {
+        let form = form(self.transfer.cargo);
+        let size = (form == Form::Disk).then(|| self.transfer.disk(to));
+        if let (Some(size), Some(most)) = (size, to.size)
+            && size > most.saturating_add(ROUNDED)
+        {
+            let why = format!("its disk has {size} bytes, and the volume is to have {most}: give it that size");
+            return Err(StepError::Refused(why));
+        }
+        // Disks come as a whole.
+        let attached = build.state(keep && form == Form::Files, size).await?;
+        let features = self.transfer.answer.features(form);
+        let files = &mut self.transfer.sockets.files;
+        let meter = Mutex::new(Meter::new("files", None, &*self.tell));
+        let count = |bytes| add(&meter, bytes);
+        if self.transfer.cargo != Cargo::Disk {
+            for _ in 0..times {
+                tree::receive(&self.transfer.rsync, files, (&attached, self.transfer.cargo), features, &count).await?;
+            }
+        }
+        match &attached {
+            Attached::Folder(root) => Ok(basalt_storage::shift::translate(&root.path, ids).await?),
+            Attached::Device { disk, size, .. } => {
+                let failed = |error: io::Error| match error.kind() {
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                        StepError::NoSpace(format!("{PLACE} is full"))
+                    }
+                    _ => StepError::Host(format!("cannot receive the disk: {error}")),
+                };
+                let mut disk = File::options().write(true).open(disk).await.map_err(failed)?;
+                block::receive(files, &mut disk, *size, &count).await.map_err(failed)?;
+                Ok(())
+            }
+        }
+    }
+}
+
+fn wrong<E>(_: E) -> StepError {
+    "the other cluster offers something that makes no sense".into()
+}
+
+/// The connection to another cluster. There is no second one: only its client could open that.
+#[derive(Debug)]
+struct Once(Mutex<Option<DuplexStream>>);
+
+#[async_trait]
+impl Link for Once {
+    async fn open(&self) -> io::Result<Box<dyn Connection>> {
+        let connection = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        match connection {
+            Some(connection) => Ok(Box::new(connection)),
+            None => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other cluster has gone")),
+        }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::header::Snapshot;
+
+    #[test]
+    fn times_are_understood_as_the_other_server_means_them() {
+        let created = |created| Snapshot { name: "s1".into(), created, ..Snapshot::default() };
+        let offer = |at| Header::offer(Form::Files, vec![created(at)]);
+        let seconds = offered(&offer(Some(1_767_225_600)), Cargo::Container);
+        assert_eq!(seconds[0].created_at, Timestamp(1_767_225_600_000_000));
+        let nanos = offered(&offer(Some(1_767_225_600_123_456_789)), Cargo::Disk);
+        assert_eq!(nanos[0].created_at, Timestamp(1_767_225_600_123_456));
+        for nothing in [None, Some(0), Some(-62_135_596_800)] {
+            assert_eq!(offered(&offer(nothing), Cargo::Machine)[0].created_at, Timestamp::NEVER, "{nothing:?}");
+        }
+        let odd = Header { snapshots: Vec::new(), ..offer(Some(5)) };
+        assert_eq!(offered(&odd, Cargo::Files)[0].created_at, Timestamp::NEVER);
+    }
+}

@@ -1,0 +1,303 @@
+//! The source's side.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use basalt_model::keys::pool::transfer_rate;
+use basalt_model::{Epoch, Timestamp};
+use basalt_port::PortError;
+use basalt_port::migration::{Cargo, Parcel};
+use basalt_port::remote::Tell;
+use basalt_remote::meter::Meter;
+use basalt_runtime::spawn_blocking;
+use basalt_step::port_error::{error, refused};
+use basalt_storage::{Point, Store, TreeView, disk_of};
+use basalt_transfer::Sessions;
+use basalt_types::{Map, instance, volume};
+use tokio::fs::File;
+
+use crate::confined::{Job, VOLUME};
+use crate::export::Offered;
+use crate::link::Sockets;
+use crate::protocol::header::{self, Features, Form, Header, Offer, Pair, Shift, Snapshot, Verdict};
+use crate::protocol::socket::{pass_in, pass_out};
+use crate::protocol::{Socket, block, files};
+use crate::{NodeMigrations, add, form, index, lost, rsync_failed};
+
+/// How long the other side may take to answer.
+const ANSWER: Duration = Duration::from_secs(120);
+/// How long the last bytes may take, once the other side has said that it has them.
+const LAST: Duration = Duration::from_secs(30);
+/// Bytes that a session has on the way to the socket.
+const BUFFER: usize = 1 << 20;
+/// What an instance has besides its root.
+const SURROUNDINGS: [&str; 2] = ["metadata.yaml", "templates"];
+
+/// Sends a volume. Tells the other side if that fails.
+pub(super) async fn send(
+    node: &NodeMigrations,
+    sockets: Sockets,
+    parcel: &Parcel,
+    tell: Tell<'_>,
+) -> Result<(), PortError> {
+    let Sockets { mut control, mut files } = sockets;
+    let sent = Source { node, parcel, tell }.send(&mut control, &mut files).await;
+    if let Err(error) = &sent {
+        // It may have gone.
+        let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
+    }
+    control.close().await;
+    sent
+}
+
+struct Source<'a> {
+    node: &'a NodeMigrations,
+    parcel: &'a Parcel,
+    tell: Tell<'a>,
+}
+
+impl Source<'_> {
+    async fn send(&self, control: &mut Socket, files: &mut Socket) -> Result<(), PortError> {
+        let Parcel { cargo, volume, point, .. } = self.parcel;
+        let (epoch, store, held) = self.node.sender.lend_out(*volume, *point).await.map_err(refused)?;
+        let form = form(*cargo);
+        let offer = self.offer(&store, (form, epoch)).await?;
+        header::send(control, &offer).await.map_err(lost)?;
+        let answer = tokio::time::timeout(ANSWER, header::receive(control)).await;
+        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+        answer.check(&offer, form).map_err(lost)?;
+        if answer.has_index() {
+            files.send_text(index::write(&self.parcel.config)?).await.map_err(lost)?;
+            let receipt = tokio::time::timeout(ANSWER, files.receive_text(index::MOST)).await;
+            let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
+            index::Receipt::check(&receipt)?;
+        }
+        match answer.session {
+            Some(_) => {
+                // The session locks the volume itself.
+                drop(held);
+                supervised(control, self.session(epoch, files)).await
+            }
+            None => supervised(control, self.states(&store, (form, &answer), files)).await,
+        }
+    }
+
+    async fn offer(&self, store: &Store, (form, epoch): (Form, Epoch)) -> Result<Header, PortError> {
+        let Parcel { cargo, volume, point, snapshots, config, runs, .. } = self.parcel;
+        let of_snapshots = match cargo {
+            Cargo::Container | Cargo::Machine => config.snapshots.iter().map(of_instance).collect(),
+            Cargo::Files | Cargo::Disk => config.volume_snapshots.iter().map(of_volume).collect(),
+        };
+        let view = self.view(store, point.map_or(Point::Now, Point::Snapshot)).await?;
+        let (size, view) = spawn_blocking("measure disk", move || (length(&view), view))
+            .await
+            .map_err(|error| PortError::Internal(error.to_string()))?;
+        let mut offer = Header::offer(form, of_snapshots);
+        // Incus 6.0 ends if it is missing for a storage volume.
+        offer.size = size.map_err(lost)?.or((*cargo == Cargo::Files).then_some(0));
+        offer.owners = shift(&view);
+        offer.session = Some(Offer::new(*volume, epoch, *point, snapshots));
+        Ok(if *runs { offer.while_running() } else { offer })
+    }
+
+    async fn view(&self, store: &Store, point: Point) -> Result<TreeView, PortError> {
+        store.snapshots.view(self.parcel.volume, point).await.map_err(error)
+    }
+
+    /// Lets the other cluster fetch the volume.
+    async fn session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
+        let Parcel { volume, point, snapshots, .. } = self.parcel;
+        let sender = &self.node.sender;
+        let offered =
+            Offered { sender: sender.clone(), volume: *volume, epoch, point: *point, snapshots: snapshots.clone() };
+        let sessions = Sessions::new(Arc::new(offered), sender.scratch(), sender.supervisor.clone());
+        let (near, far) = tokio::io::duplex(BUFFER);
+        sessions.accept(Box::new(far));
+        let (from, to) = tokio::io::split(near);
+        let meter = Mutex::new(Meter::new("volume", None, self.tell));
+        let count = |bytes: u64| add(&meter, bytes);
+        let Socket { out, input } = files;
+        tokio::try_join!(pass_out(from, out, &count), pass_in(input, to, &|_| ())).map(drop).map_err(lost)
+    }
+
+    /// Sends each snapshot that is wanted, and the volume itself.
+    async fn states(
+        &self,
+        store: &Store,
+        (form, answer): (Form, &Header),
+        files: &mut Socket,
+    ) -> Result<(), PortError> {
+        let Parcel { point, snapshots, config, runs, .. } = self.parcel;
+        let names = match self.parcel.cargo {
+            Cargo::Container | Cargo::Machine => config.snapshots.iter().map(|found| &found.name).collect::<Vec<_>>(),
+            Cargo::Files | Cargo::Disk => config.volume_snapshots.iter().map(|found| &found.name).collect(),
+        };
+        let wanted = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
+        let point = point.map_or(Point::Now, Point::Snapshot);
+        let again = (*runs && answer.comes_twice()).then_some(point);
+        let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
+        let main = shift(&self.view(store, point).await?);
+        if self.parcel.cargo == Cargo::Files && !main.is_empty() {
+            let why = "the pool stores its files with the owners of a container, which the other server cannot know: copy it \
+                       to another pool first";
+            return Err(PortError::Invalid(why.into()));
+        }
+        for point in all {
+            let view = self.view(store, point).await?;
+            if shift(&view) != main {
+                let why = "a snapshot has other owners on disk than the present files, which the other server cannot know: \
+                           copy it without snapshots";
+                return Err(PortError::Invalid(why.into()));
+            }
+            self.state(&view, (form, answer.features(form)), files).await?;
+        }
+        Ok(())
+    }
+
+    async fn state(
+        &self,
+        view: &TreeView,
+        (form, features): (Form, Features),
+        files: &mut Socket,
+    ) -> Result<(), PortError> {
+        let folder = view.volume();
+        let surroundings = SURROUNDINGS.map(|name| (name.to_owned(), folder.join(name)));
+        let parts: Vec<(String, PathBuf)> = match self.parcel.cargo {
+            Cargo::Container => surroundings.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
+            Cargo::Machine => surroundings.into(),
+            Cargo::Files => vec![(String::new(), view.root())],
+            Cargo::Disk => Vec::new(),
+        };
+        if !parts.is_empty() {
+            self.tree(parts, features, files).await?;
+        }
+        if form == Form::Disk {
+            let disk = disk_of(view).map_err(lost)?.ok_or_else(|| PortError::Internal("it has no disk".into()))?;
+            let disk = File::open(disk).await.map_err(lost)?;
+            let meter = Mutex::new(Meter::new("disk", None, self.tell));
+            block::send(files, disk, &|bytes| add(&meter, bytes)).await.map_err(lost)?;
+        }
+        Ok(())
+    }
+
+    async fn tree(
+        &self,
+        mut parts: Vec<(String, PathBuf)>,
+        features: Features,
+        files: &mut Socket,
+    ) -> Result<(), PortError> {
+        // An instance without an image lacks some of them.
+        parts.retain(|(_, path)| path.symlink_metadata().is_ok_and(|found| !found.is_symlink()));
+        let mut arguments = files::sender(features, VOLUME);
+        let view = self.node.sender.cluster.view();
+        if let Some(rate) = view.pools.get(&self.parcel.pool).and_then(|pool| transfer_rate(&pool.config)) {
+            arguments.insert(0, format!("--bwlimit={}", rate.div_ceil(1024)));
+        }
+        let job = Job { parts, sends: true, arguments };
+        let failed = |why: String| PortError::Internal(why);
+        let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_failed(&error)))?;
+        let ends = rsync.stdout.take().zip(rsync.stdin.take());
+        let ends = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
+        let meter = Mutex::new(Meter::new("files", None, self.tell));
+        let joined = files::connect(files, ends, true, &|bytes| add(&meter, bytes)).await;
+        let ended = rsync.wait().await;
+        joined.map_err(lost)?;
+        match ended {
+            Err(error) if !files::is_good(error.exit_code(), self.parcel.runs) => Err(failed(rsync_failed(&error))),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+}
+
+/// Does the work until the other side has said how it went.
+async fn supervised(control: &mut Socket, work: impl Future<Output = Result<(), PortError>>) -> Result<(), PortError> {
+    let mut work = std::pin::pin!(work);
+    let verdict = tokio::select! {
+        done = &mut work => {
+            done?;
+            return judged(header::verdict(control).await.map_err(lost)?);
+        }
+        verdict = header::verdict(control) => verdict.map_err(lost)?,
+    };
+    judged(verdict)?;
+    let late = || PortError::Unavailable("the other server has closed the connection too early".into());
+    tokio::time::timeout(LAST, work).await.map_err(|_| late())?
+}
+
+/// LXD only closes the connection. What it could not use, rsync has reported.
+fn judged(verdict: Option<Verdict>) -> Result<(), PortError> {
+    match verdict {
+        Some(Verdict { success: false, why }) => {
+            Err(PortError::Invalid(format!("the other server could not take it: {}", why.unwrap_or_default())))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Length of the disk, in the form of a header.
+fn length(view: &TreeView) -> io::Result<Option<i64>> {
+    use std::io::{Seek, SeekFrom};
+    let Some(disk) = disk_of(view)? else { return Ok(None) };
+    let length = std::fs::File::open(disk)?.seek(SeekFrom::End(0))?;
+    Ok(i64::try_from(length).ok())
+}
+
+/// By how much the owners of files are shifted on disk.
+fn shift(view: &TreeView) -> Vec<Shift> {
+    let Some(map) = view.shifted() else { return Vec::new() };
+    let number = |id: u32| i32::try_from(id).unwrap_or(i32::MAX);
+    let range = |users| Shift { users, groups: !users, disk: number(map.base), guest: 0, count: number(map.size) };
+    vec![range(true), range(false)]
+}
+
+fn pairs(config: &Map) -> Vec<Pair> {
+    config.iter().map(|(key, value)| Pair { key: key.clone(), value: value.clone() }).collect()
+}
+
+fn micros(text: &str) -> i64 {
+    let at = basalt_port::clock::parse(text).unwrap_or(Timestamp::NEVER);
+    i64::try_from(at.0).unwrap_or(i64::MAX)
+}
+
+fn of_instance(found: &instance::Snapshot) -> Snapshot {
+    let devices = found.devices.iter();
+    Snapshot {
+        name: found.name.clone(),
+        config: pairs(&found.config),
+        profiles: found.profiles.clone(),
+        ephemeral: found.ephemeral,
+        devices: devices.map(|(name, config)| header::Device { name: name.clone(), config: pairs(config) }).collect(),
+        architecture: basalt_model::architecture::number(&found.architecture).unwrap_or_default(),
+        stateful: false,
+        created: Some(micros(&found.created_at) / 1_000_000),
+        used: Some(micros(&found.last_used_at) / 1_000_000),
+        expires: Some(micros(&found.expires_at) / 1_000_000),
+    }
+}
+
+fn of_volume(found: &volume::Snapshot) -> Snapshot {
+    let created = Some(micros(&found.created_at).saturating_mul(1000));
+    Snapshot { name: found.name.clone(), config: pairs(&found.config), created, ..Snapshot::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_in_seconds_for_instances_only() {
+        let created_at = "2026-01-01T00:00:00Z".to_owned();
+        let found = instance::Snapshot { name: "s1".into(), created_at: created_at.clone(), ..Default::default() };
+        assert_eq!((of_instance(&found).created, of_instance(&found).expires), (Some(1_767_225_600), Some(0)));
+        let found = volume::Snapshot { name: "s1".into(), created_at, ..Default::default() };
+        assert_eq!(of_volume(&found).created, Some(1_767_225_600_000_000_000));
+    }
+
+    #[test]
+    fn a_refusal_has_its_reason() {
+        assert!(judged(None).is_ok() && judged(Some(Verdict { success: true, why: None })).is_ok());
+        assert!(judged(Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
+    }
+}

@@ -1,0 +1,79 @@
+//! What live migration, standby copies and failover need from the member that they run on.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_driver::{Drivers, GuestSpec};
+use basalt_model::instance::Instance;
+use basalt_model::pool::Pool;
+use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, StateView};
+use basalt_pools::Pools;
+use basalt_runtime::Supervisor;
+use basalt_runtime::clock::Clock;
+use basalt_step::StepError;
+use basalt_transfer::volume;
+use tokio::sync::SemaphorePermit;
+
+use crate::downtime::Downtimes;
+use crate::failover::fencing::Guarded;
+use crate::lease::Leases;
+use crate::lease::guard::Guard;
+use crate::metrics::Metrics;
+use crate::pause_lock::Paused;
+use crate::source::vm::Departures;
+use crate::vm_transport::MachineTransport;
+
+/// The agent of this member.
+#[async_trait]
+pub trait Agent: Send + Sync {
+    /// Returns the services and the state that this crate works with.
+    fn migration(&self) -> &Context;
+
+    /// Wakes the task of an instance.
+    fn wake(self: Arc<Self>, id: InstanceId);
+
+    /// Waits until another root volume may be created. `None` at shutdown.
+    async fn creation_permit(&self) -> Option<SemaphorePermit<'_>>;
+
+    /// Waits for a short time until a new pool is open on this host.
+    async fn wait_for_pool(&self, pool: &Pool);
+
+    /// Returns the directory with the firmware variables and the hardware record of a VM on this host.
+    async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError>;
+
+    /// Prepares the networks, ports and engine of this host for an incoming VM, without starting it.
+    async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError>;
+}
+
+/// Services of this member, and the state of the migrations that it takes part in.
+#[derive(Debug)]
+pub struct Context {
+    pub me: NodeId,
+    pub cluster: Arc<dyn Cluster>,
+    pub drivers: Drivers,
+    pub pools: Arc<Pools>,
+    pub transfers: volume::Context,
+    pub machines: Arc<dyn MachineTransport>,
+    pub leases: Arc<Leases>,
+    pub guard: Arc<Guard>,
+    pub supervisor: Supervisor,
+    pub clock: Clock,
+    pub metrics: Metrics,
+    pub paused: Paused,
+    pub downtimes: Downtimes,
+    pub departures: Departures,
+    pub guarded: Guarded,
+}
+
+/// Waits until a move has ended in another way.
+pub(super) async fn over(ctx: &Context, id: InstanceId, target_epoch: Epoch) {
+    let goes_on = |view: &ClusterState| {
+        let moving = view.instances.get(&id).and_then(|instance| instance.placement.moving());
+        moving.is_some_and(|moving| moving.target_epoch == target_epoch)
+    };
+    let mut view = ctx.cluster.view();
+    while goes_on(&view) {
+        view = ctx.cluster.changed_since(view.version).await;
+    }
+}

@@ -1,0 +1,177 @@
+//! How long guests are down when they are moved: measured for the metrics, and kept to estimate the next move.
+//!
+//! ```text
+//!  old home stops the guest -- down --> last changes are fetched -- copied --> start -- it runs
+//! ```
+//! Other stops and starts of a container take as long as those of a move, so they are kept, too. There is a file for each
+//! guest, because guests outlive the agent. If it is lost, the next estimate is unknown, and nothing else.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use basalt_model::InstanceId;
+use basalt_model::instance::{Instance, Kind};
+use basalt_pools::Pools;
+use basalt_port::Downtime;
+
+use crate::context::Context;
+
+/// Length of each file in bytes: more than the largest numbers need.
+const LENGTH: usize = 128;
+
+/// Guests that are being moved here, from the moment when they are to stop at their old homes.
+#[derive(Debug, Default)]
+pub struct Downtimes(Mutex<BTreeMap<InstanceId, Timeline>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Timeline {
+    begun: Instant,
+    /// A machine that is only paused is never down, and nothing is copied after that.
+    down: Option<Instant>,
+    copied: Option<Instant>,
+}
+
+impl Timeline {
+    /// Returns the parts of a downtime that ends `now`. `start` is when the start of the guest began; one that was only paused
+    /// has none.
+    fn parts(self, start: Option<Instant>, now: Instant) -> Downtime {
+        let down = self.down.unwrap_or(self.begun);
+        let copied = self.copied.unwrap_or(now);
+        Downtime {
+            stop_ms: Some(millis(down.duration_since(self.begun))),
+            changes_ms: Some(millis(copied.duration_since(down))),
+            start_ms: Some(start.map_or(0, |start| millis(now.duration_since(start)))),
+        }
+    }
+}
+
+impl Downtimes {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Timeline>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The guest is to stop, or to pause, at its old home.
+    pub(super) fn begin(&self, id: InstanceId) {
+        self.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
+    }
+
+    /// The old home has stopped the guest.
+    pub(super) fn down(&self, id: InstanceId) {
+        if let Some(timeline) = self.lock().get_mut(&id) {
+            timeline.down = Some(Instant::now());
+        }
+    }
+
+    /// The last changes of the guest are here.
+    pub(super) fn copied(&self, id: InstanceId) {
+        if let Some(timeline) = self.lock().get_mut(&id) {
+            timeline.copied = Some(Instant::now());
+        }
+    }
+
+    /// The move has failed, or the guest had ended by itself.
+    pub(super) fn forget(&self, id: InstanceId) {
+        self.lock().remove(&id);
+    }
+
+    /// Whether a guest that has just been moved here is still down.
+    pub fn lasts(&self, id: InstanceId) -> bool {
+        self.lock().contains_key(&id)
+    }
+
+    /// The guest runs, since a start that began at `start`, or because it goes on.
+    pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
+        let (moved, id, pools) = (self.lock().remove(&instance.id), instance.id, &ctx.pools);
+        if let Some(moved) = moved {
+            ctx.metrics.move_downtime.observe(moved.begun.elapsed().as_secs_f64());
+        }
+        let is_container = instance.spec.kind == Kind::Container;
+        match (moved, start) {
+            // The next move of a machine does not restart it, even if this one has.
+            (Some(moved), _) if is_container || moved.down.is_none() => {
+                keep(pools, id, moved.parts(start, Instant::now()));
+            }
+            (None, Some(start)) if is_container => {
+                keep(pools, id, Downtime { start_ms: Some(millis(start.elapsed())), ..known(pools, id) });
+            }
+            (Some(_) | None, _) => {}
+        }
+    }
+}
+
+/// The guest has shut down here, which took so long.
+pub fn stopped(pools: &Pools, instance: &Instance, took: Duration) {
+    if instance.spec.kind == Kind::Container {
+        keep(pools, instance.id, Downtime { stop_ms: Some(millis(took)), ..known(pools, instance.id) });
+    }
+}
+
+/// Returns what is known of the guest.
+pub fn known(pools: &Pools, id: InstanceId) -> Downtime {
+    let text = std::fs::read(folder(pools).join(id.to_string())).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// Forgets a guest that is not here any more.
+pub fn remove(pools: &Pools, id: InstanceId) {
+    // There may be none.
+    let _ = std::fs::remove_file(folder(pools).join(id.to_string()));
+}
+
+fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
+    let (folder, text) = (folder(pools), serde_json::to_vec(&known).unwrap_or_default());
+    let kept = std::fs::create_dir_all(&folder).and_then(|()| overwrite(&folder.join(id.to_string()), text));
+    if let Err(error) = kept {
+        tracing::debug!(instance = %id, %error, "cannot keep how long it takes to stop and start");
+    }
+}
+
+/// Writes over the old text, with blanks to a fixed length. A file that is truncated instead waits for its last write, and
+/// ext4 then sends it to the disk at once: the start of a guest would wait for both.
+fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
+    text.resize(text.len().max(LENGTH), b' ');
+    File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
+}
+
+fn folder(pools: &Pools) -> PathBuf {
+    pools.host().state_dir.join("downtimes")
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_text_replaces_the_longest() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for ms in [Some(u64::MAX), None] {
+            let known = Downtime { stop_ms: ms, changes_ms: ms, start_ms: ms };
+            overwrite(file.path(), serde_json::to_vec(&known).unwrap()).unwrap();
+            assert_eq!(serde_json::from_slice::<Downtime>(&std::fs::read(file.path()).unwrap()).unwrap(), known);
+        }
+    }
+
+    #[test]
+    fn a_restart_has_parts_and_a_pause_has_none() {
+        let begun = Instant::now();
+        let at = |ms: u64| begun + Duration::from_millis(ms);
+        let parts = |stop_ms, changes_ms, start_ms| Downtime {
+            stop_ms: Some(stop_ms),
+            changes_ms: Some(changes_ms),
+            start_ms: Some(start_ms),
+        };
+        let restarted = Timeline { begun, down: Some(at(700)), copied: Some(at(1000)) };
+        // An earlier attempt to start it has failed.
+        assert_eq!(restarted.parts(Some(at(5000)), at(5200)), parts(700, 300, 200));
+        let paused = Timeline { begun, down: None, copied: None };
+        assert_eq!(paused.parts(None, at(80)), parts(0, 80, 0));
+    }
+}

@@ -1,0 +1,224 @@
+//! Guests that other members may take over: they run for as long as this member has a lease.
+//!
+//! ```text
+//!  every second   order to the guard (see `lease::guard`), which kills them in time if this program cannot
+//!                 Guard { on }: from now on, others may take over
+//!  lease is over  the task of each stops its guest; later it starts it again, if the instance is still at home here
+//! ```
+//! That also holds for paused guests, which lose what they have in memory, as others do.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use basalt_driver::Error;
+use basalt_model::command::FailoverCommand;
+use basalt_model::instance::{Instance, Intent, StopMode};
+use basalt_model::level::LIVE_LEVEL;
+use basalt_model::{ClusterState, Command, InstanceId, StateView};
+use basalt_runtime::host_info;
+use basalt_step::{Pass, StepError};
+
+use crate::context::{Agent, Context};
+use crate::lease::rules::Permission;
+
+/// Time between two orders.
+const TICK: Duration = Duration::from_secs(1);
+/// How long this program has to get a lease if no guard is left from the one before.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Guests that the guard knows.
+#[derive(Debug, Default)]
+pub struct Guarded {
+    guests: Mutex<BTreeSet<InstanceId>>,
+    /// Whether the agent works on instances: it waits for a quorum first.
+    has_begun: AtomicBool,
+}
+
+impl Guarded {
+    pub fn begin(&self) {
+        self.has_begun.store(true, Ordering::SeqCst);
+    }
+
+    fn contains(&self, id: InstanceId) -> bool {
+        self.guests.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+    }
+
+    fn set(&self, guests: BTreeSet<InstanceId>) {
+        *self.guests.lock().unwrap_or_else(PoisonError::into_inner) = guests;
+    }
+}
+
+/// Whether another member is to take over the instance, and could: to end its guest would only do harm otherwise.
+fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
+    let is_deleted = instance.run.intent == Intent::Deleted;
+    // This comes first because it is asked of all instances, and takes far less time than a look at their configuration.
+    let has_copies = view.standbys.contains_key(&instance.id);
+    has_copies && !is_deleted && view.wants_failover(instance) && view.stays_with_member(instance).is_none()
+}
+
+/// Whether the guest may only run under a lease. On a member that was said to be off, that holds for all.
+fn is_bound(view: &ClusterState, instance: &Instance) -> bool {
+    let is_fenced = instance.placement.home().is_some_and(|(home, _)| view.is_fenced(home));
+    instance.is_guarded() || is_fenced || is_wanted(view, instance)
+}
+
+/// Gives orders to the guard, and wakes the guests' tasks whenever this member gets or loses its lease. Ends at shutdown.
+pub async fn run(agent: Arc<dyn Agent>) {
+    let ctx = agent.migration();
+    let mut tick = tokio::time::interval(TICK);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut may_run, mut fault) = (false, None);
+    let (mut bound, mut seen) = (BTreeSet::<InstanceId>::new(), None);
+    loop {
+        tokio::select! {
+            () = ctx.supervisor.shutdown().cancelled() => return,
+            _ = tick.tick() => {}
+        }
+        let view = ctx.cluster.view();
+        if view.feature_level < LIVE_LEVEL {
+            continue;
+        }
+        if seen != Some(view.version) {
+            seen = Some(view.version);
+            bound = view.assigned_to(ctx.me).filter(|i| is_bound(&view, i)).map(|i| i.id).collect();
+        }
+        let has_begun = ctx.guarded.has_begun.load(Ordering::SeqCst);
+        if !bound.is_empty() && ctx.leases.killed_at().is_none() && !ctx.guard.is_alive() {
+            ctx.leases.assume(GRACE);
+        }
+        // Before that, an old state may not show them yet.
+        if let Some(killed_at) = ctx.leases.killed_at().filter(|_| has_begun || !bound.is_empty()) {
+            match ctx.guard.tell(killed_at, &bound).await {
+                Ok(()) => {
+                    ctx.guarded.set(bound.clone());
+                    fault = None;
+                }
+                Err(error) => {
+                    let error = Some(error.to_string());
+                    if fault != error {
+                        tracing::error!(error, "cannot guard the instances that other members may take over");
+                        fault = error;
+                    }
+                }
+            }
+        }
+        let may_run_now = matches!(ctx.leases.permission(), Permission::Run(_));
+        if std::mem::replace(&mut may_run, may_run_now) != may_run_now {
+            if !may_run_now && !bound.is_empty() {
+                tracing::warn!("no contact with the cluster: stopping the instances that other members may take over");
+            }
+            bound.iter().filter(|_| has_begun).for_each(|id| Arc::clone(&agent).wake(*id));
+        }
+    }
+}
+
+/// Tells the cluster which guests end with the lease. Ends at shutdown.
+pub async fn tell(agent: Arc<dyn Agent>) {
+    let (ctx, mut told, mut ran) = (agent.migration(), None, false);
+    loop {
+        tokio::select! {
+            () = ctx.supervisor.shutdown().cancelled() => return,
+            () = tokio::time::sleep(TICK) => {}
+        }
+        let runs = matches!(ctx.leases.permission(), Permission::Run(_));
+        // With a new lease, guests that had to end are started first, as long as it is known that they are guarded.
+        if !std::mem::replace(&mut ran, runs) || !runs {
+            continue;
+        }
+        let view = ctx.cluster.view();
+        if told == Some(view.version) {
+            continue;
+        }
+        let changes = view.assigned_to(ctx.me).filter_map(|instance| {
+            let on = is_wanted(&view, instance);
+            let (_, epoch) = instance.placement.home()?;
+            (on != instance.is_guarded()).then_some((instance.id, epoch, on))
+        });
+        let changes: Vec<_> = changes.collect();
+        told = changes.is_empty().then_some(view.version);
+        // The guard has to know a guest first.
+        for (id, epoch, on) in changes.into_iter().filter(|(id, _, on)| !on || ctx.guarded.contains(*id)) {
+            if ctx.supervisor.shutdown().is_cancelled() {
+                // If the host shuts down, too, the guard is about to end.
+                return;
+            }
+            let change = FailoverCommand::Guard { id, epoch, on };
+            if let Err(error) = ctx.cluster.propose(Command::Failover(change)).await {
+                tracing::debug!(%error, "cannot record whether other members may take over an instance; trying again");
+            }
+        }
+    }
+}
+
+/// Whether a guest may be started now.
+pub fn may_start(ctx: &Context, view: &StateView, instance: &Instance) -> bool {
+    match ctx.leases.permission() {
+        _ if !is_bound(view, instance) => true,
+        Permission::Run(version) => view.version >= version,
+        Permission::Unknown | Permission::Stop | Permission::Kill => false,
+    }
+}
+
+/// What the lease means for the task of a guest.
+#[derive(Debug)]
+pub enum Verdict {
+    /// The guest needs no lease.
+    Unbound,
+    /// The guest needs the lease, and this member has it.
+    Leased,
+    /// The pass ends with this result.
+    Held(Pass),
+}
+
+/// Stops a guest if this member's lease requires it.
+pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdict {
+    if !is_bound(view, instance) {
+        return Verdict::Unbound;
+    }
+    let permission = ctx.leases.permission();
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Verdict::Unbound };
+    let killed = StopMode { force: true, timeout_secs: None };
+    let stopped = match permission {
+        Permission::Run(version) if view.version >= version => return Verdict::Leased,
+        Permission::Run(_) => {
+            return Verdict::Held(Pass::Later(StepError::Busy("this member is still catching up".into())));
+        }
+        // The task is woken when that changes.
+        Permission::Unknown => return Verdict::Held(Pass::Done),
+        Permission::Stop => {
+            let left = ctx.leases.killed_at().unwrap_or_default().saturating_sub(host_info::uptime());
+            let timeout_secs = u32::try_from(left.as_secs()).ok().filter(|secs| *secs > 0);
+            match driver.stop(instance.id, StopMode { force: timeout_secs.is_none(), timeout_secs }).await {
+                Err(Error::Timeout { .. }) => driver.stop(instance.id, killed).await,
+                stopped => stopped,
+            }
+        }
+        Permission::Kill => driver.stop(instance.id, killed).await,
+    };
+    Verdict::Held(match stopped {
+        Ok(()) | Err(Error::NotFound { .. }) => Pass::Done,
+        Err(error) => Pass::Later(error.into()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::{NodeId, testing};
+
+    use super::*;
+
+    #[test]
+    fn only_guests_with_a_copy_elsewhere_end_with_the_lease() {
+        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        web.spec.config = testing::map(&[("replication.failover", "true")]);
+        assert!(!is_bound(&state, &web), "nobody could take over, as on a cluster's only member");
+        state.standbys.insert(web.id, [NodeId(2)].into());
+        assert!(is_bound(&state, &web));
+        web.run.intent = Intent::Frozen;
+        assert!(is_bound(&state, &web), "it runs after that");
+        web.spec.config.clear();
+        assert!(!is_bound(&state, &web));
+    }
+}

@@ -1,0 +1,241 @@
+//! A process that kills guests when this member's lease ends, even if the agent hangs or is gone.
+//!
+//! ```text
+//!  agent --one order a second--> guard       until when which guests may run
+//!  next agent --starts--> its own guard      it ends the former one
+//! ```
+//! **Invariant.** The guard asks no engine for anything before it kills: one that does not answer would keep all guests alive,
+//! and looking at the others would interfere with what the agent does to them.
+//!
+//! **Failure.** If the guard is killed, the agent starts another one within a second. If both are killed, the next agent gives
+//! the guests a few seconds in which it has to get a new lease.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_driver::host::process::Process;
+use basalt_driver::{Drivers, Error};
+use basalt_model::InstanceId;
+use basalt_model::instance::StopMode;
+use basalt_runtime::{CommandRunner, Invocation, host_info};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::unix::pipe;
+use tokio::time::{Instant, sleep, timeout};
+
+/// First argument of the process.
+pub const COMMAND: &str = "guard";
+
+/// Name of the file in the state folder that says which process is the guard.
+const RECORD: &str = "guard.json";
+/// What the process says once it has its first order.
+const READY: &str = "ready\n";
+/// How often the process looks at the time.
+const TICK: Duration = Duration::from_millis(200);
+/// How long to look for another order before guests are killed.
+const GLANCE: Duration = Duration::from_millis(20);
+/// How long an order may take to arrive.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// How long one attempt to kill a guest may take, and time between the first ones. Later ones are rarer.
+const ATTEMPT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long the process goes on killing without an agent: a guest whose start was under way comes up later.
+const AFTERMATH: Duration = Duration::from_secs(60);
+
+/// What the process needs to find the guests.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Settings {
+    pub state_dir: PathBuf,
+    pub cgroup_prefix: String,
+    /// As in the configuration.
+    pub engine: String,
+}
+
+/// Orders as they arrive, one a line.
+type Orders = Lines<BufReader<pipe::Receiver>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Order {
+    /// How long the host is up when the guests are killed, in milliseconds.
+    kill_at: u64,
+    guests: BTreeSet<InstanceId>,
+}
+
+/// The agent's side.
+#[derive(Debug)]
+pub struct Guard {
+    settings: Settings,
+    runner: Arc<dyn CommandRunner>,
+    orders: tokio::sync::Mutex<Option<pipe::Sender>>,
+}
+
+impl Guard {
+    /// Starts nothing yet.
+    pub fn new(settings: Settings, runner: Arc<dyn CommandRunner>) -> Self {
+        Guard { settings, runner, orders: tokio::sync::Mutex::default() }
+    }
+
+    /// Whether a process of this agent or an earlier one guards the guests.
+    pub(crate) fn is_alive(&self) -> bool {
+        is_alive(&self.settings.state_dir)
+    }
+
+    /// Tells the process when to kill these guests. Starts it if necessary; without guests, it ends.
+    ///
+    /// # Errors
+    /// There is no such process, and none can be started.
+    pub(crate) async fn tell(&self, kill_at: Duration, guests: &BTreeSet<InstanceId>) -> io::Result<()> {
+        let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
+        let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone() })?;
+        order.push(b'\n');
+        let mut orders = self.orders.lock().await;
+        if let Some(sender) = &mut *orders
+            && matches!(timeout(PATIENCE, sender.write_all(&order)).await, Ok(Ok(())))
+        {
+            return Ok(());
+        }
+        *orders = None;
+        if guests.is_empty() {
+            return self.dismiss();
+        }
+        *orders = Some(self.start(&order).await?);
+        Ok(())
+    }
+
+    /// Ends the process of an earlier agent, which would kill guests that nobody takes over any more.
+    fn dismiss(&self) -> io::Result<()> {
+        let record = self.settings.state_dir.join(RECORD);
+        let Some(former) = read(&record) else { return Ok(()) };
+        former.kill()?;
+        std::fs::remove_file(record)
+    }
+
+    async fn start(&self, order: &[u8]) -> io::Result<pipe::Sender> {
+        let log = File::options().create(true).append(true).open(self.settings.state_dir.join("guard.log"))?;
+        let ((reader, writer), (answer, told)) = (io::pipe()?, io::pipe()?);
+        // The program that runs now, even if an upgrade has replaced its file.
+        let program = format!("/proc/{}/exe", std::process::id());
+        let invocation = Invocation::new("setsid")
+            .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
+            .folder("/");
+        let started = self.runner.attach(invocation, [reader.into(), told.into(), log.into()]).await;
+        started.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
+        let mut sender = pipe::Sender::from_owned_fd(writer.into())?;
+        sender.write_all(order).await?;
+        let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();
+        match timeout(PATIENCE, answer.next_line()).await?? {
+            Some(line) if line == READY.trim_end() => Ok(sender),
+            Some(_) | None => Err(io::Error::other("its process ended at once: see guard.log in the state folder")),
+        }
+    }
+}
+
+/// Whether there is such a process for the node with this state folder.
+pub fn is_alive(state_dir: &Path) -> bool {
+    read(&state_dir.join(RECORD)).is_some_and(Process::alive)
+}
+
+/// Ends that process: the guests are not guarded any more.
+pub fn end(state_dir: &Path) {
+    if let Some(Err(error)) = read(&state_dir.join(RECORD)).map(Process::kill) {
+        tracing::error!(%error, "cannot end the guard process, which kills the guests that others could take over");
+    }
+}
+
+fn read(record: &Path) -> Option<Process> {
+    serde_json::from_slice(&std::fs::read(record).ok()?).ok()
+}
+
+/// Runs the process: carries out the orders on stdin until there is nothing left to guard.
+///
+/// # Errors
+/// An order cannot be read, or the process cannot leave its record.
+pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
+    let stdin = io::stdin().as_fd().try_clone_to_owned()?;
+    let mut orders = BufReader::new(pipe::Receiver::from_owned_fd(stdin)?).lines();
+    let Some(first) = orders.next_line().await? else { return Ok(()) };
+    let order: Order = serde_json::from_str(&first)?;
+    let record = state_dir.join(RECORD);
+    if let Some(former) = read(&record) {
+        former.kill()?;
+    }
+    let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))?;
+    let next = record.with_extension("new");
+    let written = std::fs::write(&next, serde_json::to_vec(&me)?).and_then(|()| std::fs::rename(&next, &record));
+    if let Err(error) = written {
+        // It guards all the same. The next agent cannot end it, so it ends by itself.
+        tracing::error!(%error, "cannot record this process");
+    }
+    io::stdout().write_all(READY.as_bytes())?;
+    io::stdout().flush()?;
+    carry_out(order, orders, drivers).await
+}
+
+/// Kills the guests of the last order when that says so, until there are none.
+async fn carry_out(mut order: Order, mut orders: Orders, drivers: &Drivers) -> io::Result<()> {
+    let mut is_alone = false;
+    // Since when which guests are killed, and when that is due again.
+    let (mut over, mut due): (Option<(Instant, BTreeSet<InstanceId>)>, _) = (None, Instant::now());
+    while !order.guests.is_empty() {
+        tokio::select! {
+            line = orders.next_line(), if !is_alone => match line?.map(|line| serde_json::from_str(&line)) {
+                Some(Ok(next)) => order = next,
+                // An agent that is killed may leave a part of an order.
+                Some(Err(_)) | None => is_alone = true,
+            },
+            () = sleep(TICK) => {}
+        }
+        if host_info::uptime().as_millis() < u128::from(order.kill_at) {
+            over = None;
+            continue;
+        }
+        // This process may have been stopped for a while: there may be newer orders.
+        if !is_alone
+            && let Ok(Ok(Some(line))) = timeout(GLANCE, orders.next_line()).await
+            && let Ok(next) = serde_json::from_str(&line)
+        {
+            order = next;
+            continue;
+        }
+        let since = match &over {
+            Some((since, guests)) if *guests == order.guests => *since,
+            Some(_) | None => {
+                tracing::warn!("this member's lease has ended: killing the guests that others may take over");
+                due = Instant::now();
+                over = Some((due, order.guests.clone()));
+                due
+            }
+        };
+        if is_alone && since.elapsed() > AFTERMATH {
+            break;
+        }
+        if due <= Instant::now() {
+            kill(drivers, &order.guests).await;
+            due = Instant::now() + (since.elapsed() / 10).clamp(PAUSE, PAUSE * 10);
+        }
+    }
+    Ok(())
+}
+
+/// Kills the guests, whether they run or not. One that does not die keeps no other one waiting.
+async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>) {
+    let all = drivers.values().flat_map(|driver| guests.iter().map(move |id| (driver, *id)));
+    let ends = all.map(|(driver, id)| async move {
+        let killed = driver.stop(id, StopMode { force: true, timeout_secs: None });
+        match timeout(ATTEMPT, killed).await {
+            Ok(Ok(()) | Err(Error::NotFound { .. })) => {}
+            Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
+            Err(_) => tracing::error!(instance = %id, "killing the guest takes too long; trying again"),
+        }
+    });
+    join_all(ends).await;
+}
+
+#[cfg(test)]
+mod tests;

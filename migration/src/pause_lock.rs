@@ -1,0 +1,53 @@
+//! Locks that let one task at a time pause and resume a VM: a disk copy, or a live migration.
+
+use std::collections::BTreeSet;
+
+use basalt_model::InstanceId;
+use tokio::sync::watch;
+
+/// Machines of which a disk is being copied.
+#[derive(Debug, Default)]
+pub struct Paused(watch::Sender<BTreeSet<InstanceId>>);
+
+impl Paused {
+    pub fn contains(&self, id: InstanceId) -> bool {
+        self.0.borrow().contains(&id)
+    }
+
+    pub async fn turn(&self, id: InstanceId) -> Turn<'_> {
+        let mut all = self.0.subscribe();
+        while !self.0.send_if_modified(|all| all.insert(id)) {
+            // The sender lives as long as this value, so this cannot fail.
+            let _ = all.wait_for(|all| !all.contains(&id)).await;
+        }
+        Turn(self, id)
+    }
+}
+
+/// Keeps others from pausing and resuming a machine until dropped.
+#[derive(Debug)]
+pub struct Turn<'a>(&'a Paused, InstanceId);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.0.send_if_modified(|all| all.remove(&self.1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_machine_is_paused_for_one_disk_at_a_time() {
+        let (paused, [one, other]) = (Paused::default(), [1, 2].map(|id| InstanceId(Uuid::from_u128(id))));
+        let first = paused.turn(one).await;
+        assert!(paused.contains(one) && !paused.contains(other));
+        assert!(paused.turn(one).now_or_never().is_none() && paused.turn(other).now_or_never().is_some());
+        drop(first);
+        assert!(!paused.contains(one) && paused.turn(one).now_or_never().is_some());
+    }
+}

@@ -1,0 +1,102 @@
+//! Decides how often a volume is copied while its guest runs.
+//!
+//! ```text
+//!  everything --> changes since then --> changes since then ... --> the guest stops --> the last changes
+//! ```
+//! Each copy is a round. What a guest writes during one is left for the next, so rounds get shorter until they only take
+//! the time that it takes to look for changes, or that the guest needs to write as much again.
+
+use std::time::Duration;
+
+/// Rounds after which a copy that still shrinks is as short as it needs to be. With a budget, there may be twice as many.
+const MOST: usize = 12;
+/// A round that takes at least this part of the one before has not become shorter.
+const SHRINKS: f64 = 0.8;
+/// Rounds that are made in the hope for a quieter guest if the budget is not met.
+const PATIENCE: usize = 4;
+
+/// The rounds of one move.
+#[derive(Debug, Clone)]
+pub(crate) struct Rounds {
+    budget: Option<Duration>,
+    done: Vec<Duration>,
+    /// Rounds in a row that did not become shorter.
+    stuck: usize,
+}
+
+/// What follows a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// Another one.
+    Round,
+    /// The guest can be stopped: the last changes take about as long as the last round.
+    Stop,
+    /// The last changes would take about so long, which is more than the budget.
+    Refuse(Duration),
+}
+
+impl Rounds {
+    /// Without a `budget`, the last changes take as little time as they can.
+    pub(crate) fn new(budget: Option<Duration>) -> Self {
+        Rounds { budget, done: Vec::new(), stuck: 0 }
+    }
+
+    /// Decides what follows a round that took so long.
+    pub(crate) fn next(&mut self, took: Duration) -> Next {
+        // The first round copies everything, and tells nothing about the changes.
+        let before = self.done.get(1..).and_then(<[Duration]>::last).copied();
+        self.done.push(took);
+        if self.done.len() == 1 {
+            return Next::Round;
+        }
+        let shrinks = before.is_none_or(|before| took < before.mul_f64(SHRINKS));
+        self.stuck = if shrinks { 0 } else { self.stuck + 1 };
+        match self.budget {
+            Some(budget) if took <= budget => Next::Stop,
+            Some(_) if self.stuck >= PATIENCE || self.done.len() >= 2 * MOST => Next::Refuse(took),
+            Some(_) => Next::Round,
+            None if self.stuck > 0 || self.done.len() >= MOST => Next::Stop,
+            None => Next::Round,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn run(budget: Option<u64>, rounds: &[u64]) -> Vec<Next> {
+        let mut all = Rounds::new(budget.map(Duration::from_millis));
+        rounds.iter().map(|took| all.next(Duration::from_millis(*took))).collect()
+    }
+
+    #[test]
+    fn the_guest_stops_when_rounds_are_short_enough() {
+        use Next::{Refuse, Round, Stop};
+        assert_eq!(run(Some(500), &[60_000, 3_000, 400]), [Round, Round, Stop]);
+        // Even if the first one was short: it says nothing of what the guest writes.
+        assert_eq!(run(Some(500), &[100, 100]), [Round, Stop]);
+        assert_eq!(run(None, &[60_000, 3_000, 400, 390]), [Round, Round, Round, Stop]);
+        // A guest that writes all the time is not stopped for longer than its user allows.
+        let expected = Refuse(Duration::from_millis(900));
+        assert_eq!(run(Some(500), &[60_000, 900, 900, 900, 900, 900]), [Round, Round, Round, Round, Round, expected]);
+        assert_eq!(run(Some(500), &[60_000, 900, 900, 900, 900, 450]), [Round, Round, Round, Round, Round, Stop]);
+    }
+
+    proptest! {
+        #[test]
+        fn every_move_comes_to_an_end_within_its_budget(
+            budget in proptest::option::of(1u64..10_000),
+            times in proptest::collection::vec(1u64..100_000, 200),
+        ) {
+            let decisions = run(budget, &times);
+            let end = decisions.iter().position(|next| *next != Next::Round);
+            prop_assert!(end.is_some_and(|end| end > 0), "{decisions:?}");
+            if let (Some(end), Some(budget)) = (end, budget) {
+                prop_assert_eq!(decisions[end] == Next::Stop, times[end] <= budget);
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Old home of a running instance that is being moved: stops the guest once the new home has nearly everything.
+//!
+//! **Failure.** If the agent is killed, it stops what still runs. If the move is aborted, for example because the guest cannot
+//! be stopped, the next pass starts the guest again, or finds that it still runs.
+
+pub mod vm;
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, LiveStage, Move, StopMode};
+use basalt_model::{ClusterState, Command, ProposeError, keys};
+use basalt_step::user_error::recorded;
+use basalt_step::{Pass, StepError};
+
+use crate::context::Context;
+use crate::source::vm::abort;
+use crate::vm_transport::Departure;
+
+/// Runs one pass for an instance that is being moved away, and is not to run here any more.
+pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, moving: &Move) -> Pass {
+    let (id, target_epoch) = (instance.id, moving.target_epoch);
+    match moving.stage() {
+        Some(LiveStage::Stopping) => {}
+        // While the machine is sent, its task leaves it alone: see `departure`.
+        Some(LiveStage::Paused) => {
+            abort(ctx, Departure { id, target_epoch }, "this member was restarted while it sent the machine").await;
+            return Pass::Again;
+        }
+        // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.
+        Some(LiveStage::Lost) => return end(ctx, instance).await,
+        Some(LiveStage::Copying | LiveStage::Stopped | LiveStage::Sent) | None => return Pass::Done,
+    }
+    let command = match stop(ctx, view, instance).await {
+        Ok(()) => InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopped },
+        Err(why) => {
+            tracing::warn!(instance = %instance.name, %why, "cannot stop the guest for its move; aborting that");
+            ctx.metrics.failures.inc();
+            InstanceCommand::AbortMove { id, target_epoch, reason: recorded(view, id, ctx.me, &why.to_string()) }
+        }
+    };
+    match ctx.cluster.propose(Command::Instance(command)).await {
+        Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
+        Err(error) => Pass::Later(error.into()),
+    }
+}
+
+/// Kills a guest that another member takes over.
+async fn end(ctx: &Context, instance: &Instance) -> Pass {
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Pass::Done };
+    match driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await {
+        Ok(()) | Err(basalt_driver::Error::NotFound { .. }) => Pass::Done,
+        Err(error) => Pass::Later(error.into()),
+    }
+}
+
+/// Shuts the guest down, or kills it if that takes too long.
+async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    let driver = ctx.drivers.get(&instance.spec.kind).ok_or("this member cannot run it any more")?;
+    let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
+    let secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
+    let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };
+    match driver.stop(instance.id, asked).await {
+        Err(basalt_driver::Error::Timeout { .. }) => {
+            Ok(driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await?)
+        }
+        stopped => Ok(stopped?),
+    }
+}

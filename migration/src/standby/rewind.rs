@@ -1,0 +1,124 @@
+//! Copies on ZFS that go back before they go on.
+//!
+//! Changes begin with a state that both members have. If the home has not kept the last one, because this member was away for
+//! long, that is an older snapshot, and the copy loses all later states before the changes come. So it is as old as that from
+//! then on, whatever becomes of the transfer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_model::{InstanceId, SnapshotId, VolumeId};
+use basalt_pools::Pools;
+use basalt_pools::standby_copies::{Disk, Moment};
+use basalt_storage::{Error, Native, NativeBuild, NewVolume, Progress, Store};
+use tokio::io::AsyncWrite;
+
+use crate::context::Context;
+
+/// Streams for the copy of one instance. They note how old it is when it goes back.
+#[derive(Debug)]
+struct Noted {
+    native: Arc<dyn Native>,
+    pools: Arc<Pools>,
+    instance: InstanceId,
+    /// Of which disk the instance's snapshots were taken, and when.
+    taken: BTreeMap<SnapshotId, (Disk, Moment)>,
+}
+
+/// Returns the same pool, with such streams.
+pub(super) fn noted(ctx: &Context, instance: InstanceId, store: &Store) -> Store {
+    let (view, now, pools) = (ctx.cluster.view(), Moment::now(&ctx.clock), ctx.pools.clone());
+    let taken = view.snapshots_of(instance).filter_map(|snapshot| {
+        let disk = Disk::of_snapshot(view.instances.get(&instance)?, snapshot);
+        Some((snapshot.id, (disk, now.earlier(snapshot.created_at))))
+    });
+    let taken = taken.collect();
+    let noted = |native| Arc::new(Noted { native, pools, instance, taken }) as Arc<dyn Native>;
+    Store { native: store.native.clone().map(noted), ..store.clone() }
+}
+
+#[async_trait]
+impl Native for Noted {
+    fn format(&self) -> &'static str {
+        self.native.format()
+    }
+
+    async fn send(
+        &self,
+        id: VolumeId,
+        changes: (Option<SnapshotId>, SnapshotId),
+        out: &mut (dyn AsyncWrite + Send + Unpin),
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        self.native.send(id, changes, out, progress).await
+    }
+
+    async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
+        // The state of the last copy is no snapshot of the instance.
+        if let Some(taken) = base.and_then(|base| self.taken.get(&base)) {
+            let copies = &self.pools.copies;
+            copies.set(self.instance, *taken, copies.unfit(self.instance)).await;
+        }
+        self.native.build(to, base).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::{Epoch, MemberName, NodeId, Timestamp, testing};
+    use basalt_runtime::HostRunner;
+    use basalt_runtime::clock::Clock;
+    use basalt_storage::{Content, StorageHost};
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// A pool that fails.
+    #[derive(Debug)]
+    struct Broken;
+
+    fn broken() -> Error {
+        Error::Unsupported { what: "stream".into(), why: "the pool is broken".into() }
+    }
+
+    #[async_trait]
+    impl Native for Broken {
+        fn format(&self) -> &'static str {
+            "broken"
+        }
+
+        async fn send(
+            &self,
+            _: VolumeId,
+            _: (Option<SnapshotId>, SnapshotId),
+            _: &mut (dyn AsyncWrite + Send + Unpin),
+            _: &Progress,
+        ) -> Result<(), Error> {
+            Err(broken())
+        }
+
+        async fn build(&self, _: &NewVolume, _: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error> {
+            Err(broken())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_copy_is_as_old_as_the_snapshot_that_it_goes_back_to() {
+        let dir = tempfile::tempdir().unwrap();
+        let (state_dir, member) = (dir.path().to_owned(), MemberName::new("node1").unwrap());
+        let pools = Arc::new(Pools::new(StorageHost { state_dir, runner: Arc::new(HostRunner), member }));
+        let (web, now) = (testing::instance("web"), Moment::now(&Clock::default()));
+        let (instance, disk) = (web.id, Disk::of(&web));
+        let [old, last] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
+        let taken = now.earlier(Timestamp(7));
+        pools.copies.set(instance, (disk, now), None).await;
+        let native =
+            Noted { native: Arc::new(Broken), pools: pools.clone(), instance, taken: [(old, (disk, taken))].into() };
+        let to = NewVolume::custom(VolumeId::standby(instance, NodeId(2)), Epoch(1), Content::Files, None);
+        for (base, at) in [(last, now.at), (old, taken.at)] {
+            assert!(native.build(&to, Some(base)).await.is_err());
+            assert_eq!(pools.copies.at(&web), Some(at));
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Decides which copies are due. Each is made by one round at a time, a few on the whole member, and rests at least as long
+//! as it took. First copies take long, and leave a place to the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basalt_model::instance::Instance;
+use basalt_model::keys::instance::REPLICATION_INTERVAL;
+use basalt_model::{ClusterState, InstanceId};
+use basalt_pools::standby_copies::Moment;
+use basalt_step::StepError;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::{reachable, round};
+use crate::context::{Agent, Context};
+
+/// Time between two looks at the copies.
+const TICK: Duration = Duration::from_secs(1);
+/// Rounds that run at once.
+const AT_ONCE: usize = 3;
+/// Shortest rest after a failure.
+const RETRY: Duration = Duration::from_secs(10);
+/// The same if the pool is full: each attempt takes the last space from its guests.
+const FULL: Duration = Duration::from_secs(600);
+/// Another attempt comes as soon as one part in so many of the pool has become free.
+const SHARE: u64 = 100;
+/// A copy is late after so many intervals, and this time.
+const INTERVALS: u32 = 3;
+const GRACE: Duration = Duration::from_secs(60);
+
+/// Keeps this member's copies up to date, until shutdown.
+pub async fn run(agent: Arc<dyn Agent>) {
+    let ctx = agent.migration();
+    let mut tick = tokio::time::interval(TICK);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut keeper, mut rounds) = (Keeper::default(), FuturesUnordered::new());
+    loop {
+        // Cancelling any arm loses nothing: pending rounds stay in `rounds`.
+        tokio::select! {
+            () = ctx.supervisor.shutdown().cancelled() => return,
+            Some((id, done)) = rounds.next() => keeper.end(id, done),
+            _ = tick.tick() => {
+                let view = ctx.cluster.view();
+                keeper.follow(ctx, &view);
+                for id in keeper.due(ctx, &view) {
+                    rounds.push(async move { (id, round::run(ctx, id).await) });
+                }
+                keeper.tell(ctx, &view);
+            }
+        }
+    }
+}
+
+/// One copy, since this program knows that it has to keep it.
+#[derive(Debug)]
+struct Kept {
+    since: Instant,
+    /// Start of the last round; `None` if the next one is due.
+    begun: Option<Instant>,
+    runs: bool,
+    /// Whether there is a complete one.
+    is_there: bool,
+    /// Free bytes in its pool before that round.
+    free: u64,
+    /// Shortest time from the start of that round to the next one.
+    rest: Duration,
+    /// Why it has failed.
+    failed: Option<StepError>,
+}
+
+impl Kept {
+    fn new(since: Instant, begun: Option<Instant>) -> Self {
+        Kept { since, begun, runs: false, is_there: false, free: 0, rest: Duration::ZERO, failed: None }
+    }
+
+    /// Takes over whether there is a copy. One that has gone, as after a move to another pool or a rebuild, is made again at
+    /// once.
+    fn look(&mut self, is_there: bool) {
+        self.is_there = is_there;
+        if !is_there && !self.runs && self.failed.is_none() {
+            self.begun = None;
+        }
+    }
+
+    fn is_due(&self, now: Instant, interval: Duration) -> bool {
+        let pause = if self.failed.is_some() { self.rest } else { interval.max(self.rest) };
+        !self.runs && self.begun.is_none_or(|begun| now.duration_since(begun) >= pause)
+    }
+
+    /// Whether its pool was full, and has more room now. `space` returns the free bytes and the size of the pool.
+    fn has_more_room(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
+        if self.runs || !matches!(self.failed, Some(StepError::NoSpace(_))) {
+            return false;
+        }
+        let (free, total) = space();
+        free > self.free.saturating_add(total / SHARE)
+    }
+
+    fn end(&mut self, now: Instant, done: Result<(), StepError>) {
+        let took = self.begun.map_or(Duration::ZERO, |begun| now.duration_since(begun));
+        (self.runs, self.rest) = (false, took * 2);
+        match done {
+            Ok(()) => self.failed = None,
+            Err(StepError::Overtaken) => self.begun = None,
+            Err(why) => {
+                let pause = if matches!(why, StepError::NoSpace(_)) { FULL } else { RETRY };
+                self.rest = self.rest.max(took + pause);
+                self.failed = Some(why);
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Keeper(BTreeMap<InstanceId, Kept>);
+
+impl Keeper {
+    /// Takes over which copies this member has to keep.
+    fn follow(&mut self, ctx: &Context, view: &ClusterState) {
+        let (now, ages) = (Instant::now(), ctx.pools.copies.ages(view, Moment::now(&ctx.clock)));
+        let mut kept = std::mem::take(&mut self.0);
+        for id in view.standbys_on(ctx.me) {
+            // A copy is due at once unless it is known to be of the present disk.
+            let is_known = || view.instances.get(&id).is_some_and(|instance| ctx.pools.copies.at(instance).is_some());
+            let new = || Kept::new(now, ages.get(&id).filter(|_| is_known()).and_then(|age| now.checked_sub(*age)));
+            let mut copy = kept.remove(&id).unwrap_or_else(new);
+            copy.look(ages.contains_key(&id));
+            self.0.insert(id, copy);
+        }
+        // A round that is still running ends soon.
+        self.0.extend(kept.into_iter().filter(|(_, copy)| copy.runs));
+        ctx.pools.copies.retain(|id| self.0.contains_key(&id));
+    }
+
+    /// Returns the copies to bring up to date now. Those that wait for the longest time come first.
+    fn due(&mut self, ctx: &Context, view: &ClusterState) -> Vec<InstanceId> {
+        let (now, pools) = (Instant::now(), ctx.pools.space());
+        let space = |id: InstanceId| {
+            let pool = view.pool_of(id.into());
+            pool.and_then(|pool| pools.get(pool.as_str()).copied()).unwrap_or_default()
+        };
+        let is_due = |(id, copy): (&InstanceId, &Kept)| {
+            let (instance, _) = reachable(view, ctx.me, *id)?;
+            let is_due = copy.is_due(now, interval(view, instance)) || copy.has_more_room(|| space(*id));
+            is_due.then_some((copy.begun, *id))
+        };
+        let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
+        due.sort_unstable();
+        due.into_iter().map(|(_, id)| id).filter(|id| self.begin(*id, now, || space(*id).0)).collect()
+    }
+
+    /// Begins a round if there is a place for it.
+    fn begin(&mut self, id: InstanceId, now: Instant, free: impl FnOnce() -> u64) -> bool {
+        let running = |counts: fn(&Kept) -> bool| self.0.values().filter(|copy| copy.runs && counts(copy)).count();
+        let (all, first) = (running(|_| true), running(|copy| !copy.is_there));
+        match self.0.get_mut(&id) {
+            Some(copy) if all < AT_ONCE && (copy.is_there || first + 1 < AT_ONCE) => {
+                (copy.runs, copy.begun, copy.free) = (true, Some(now), free());
+                true
+            }
+            Some(_) | None => false,
+        }
+    }
+
+    fn end(&mut self, id: InstanceId, done: Result<(), StepError>) {
+        let Some(copy) = self.0.get_mut(&id) else { return };
+        let before = copy.failed.take();
+        copy.end(Instant::now(), done);
+        if let Some(why) = copy.failed.as_ref().filter(|why| before.as_ref() != Some(*why)) {
+            tracing::warn!(instance = %id, %why, "cannot bring its standby copy up to date; trying again");
+        }
+    }
+
+    /// Publishes how old the copies are, and which are late.
+    fn tell(&self, ctx: &Context, view: &ClusterState) {
+        let (ages, mut late) = (ctx.pools.copies.ages(view, Moment::now(&ctx.clock)), BTreeMap::new());
+        ctx.metrics.set_standby_ages(view, &ages);
+        for (id, copy) in &self.0 {
+            let Some(instance) = view.instances.get(id) else { continue };
+            let limit = interval(view, instance) * INTERVALS + GRACE;
+            let (age, what) = match ages.get(id) {
+                Some(age) => (*age, format!("The copy on this member is older than {} s", limit.as_secs())),
+                None => (copy.since.elapsed(), "There is no copy on this member yet".to_owned()),
+            };
+            let why = match &copy.failed {
+                _ if age <= limit => continue,
+                Some(why) => why.to_string(),
+                None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing its disk".into(),
+                None => "copying takes that long, or its last snapshot is that old".into(),
+            };
+            late.insert(*id, format!("{what}: {why}"));
+        }
+        ctx.pools.copies.tell_late(late);
+    }
+}
+
+fn interval(view: &ClusterState, instance: &Instance) -> Duration {
+    let text = view.config_value(&instance.project, &instance.spec, REPLICATION_INTERVAL.name());
+    Duration::from_secs(REPLICATION_INTERVAL.read(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    fn copy(begun: Instant) -> Kept {
+        Kept { runs: true, ..Kept::new(begun, Some(begun)) }
+    }
+
+    #[test]
+    fn a_copy_follows_in_its_interval_and_rests_as_long_as_it_takes() {
+        let begun = Instant::now();
+        for times in [[1, 5, 5], [4, 5, 8], [90, 60, 180]] {
+            let [took, interval, pause] = times.map(Duration::from_secs);
+            let mut copy = copy(begun);
+            assert!(!copy.is_due(begun + MINUTE * 60, interval), "it runs");
+            copy.end(begun + took, Ok(()));
+            assert!(!copy.is_due(begun + pause - TICK, interval) && copy.is_due(begun + pause, interval), "{took:?}");
+        }
+    }
+
+    #[test]
+    fn a_copy_that_has_gone_is_made_again() {
+        let begun = Instant::now();
+        for (done, is_due) in [(Ok(()), true), (Err(StepError::PeerGone("gone".into())), false)] {
+            let mut copy = copy(begun);
+            copy.end(begun, done);
+            copy.look(true);
+            assert!(!copy.is_due(begun, MINUTE));
+            copy.look(false);
+            assert_eq!(copy.is_due(begun, MINUTE), is_due);
+        }
+    }
+
+    #[test]
+    fn a_full_pool_gets_another_copy_as_soon_as_there_is_room() {
+        let begun = Instant::now();
+        for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
+            let mut copy = Kept { free: 50, ..copy(begun) };
+            assert!(!copy.has_more_room(|| (1000, 1000)), "it runs");
+            copy.end(begun, Err(why));
+            assert_eq!([0, 60, 61].map(|free| copy.has_more_room(|| (free, 1000))), [false, false, more]);
+        }
+    }
+
+    #[test]
+    fn first_copies_leave_a_place_to_the_others() {
+        let (now, ids) = (Instant::now(), [1, 2, 3, 4, 5].map(|id| InstanceId(uuid::Uuid::from_u128(id))));
+        let mut keeper = Keeper(ids.map(|id| (id, Kept::new(now, None))).into());
+        for id in &ids[3..] {
+            keeper.0.get_mut(id).unwrap().look(true);
+        }
+        assert_eq!(ids.map(|id| keeper.begin(id, now, || 0)), [true, true, false, true, false]);
+    }
+
+    #[test]
+    fn what_has_failed_does_not_wait_for_the_next_day() {
+        let (begun, day) = (Instant::now(), MINUTE * 60 * 24);
+        for (why, pause) in [(StepError::PeerGone("gone".into()), RETRY), (StepError::NoSpace("full".into()), FULL)] {
+            let mut failed = copy(begun);
+            failed.end(begun, Err(why));
+            assert!(!failed.is_due(begun + pause - TICK, day) && failed.is_due(begun + pause, day), "{pause:?}");
+        }
+        let mut overtaken = copy(begun);
+        overtaken.end(begun, Err(StepError::Overtaken));
+        assert!(overtaken.is_due(begun, day));
+    }
+}

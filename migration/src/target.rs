@@ -1,0 +1,339 @@
+//! New home of an instance that is being moved: fetches the volume and commits the move. Only then is it the home. The
+//! volume of a running guest is copied again and again, until the rest is so small that the guest can be stopped for it, or
+//! paused: see `machine`. Its storage volumes come in the same steps: see `volumes`.
+//!
+//! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
+//! epoch is the requested one, and gets what it may lack; any other is made again. If the volume cannot be fetched, the
+//! move is aborted, and the old home remains the home.
+
+mod vm;
+mod volumes;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Kind, Live, LiveStage, Move};
+use basalt_model::level::LIVE_LEVEL;
+use basalt_model::{Command, InstanceId, PoolName, ProposeError, Rejected, StateView};
+use basalt_pools::layout;
+use basalt_port::transfer::Rounds;
+use basalt_step::user_error::recorded;
+use basalt_step::{Pass, StepError};
+use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::volume::{self, Source, snapshots};
+
+use self::volumes::Carried;
+use crate::context::{Agent, Context, over};
+use crate::failover::{preserve_root, takeover};
+use crate::precopy::Copying;
+use crate::standby;
+
+/// How often to ask the old home of a machine how far it is.
+const LOOK: Duration = Duration::from_secs(1);
+/// How long its number of rounds may take to learn in the end, when the machine is still paused.
+const ANSWER: Duration = Duration::from_millis(300);
+
+/// Runs one pass for an instance that is being moved here.
+pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
+    let ctx = agent.migration();
+    let Some(_permit) = agent.creation_permit().await else { return Pass::Done };
+    let command = match land(agent, view, instance, moving).await {
+        Ok(()) if moving.stage() == Some(LiveStage::Lost) => {
+            match takeover::complete(ctx, view, instance, moving).await {
+                Ok(command) => Command::Failover(command),
+                Err(why) => return Pass::Later(why),
+            }
+        }
+        Ok(()) => {
+            let (id, target_epoch, at) = (instance.id, moving.target_epoch, ctx.clock.now());
+            Command::Instance(InstanceCommand::CommitMove { id, target_epoch, at })
+        }
+        Err(StepError::Overtaken) => {
+            ctx.downtimes.forget(instance.id);
+            return Pass::Again;
+        }
+        // Nobody can say whether the guest was told to stop.
+        Err(why @ StepError::NoQuorum(_)) => return Pass::Later(why),
+        Err(reason) => {
+            ctx.downtimes.forget(instance.id);
+            let reason = reason.to_string();
+            tracing::warn!(instance = %instance.name, reason, "cannot complete the move; aborting it");
+            ctx.metrics.failures.inc();
+            let reason = recorded(view, instance.id, ctx.me, &reason);
+            let (id, target_epoch) = (instance.id, moving.target_epoch);
+            Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })
+        }
+    };
+    let outcome = ctx.cluster.propose(command).await;
+    if matches!(outcome, Err(ProposeError::Rejected(_))) {
+        // Otherwise the next guest that starts here would have been down since then.
+        ctx.downtimes.forget(instance.id);
+    }
+    match outcome {
+        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Pass::Again,
+        // The instance is not allowed in its new form, for example because of a limit of its new project.
+        Err(ProposeError::Rejected(why)) => {
+            let (id, target_epoch) = (instance.id, moving.target_epoch);
+            let abort = InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() };
+            match ctx.cluster.propose(Command::Instance(abort)).await {
+                Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Again,
+                Err(error) => Pass::Later(error.into()),
+            }
+        }
+        Err(error) => Pass::Later(error.into()),
+    }
+}
+
+async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Result<(), StepError> {
+    let ctx = agent.migration();
+    match moving.stage() {
+        Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
+        Some(LiveStage::Paused) => return Err("this member was restarted while it received the machine".into()),
+        Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
+    }
+    let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
+    let store = ctx.pools.get(&root.pool)?;
+    if instance.spec.kind == Kind::VirtualMachine && moving.from != ctx.me {
+        vm::discard(ctx, instance, moving).await?;
+        // A lost home does not answer. Then it is checked when the machine starts.
+        if moving.stage() != Some(LiveStage::Lost) {
+            vm::check_hardware(ctx, instance, moving).await?;
+        }
+    }
+    let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
+    if moving.from == ctx.me && old_pool == root.pool {
+        // What follows would remove it as a leftover.
+        return Err("its root volume is in this storage pool already".into());
+    }
+    let has = has_root(ctx, view, (instance, moving), &store).await?;
+    let mut carried = Carried::find(&**agent, view, (instance, moving)).await?;
+    if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
+        // The guest would be down for all that time.
+        return Err("this member was restarted, and would have to copy everything again".into());
+    }
+    carried.check_room().await?;
+    tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
+    let source = Source {
+        node: moving.from,
+        pool: old_pool,
+        volume: instance.id.into(),
+        epoch: moving.epoch,
+        selection: Selection { point: Point::Now, snapshots: snapshots(view, instance.id) },
+        runs: false,
+    };
+    let to = layout::root_volume(view, instance, moving.target_epoch, &root);
+    // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
+    let to = NewVolume { idle: source.selection.snapshots.is_empty(), ..to };
+    let has = has || standby::begin(ctx, view, instance, (&store, &root.pool), &to).await?;
+    if moving.stage() == Some(LiveStage::Lost) {
+        return if has { Ok(()) } else { Err("its standby copy on this member is not complete".into()) };
+    }
+    let arrival = Arrival { ctx, moving, store: &store, pool: &root.pool, to: &to };
+    let has = match moving.live {
+        Some(live) if live.stage == LiveStage::Copying => {
+            // Before anything is copied, in vain.
+            let keeps_memory = keeps_memory(ctx, (instance, moving), live).await?;
+            // The engine knows what changes on the disk of a machine, and need not look for it like another round here.
+            let is_helped = keeps_memory && ctx.machines.rounds(moving.from, instance.id).await.is_some();
+            let budget = live.budget_ms.filter(|_| !keeps_memory).map(Duration::from_millis);
+            let rounds = arrival
+                .rounds(Source { runs: true, ..source.clone() }, (budget, is_helped), (has, &mut carried))
+                .await?;
+            if keeps_memory && arrival.stage() == Some(LiveStage::Copying) {
+                vm::take_over(agent, (instance, moving), arrival.paused_and_over(rounds)).await?;
+                let settled = async {
+                    arrival.ready().await?;
+                    vm::settle(ctx, instance).await
+                };
+                let all = tokio::time::timeout(ANSWER, arrival.with_those_there(rounds));
+                let (settled, all) = tokio::join!(settled, all);
+                settled?;
+                observe(ctx, all.unwrap_or(rounds));
+                return Ok(());
+            }
+            observe(ctx, rounds);
+            arrival.stop().await?;
+            true
+        }
+        Some(_) | None => has,
+    };
+    arrival.complete(&source, (has, &mut carried)).await
+}
+
+/// Whether this member has the root volume from this move already. Any other one is removed.
+async fn has_root(
+    ctx: &Context,
+    view: &StateView,
+    (instance, moving): (&Instance, &Move),
+    store: &Store,
+) -> Result<bool, StepError> {
+    match store.volumes.find(instance.id.into()).await? {
+        // Of a guest that has run since, it may lack the last changes.
+        Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(view.feature_level >= LIVE_LEVEL),
+        // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
+        Some(found) if found.epoch > moving.target_epoch => {
+            Err("this member has a newer copy of its root volume, and keeps that".into())
+        }
+        // Left by an earlier attempt or an earlier stay: the valid volume is at the current home.
+        Some(_) => {
+            preserve_root::set(ctx, view, instance).await?;
+            store.volumes.destroy(instance.id.into()).await?;
+            Ok(false)
+        }
+        None => Ok(false),
+    }
+}
+
+/// Whether the guest can go on here with what it has in memory. All others are stopped and started again.
+async fn keeps_memory(ctx: &Context, (instance, moving): (&Instance, &Move), live: Live) -> Result<bool, StepError> {
+    if instance.spec.kind == Kind::Container {
+        return Ok(false);
+    }
+    match vm::described(ctx, instance, moving).await {
+        Ok(_) => Ok(true),
+        Err(why) if live.may_restart && !why.passes() => {
+            tracing::info!(instance = %instance.name, %why, "the machine is restarted for its move");
+            Ok(false)
+        }
+        Err(why) => Err(why),
+    }
+}
+
+/// Counts the rounds of a move whose guest is now paused, or about to be stopped.
+fn observe(ctx: &Context, rounds: u64) {
+    ctx.metrics.move_rounds.observe(rounds as f64);
+}
+
+/// A volume on its way here.
+struct Arrival<'a> {
+    ctx: &'a Context,
+    moving: &'a Move,
+    store: &'a Store,
+    pool: &'a PoolName,
+    to: &'a NewVolume,
+}
+
+impl Arrival<'_> {
+    fn id(&self) -> InstanceId {
+        InstanceId(self.to.id.0)
+    }
+
+    /// Fetches the volume, or what it lacks if this member `has` it, and those that are `carried`.
+    async fn fetch(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
+        let (ctx, progress) = (self.ctx, Progress::new());
+        let all = async {
+            volume::bring(&ctx.transfers, source, (self.store, self.pool), self.to, has, &progress).await?;
+            carried.fetch(source.runs).await
+        };
+        tokio::select! {
+            brought = all => brought,
+            // The old home is lost, for example. A transfer alone would wait for it for minutes.
+            () = over(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
+        }
+    }
+
+    /// Copies the volume of a running guest until the rest is small, or only `once`. Returns the number of rounds.
+    async fn rounds(
+        &self,
+        source: Source,
+        (budget, once): (Option<Duration>, bool),
+        (mut has, carried): (bool, &mut Carried<'_>),
+    ) -> Result<u64, StepError> {
+        let mut copying = Copying::begin(self.ctx, self.to.id, budget);
+        loop {
+            let begun = Instant::now();
+            self.fetch(&source, (has, &mut *carried)).await?;
+            has = true;
+            if copying.is_enough(begun.elapsed())? || once {
+                return Ok(copying.count());
+            }
+        }
+    }
+
+    /// Adds the rounds in which the old home copies what changes on the disk of a machine, and shows the sum.
+    async fn with_those_there(&self, here: u64) -> u64 {
+        let ctx = self.ctx;
+        let there = ctx.machines.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
+        let Some(Rounds { count, last }) = there else { return here };
+        ctx.pools.transfers.count(self.to.id, Rounds { count: here + count, last });
+        here + count
+    }
+
+    /// Fetches what is left once the guest is down.
+    async fn complete(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
+        let (downtimes, id) = (&self.ctx.downtimes, self.id());
+        if self.moving.live.is_some() {
+            self.ready().await?;
+            match self.stage() {
+                Some(_) => downtimes.down(id),
+                // It has ended by itself, and stays like that.
+                None => downtimes.forget(id),
+            }
+        }
+        self.fetch(source, (has, carried)).await?;
+        downtimes.copied(id);
+        Ok(())
+    }
+
+    /// Has the guest stopped at its old home.
+    async fn stop(&self) -> Result<(), StepError> {
+        self.ctx.downtimes.begin(self.id());
+        let (id, target_epoch) = (self.id(), self.moving.target_epoch);
+        let stop = InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopping };
+        match self.ctx.cluster.propose(Command::Instance(stop)).await {
+            // It has ended by itself, or the move is over.
+            Ok(_) | Err(ProposeError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// What happens to the guest now.
+    fn stage(&self) -> Option<LiveStage> {
+        self.ctx.cluster.view().instances.get(&self.id())?.placement.moving()?.stage()
+    }
+
+    /// Shows how often the old home copies the disk of a machine after the `rounds` here, notes when the machine is paused there,
+    /// and keeps its packets from then on. Returns once the move has ended in another way.
+    async fn paused_and_over(&self, rounds: u64) {
+        let (ctx, id) = (self.ctx, self.id());
+        let paused = async {
+            let mut view = ctx.cluster.view();
+            while self.stage() == Some(LiveStage::Copying) {
+                view = ctx.cluster.changed_since(view.version).await;
+            }
+            self.ctx.downtimes.begin(id);
+            if self.stage().is_some_and(LiveStage::rests) {
+                vm::keep_packets(ctx, id).await;
+            }
+        };
+        let shown = async {
+            while self.stage() == Some(LiveStage::Copying) {
+                tokio::time::sleep(LOOK).await;
+                self.with_those_there(rounds).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        let ended = async { tokio::join!(paused, over(ctx, id, self.moving.target_epoch)) };
+        tokio::select! {
+            ((), ()) = ended => {}
+            () = shown => {}
+        }
+    }
+
+    /// Waits until the old home has stopped the guest, or sent it.
+    async fn ready(&self) -> Result<(), StepError> {
+        let cluster = &self.ctx.cluster;
+        let mut view = cluster.view();
+        loop {
+            let moving = view.instances.get(&self.id()).and_then(|instance| instance.placement.moving());
+            match moving.filter(|moving| moving.target_epoch == self.moving.target_epoch).map(Move::stage) {
+                None => return Err(StepError::Overtaken),
+                Some(None) => return Ok(()),
+                Some(Some(stage)) if stage.is_last() => return Ok(()),
+                Some(Some(_)) => {}
+            }
+            view = cluster.changed_since(view.version).await;
+        }
+    }
+}

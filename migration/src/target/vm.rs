@@ -1,0 +1,133 @@
+//! A virtual machine that goes on here with what it has in memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_driver::{InstanceDriver, Lines, Migratable};
+use basalt_model::instance::{Instance, Move, Placement, Spec};
+use basalt_model::{InstanceId, NodeId};
+use basalt_step::StepError;
+
+use crate::context::{Agent, Context};
+use crate::vm_transport::{Departure, Line, written_volumes};
+
+/// How often to look whether the old home is still there.
+const LOOK: Duration = Duration::from_secs(5);
+
+fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
+    let driver = ctx.drivers.get(&instance.spec.kind);
+    driver.ok_or_else(|| StepError::Missing("this member cannot run virtual machines".into()))
+}
+
+fn migratable<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a dyn Migratable, StepError> {
+    driver(ctx, instance)?.migratable().ok_or_else(|| "its engine cannot move running guests".into())
+}
+
+fn departure(instance: &Instance, moving: &Move) -> Departure {
+    Departure { id: instance.id, target_epoch: moving.target_epoch }
+}
+
+/// How long its old home may take to say which hardware a machine needs.
+const ANSWER: Duration = Duration::from_secs(10);
+
+/// Checks whether the machine can start here with the hardware that it keeps.
+pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
+    let asked = ctx.machines.hardware(moving.from, departure(instance, moving));
+    let late = |_| Err(StepError::PeerGone("its old home does not answer".into()));
+    match tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late) {
+        Ok(Some(hardware)) => Ok(migratable(ctx, instance)?.check_hardware(&hardware).await?),
+        Ok(None) => Ok(()),
+        // It is checked again when the machine starts, and what keeps its home from answering also keeps it from sending.
+        Err(why) => {
+            tracing::warn!(instance = %instance.name, %why, "cannot ask which hardware a machine needs");
+            Ok(())
+        }
+    }
+}
+
+/// Asks the old home what the machine looks like, and checks whether it can go on here.
+pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
+    let plan = &moving.plan;
+    if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
+        return Err(StepError::Refused(why));
+    }
+    let description = ctx.machines.describe(moving.from, departure(instance, moving)).await?;
+    migratable(ctx, instance)?.check(&description).await?;
+    Ok(description)
+}
+
+/// Removes a machine that waited for its memory when this member's agent was killed.
+pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
+    let driver = driver(ctx, instance)?;
+    match driver.inspect(instance.id).await? {
+        Some(found) if found.epoch > moving.target_epoch => {
+            Err("this member has a newer copy of it, and keeps that".into())
+        }
+        Some(_) => Ok(driver.destroy(instance.id).await?),
+        None => Ok(()),
+    }
+}
+
+/// Takes over the machine, whose disk was copied while it ran. It is paused after that. `over` says that the move has ended in
+/// another way.
+pub(super) async fn take_over(
+    agent: &Arc<dyn Agent>,
+    (instance, moving): (&Instance, &Move),
+    over: impl Future<Output = ()>,
+) -> Result<(), StepError> {
+    let ctx = agent.migration();
+    // It may have changed while its disk was copied, as may its profiles.
+    let description = described(ctx, instance, moving).await?;
+    let view = &ctx.cluster.view();
+    let instance = view.instances.get(&instance.id).ok_or(StepError::Overtaken)?;
+    let placement = Placement::On { node: ctx.me, epoch: moving.target_epoch };
+    let plan = &moving.plan;
+    let spec =
+        Spec { devices: plan.spec.devices.clone(), profiles: plan.spec.profiles.clone(), ..instance.spec.clone() };
+    if let Some(device) = view.bound_device(&plan.project, &spec) {
+        // This member may have another disk under the same name.
+        return Err(StepError::Refused(format!("device {device} exists only on its old member")));
+    }
+    let here = Instance { placement, spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
+    let spec = Arc::clone(agent).prepare_guest(view, &here).await?;
+    let engine = migratable(ctx, instance)?;
+    engine.expect(&spec, &description).await?;
+    let open = |line| ctx.machines.open(moving.from, departure(instance, moving), line);
+    let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to its old home: {error}"));
+    let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
+    let mut lines = Lines { memory, disk, volumes: Vec::new() };
+    for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
+        lines.volumes.push((device, open(Line::Volume(number)).await.map_err(gone)?));
+    }
+    tokio::select! {
+        received = engine.receive(instance.id, lines) => Ok(received?),
+        () = over => Err(StepError::Overtaken),
+        () = lost(ctx, moving.from) => Err(StepError::PeerGone("its old home went offline".into())),
+    }
+}
+
+/// Waits until a member is offline. If its host has lost its power, nothing else ends the connections to it.
+async fn lost(ctx: &Context, member: NodeId) {
+    loop {
+        // First: one that has just come back is still marked as offline.
+        tokio::time::sleep(LOOK).await;
+        if !ctx.cluster.view().online(member) {
+            return;
+        }
+    }
+}
+
+/// Keeps packets for the machine from now on. It was paused at its old home.
+pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
+    let view = ctx.cluster.view();
+    let Some(instance) = view.instances.get(&id) else { return };
+    let kept: Result<(), StepError> = async { Ok(migratable(ctx, instance)?.keep_packets(id).await?) }.await;
+    if let Err(why) = kept {
+        tracing::warn!(instance = %instance.name, %why, "packets for the machine are lost until it goes on");
+    }
+}
+
+/// Makes sure that everything of the machine is here, and on disk. Its old home has said that it has sent all.
+pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
+    Ok(migratable(ctx, instance)?.settle(instance.id).await?)
+}

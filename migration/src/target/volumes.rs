@@ -1,0 +1,130 @@
+//! Storage volumes that come with an instance. They are fetched like its root volume, under the epoch of its move.
+//!
+//! **Failure.** What has come of them stays for as long as the move goes on. After that, their own tasks remove it: see
+//! `custom` in the agent.
+
+use std::collections::BTreeMap;
+
+use basalt_model::instance::{Instance, Move};
+use basalt_model::volume::{Content, Volume};
+use basalt_model::{ClusterState, InstanceId, PoolName};
+use basalt_pools::layout;
+use basalt_port::speed::size;
+use basalt_step::StepError;
+use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
+use basalt_transfer::volume::{Source, bring};
+
+use crate::context::{Agent, Context};
+
+/// The volumes of one move.
+pub(super) struct Carried<'a> {
+    ctx: &'a Context,
+    instance: InstanceId,
+    volumes: Vec<Coming<'a>>,
+}
+
+struct Coming<'a> {
+    record: &'a Volume,
+    store: Store,
+    source: Source,
+    to: NewVolume,
+    /// Whether this member has a complete copy, which may lack later changes.
+    has: bool,
+}
+
+impl<'a> Carried<'a> {
+    /// Finds what this member has of the volumes, and removes what is of no use.
+    pub(super) async fn find(
+        agent: &'a dyn Agent,
+        view: &'a ClusterState,
+        (instance, moving): (&Instance, &Move),
+    ) -> Result<Self, StepError> {
+        let (ctx, mut volumes) = (agent.migration(), Vec::new());
+        for record in view.carried_by(instance.id) {
+            if let Some(pool) = view.pools.get(&record.pool) {
+                agent.wait_for_pool(pool).await;
+            }
+            let found = Coming::find(ctx, view, record, moving).await;
+            volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
+        }
+        Ok(Carried { ctx, instance: instance.id, volumes })
+    }
+
+    /// Whether only changes are left to fetch.
+    pub(super) fn are_here(&self) -> bool {
+        self.volumes.iter().all(|volume| volume.has)
+    }
+
+    /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
+    pub(super) async fn check_room(&self) -> Result<(), StepError> {
+        let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
+        for Coming { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
+            let Volume { id, name, pool, home, .. } = *record;
+            // The transfer itself fails if the pool gets full.
+            let Some(bytes) = self.ctx.transfers.transport.usage(*home, *id).await else {
+                tracing::warn!(volume = %name, "cannot ask how much a storage volume holds");
+                continue;
+            };
+            let space = store.volumes.space().await?;
+            let before = needed.entry(pool).or_default();
+            let free = space.total.saturating_sub(space.used).saturating_sub(*before);
+            if bytes > free {
+                let (bytes, free) = (size(bytes as f64), size(free as f64));
+                let why = format!("storage volume {name} holds {bytes}, and storage pool {pool} has room for {free}");
+                return Err(StepError::NoSpace(why));
+            }
+            *before += bytes;
+        }
+        Ok(())
+    }
+
+    /// Fetches the volumes, or what they lack. More will change if the guest `runs`.
+    pub(super) async fn fetch(&mut self, runs: bool) -> Result<(), StepError> {
+        let ctx = self.ctx;
+        for Coming { record, store, source, to, has } in &mut self.volumes {
+            // Nobody writes to it.
+            if *has && record.content == Content::Iso {
+                continue;
+            }
+            let (source, progress) = (Source { runs, ..source.clone() }, Progress::new());
+            // Users ask how far the instance is.
+            let _shown = ctx.pools.transfers.show(self.instance.into(), &progress);
+            let _held = ctx.pools.lock(record.id).write().await;
+            let brought = bring(&ctx.transfers, &source, (store, &record.pool), to, *has, &progress).await;
+            brought.map_err(|why| why.of_volume(&record.name))?;
+            *has = true;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Coming<'a> {
+    async fn find(ctx: &Context, view: &ClusterState, record: &'a Volume, moving: &Move) -> Result<Self, StepError> {
+        let (id, epoch) = (record.id, moving.target_epoch);
+        let store = ctx.pools.get(&record.pool)?;
+        // Its own task may be removing what an earlier move has left.
+        let _held = ctx.pools.lock(id).write().await;
+        let has = match store.volumes.find(id).await? {
+            Some(found) if found.complete && found.epoch == epoch => true,
+            Some(found) if found.epoch > epoch => return Err("this member has a newer copy, and keeps that".into()),
+            Some(_) => {
+                store.volumes.destroy(id).await?;
+                false
+            }
+            None => false,
+        };
+        let ready = view.snapshots_of_volume(id).filter(|snapshot| snapshot.is_ready());
+        let snapshots: Vec<_> = ready.map(|snapshot| (snapshot.id, snapshot.id)).collect();
+        // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
+        let to = NewVolume { epoch, idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
+        let source = Source {
+            node: record.home,
+            pool: record.pool.clone(),
+            volume: id,
+            epoch: record.epoch,
+            selection: Selection { point: Point::Now, snapshots },
+            runs: false,
+        };
+        Ok(Coming { record, store, source, to, has })
+    }
+}

@@ -1,0 +1,85 @@
+//! Virtual machines that keep their memory when they are moved.
+//!
+//! ```text
+//!   new home: incoming::machine                    old home: departure
+//!     hardware ---------------------------------->  what the machine needs at each start, also if it is stopped
+//!     describe ---------------------------------->  the machine as it is
+//!     copies the disks, makes the machine, which waits
+//!     one connection for each Line -------------->  sends the machine, and tells the cluster how far it is
+//!     rounds ------------------------------------>  how often it has copied what changes on the disk meanwhile
+//! ```
+
+use std::io;
+
+use async_trait::async_trait;
+use basalt_driver::ByteStream;
+use basalt_model::instance::{Instance, Move};
+use basalt_model::volume::Content;
+use basalt_model::{ClusterState, Epoch, InstanceId, NodeId};
+use basalt_pools::layout;
+use basalt_port::transfer::Rounds;
+use basalt_step::StepError;
+
+/// A move of a machine from the old home's side: the instance, and the epoch of its new home.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Departure {
+    pub id: InstanceId,
+    pub target_epoch: Epoch,
+}
+
+/// What a connection between the two engines is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Line {
+    Memory,
+    /// The root disk.
+    Disk,
+    /// Level 6: one of the storage volumes that the machine writes to, counted in the order of their devices.
+    Volume(usize),
+}
+
+impl Line {
+    /// The name in addresses.
+    pub fn name(self) -> String {
+        match self {
+            Line::Memory => "memory".to_owned(),
+            Line::Disk => "disk".to_owned(),
+            Line::Volume(number) => format!("volume{number}"),
+        }
+    }
+
+    /// Returns the line with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        let volume = name.strip_prefix("volume").and_then(|number| number.parse().ok()).map(Line::Volume);
+        [Line::Memory, Line::Disk].into_iter().chain(volume).find(|line| line.name() == name)
+    }
+}
+
+/// Returns the devices of a machine that each need a [`Line::Volume`]. They do not change during its move.
+pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
+    let all = layout::attached_volumes(view, moving.from, instance).into_iter();
+    let written = all.filter(|(_, disk, volume)| {
+        volume.content == Content::Block && !disk.readonly && view.carrier(volume.id).is_some()
+    });
+    written.map(|(device, ..)| device).collect()
+}
+
+/// Transport for machines of other members.
+#[async_trait]
+pub trait MachineTransport: Send + Sync + std::fmt::Debug {
+    /// Asks the old home which hardware the machine keeps from one start to the next. `None` if it keeps none, or if its home
+    /// runs an earlier release, which cannot say.
+    async fn hardware(&self, home: NodeId, departure: Departure) -> Result<Option<String>, StepError>;
+
+    /// Asks the old home what the machine looks like.
+    ///
+    /// # Errors
+    /// [`StepError::Refused`] if it cannot be moved while it runs.
+    async fn describe(&self, home: NodeId, departure: Departure) -> Result<String, StepError>;
+
+    /// Asks the old home for the rounds in which it copies what changes on the disk of a machine that it sends. `None` if it
+    /// runs an earlier release, which copies that only once the machine is paused, or does not answer.
+    async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds>;
+
+    /// Connects to the old home's engine.
+    async fn open(&self, home: NodeId, departure: Departure, line: Line) -> io::Result<Box<dyn ByteStream>>;
+}

@@ -1,0 +1,46 @@
+//! Errors of transfers.
+
+use std::io;
+
+use basalt_runtime::chain;
+use basalt_step::StepError;
+
+use crate::request::Refusal;
+
+/// Why a volume did not arrive.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// This pool cannot take it.
+    #[error(transparent)]
+    Store(#[from] basalt_storage::Error),
+    /// The home of the volume does not send it.
+    #[error("{}", .0.why)]
+    Refused(Refusal),
+    /// The other end cannot be reached, or was lost for too long.
+    #[error("{0}")]
+    Gone(String),
+    /// It cannot come as streams of its file system: they begin with a state that is not here, for example.
+    #[error("streams of its file system do not fit")]
+    Unfit,
+    /// What the other end sends makes no sense.
+    #[error("the transfer failed")]
+    Broken(#[source] io::Error),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Error::Broken(error)
+    }
+}
+
+impl From<Error> for StepError {
+    fn from(error: Error) -> Self {
+        let why = chain(&error);
+        match error {
+            Error::Store(error) => error.into(),
+            Error::Refused(refusal) if refusal.passes => StepError::Busy(why),
+            Error::Refused(_) | Error::Unfit | Error::Broken(_) => StepError::Refused(why),
+            Error::Gone(_) => StepError::PeerGone(why),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Content of volumes that comes from outside the cluster: an upload, a backup file, another server.
+//!
+//! ```text
+//!   request --propose--> state: a volume with External content --view--> agent: creates it from the offer
+//!      '------offer: the rest of the request----------------------------------------^
+//! ```
+//! The agent is the only one that creates volumes, so whoever has the content offers it, on the home of the volume and
+//! after the proposal. The content comes once: if this program ends meanwhile, the next one reports the volume as failed.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::instance::{self, Instance, Intent};
+use basalt_model::volume::{Origin, Stage, Volume, Work};
+use basalt_model::{Cluster, ClusterState, InstanceId, VolumeId};
+use basalt_step::StepError;
+use basalt_storage::{NewVolume, Store};
+use tokio::sync::{oneshot, watch};
+
+/// How long the agent waits for the offer: it follows at once on the proposal that the agent has seen.
+const PATIENCE: Duration = Duration::from_secs(10);
+const ENDED: &str =
+    "nothing waits for this content any more: it was deleted, took too long, or this member is stopping";
+
+/// Content for one volume, of a user or an instance.
+#[async_trait]
+pub trait Fill: Send + Debug {
+    /// Creates volume `to` in this pool, or refreshes it if that is what was proposed: with
+    /// [`build`](basalt_storage::Streams::build), so that nothing is visible before all of it has come. The agent holds the
+    /// volume's lock. When the volume is deleted, the future is dropped.
+    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError>;
+}
+
+/// Content that is about to arrive on this member.
+#[derive(Debug)]
+pub struct Arrivals {
+    cluster: Arc<dyn Cluster>,
+    offers: Mutex<BTreeMap<VolumeId, Offer>>,
+    /// The last refresh of each volume that has got its content, by the number of its request.
+    done: Mutex<BTreeMap<VolumeId, u64>>,
+    /// Signals a new offer.
+    offered: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct Offer {
+    content: Box<dyn Fill>,
+    /// Receives the result. It is closed when nobody waits for that any more.
+    filled: oneshot::Sender<Result<(), StepError>>,
+}
+
+/// Takes an offer back that the agent has not accepted.
+struct Withdrawal<'a>(&'a Arrivals, VolumeId);
+
+impl Drop for Withdrawal<'_> {
+    fn drop(&mut self) {
+        self.0.offers().remove(&self.1);
+    }
+}
+
+impl Arrivals {
+    /// Creates the place to meet for the agent and those with content.
+    pub fn new(cluster: Arc<dyn Cluster>) -> Self {
+        Arrivals { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
+    }
+
+    fn offers(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Offer>> {
+        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives the agent the content of a volume that waits for it: one whose origin, or whose work, is to receive it. The
+    /// root volume of an instance has the instance's id. Returns once the agent has made the volume; the cluster learns of
+    /// that next. Dropping the future ends the transfer, and the volume has failed.
+    ///
+    /// # Errors
+    /// The content could not be stored, or nothing waits for it any more.
+    pub async fn offer(&self, id: VolumeId, content: Box<dyn Fill>) -> Result<(), StepError> {
+        let (filled, result) = oneshot::channel();
+        {
+            let mut offers = self.offers();
+            if offers.contains_key(&id) {
+                return Err(StepError::Busy("its content is being sent already".into()));
+            }
+            offers.insert(id, Offer { content, filled });
+        }
+        let _withdrawal = Withdrawal(self, id);
+        self.offered.send_replace(());
+        tokio::select! {
+            // The result comes before the report that ends the wait.
+            biased;
+            result = result => result.unwrap_or_else(|_| Err(ENDED.into())),
+            () = self.given_up(id) => Err(ENDED.into()),
+        }
+    }
+
+    async fn given_up(&self, id: VolumeId) {
+        let mut view = self.cluster.view();
+        while is_awaited(&view, id) {
+            view = self.cluster.changed_since(view.version).await;
+        }
+    }
+
+    /// Refreshes a volume like [`accept`](Self::accept). The same request comes again if the cluster could not be told that
+    /// it was carried out. The content does not.
+    pub async fn refresh(&self, store: &Store, to: &NewVolume, request: u64) -> Result<(), StepError> {
+        let done = || self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        if done().get(&to.id) == Some(&request) {
+            return Ok(());
+        }
+        self.accept(store, to).await?;
+        done().insert(to.id, request);
+        Ok(())
+    }
+
+    /// Creates or refreshes a volume from the content that is offered for it, or is about to be.
+    pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+        let offer = tokio::time::timeout(PATIENCE, self.next(to.id)).await;
+        let Ok(Offer { content, mut filled }) = offer else {
+            return Err("the content that was to be sent here never arrived".into());
+        };
+        let result = tokio::select! {
+            biased;
+            result = content.fill(store, to) => result,
+            () = filled.closed() => Err("the transfer was cancelled".into()),
+        };
+        // Nobody needs the result of a cancelled transfer.
+        let _ = filled.send(result.clone());
+        // The content comes only once: the agent must not wait for it again.
+        result.map_err(|error| if error.passes() { StepError::Host(error.to_string()) } else { error })
+    }
+
+    async fn next(&self, id: VolumeId) -> Offer {
+        let mut offered = self.offered.subscribe();
+        loop {
+            if let Some(offer) = self.offers().remove(&id) {
+                return offer;
+            }
+            // The sender lives as long as this value, so this cannot fail.
+            let _ = offered.changed().await;
+        }
+    }
+}
+
+/// Whether a storage volume waits for content from outside.
+pub fn awaits_content(volume: &Volume) -> bool {
+    match volume.stage {
+        Stage::Wanted => volume.origin == Origin::External,
+        Stage::Ready => volume.job.work == Some(Work::Receive),
+        Stage::Failed { .. } | Stage::Doomed => false,
+    }
+}
+
+/// Whether a volume of a user or an instance waits for content from outside.
+fn is_awaited(state: &ClusterState, id: VolumeId) -> bool {
+    if let Some(volume) = state.volumes.get(&id) {
+        return awaits_content(volume);
+    }
+    let found = state.instances.get(&InstanceId(id.0)).filter(|instance| instance.run.intent != Intent::Deleted);
+    found.is_some_and(|instance| {
+        comes_from_outside(instance) && (instance.pending.refresh.is_some() || !instance.settled())
+    })
+}
+
+/// Whether the content that an instance was made from, or is about to get, comes from outside.
+pub fn comes_from_outside(instance: &Instance) -> bool {
+    match &instance.pending.refresh {
+        Some(refresh) => refresh.source.is_none(),
+        None => instance.spec.origin == instance::Origin::External,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::command::{PoolCommand, VolumeCommand};
+    use basalt_model::pool::PoolKind;
+    use basalt_model::{Command, testing};
+    use basalt_raft::testing::LocalCluster;
+    use basalt_storage::Built;
+    use basalt_storage::fake::FakeStore;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Letter(&'static str);
+
+    #[async_trait]
+    impl Fill for Letter {
+        async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+            let Built::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
+            let root = build.state(false, None).await?.root().ok_or("it holds no files")?;
+            std::fs::write(root.path.join("letter"), self.0).map_err(|error| error.to_string())?;
+            build.finish().await?;
+            Ok(())
+        }
+    }
+
+    /// A sender whose content cannot be taken now.
+    #[derive(Debug)]
+    struct Late;
+
+    #[async_trait]
+    impl Fill for Late {
+        async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
+            Err(StepError::Busy("it is in use".into()))
+        }
+    }
+
+    /// A sender that never gets on.
+    #[derive(Debug)]
+    struct Silence;
+
+    #[async_trait]
+    impl Fill for Silence {
+        async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
+            std::future::pending().await
+        }
+    }
+
+    struct Bed {
+        cluster: Arc<LocalCluster>,
+        arrivals: Arrivals,
+        store: Store,
+        to: NewVolume,
+        _folder: tempfile::TempDir,
+    }
+
+    /// A member with a volume that waits for its content.
+    fn bed() -> Bed {
+        let cluster = LocalCluster::begun(testing::init());
+        cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
+        let volume = Volume { origin: Origin::External, ..testing::volume("default", "mail") };
+        let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
+        let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
+        cluster.apply(&Command::Volume(create)).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, folder.path())));
+        Bed { arrivals: Arrivals::new(cluster.clone()), cluster, store, to, _folder: folder }
+    }
+
+    #[tokio::test]
+    async fn the_agent_creates_what_is_offered() {
+        let Bed { arrivals, store, to, .. } = &bed();
+        let (offered, accepted) =
+            tokio::join!(arrivals.offer(to.id, Box::new(Letter("dear all"))), arrivals.accept(store, to));
+        assert_eq!((offered, accepted), (Ok(()), Ok(())));
+        let root = store.volumes.open(to.id).await.unwrap().and_then(|attached| attached.root()).unwrap();
+        assert_eq!(std::fs::read_to_string(root.path.join("letter")).unwrap(), "dear all");
+    }
+
+    #[tokio::test]
+    async fn a_deletion_ends_the_transfer() {
+        let Bed { cluster, arrivals, store, to, .. } = &bed();
+        let delete = async {
+            tokio::task::yield_now().await;
+            cluster.apply(&Command::Volume(VolumeCommand::Delete { id: to.id })).unwrap();
+        };
+        let (offered, accepted, ()) =
+            tokio::join!(arrivals.offer(to.id, Box::new(Silence)), arrivals.accept(store, to), delete);
+        assert!(offered.unwrap_err().to_string().contains("deleted"));
+        assert!(accepted.unwrap_err().to_string().contains("cancelled"));
+        assert!(store.volumes.find(to.id).await.unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn what_fails_is_not_expected_again() {
+        let Bed { arrivals, store, to, .. } = &bed();
+        let (offered, accepted) = tokio::join!(arrivals.offer(to.id, Box::new(Late)), arrivals.accept(store, to));
+        assert_eq!(offered, Err(StepError::Busy("it is in use".into())));
+        assert_eq!(accepted, Err(StepError::Host("it is in use".into())));
+    }
+
+    #[tokio::test]
+    async fn a_refresh_whose_end_could_not_be_reported_is_not_repeated() {
+        let Bed { arrivals, store, to, .. } = &bed();
+        let offer = arrivals.offer(to.id, Box::new(Letter("dear all")));
+        assert_eq!(tokio::join!(offer, arrivals.refresh(store, to, 3)), (Ok(()), Ok(())));
+        assert_eq!(arrivals.refresh(store, to, 3).now_or_never(), Some(Ok(())));
+        assert!(arrivals.refresh(store, to, 4).now_or_never().is_none(), "it waits for other content");
+    }
+
+    /// As after a restart of this program: whoever had the content is gone.
+    #[tokio::test(start_paused = true)]
+    async fn content_that_nobody_offers_is_lost() {
+        let Bed { arrivals, store, to, .. } = &bed();
+        assert!(arrivals.accept(store, to).await.unwrap_err().to_string().contains("never arrived"));
+    }
+}

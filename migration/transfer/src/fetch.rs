@@ -1,0 +1,132 @@
+//! The receiver's side: asks for a volume, and builds it from what comes.
+//!
+//! ```text
+//!  fetch --attempt--> finish: it is the volume, at once
+//!          |  ^
+//!          |  +-- the sender has ended the transfer, or is not ready: describe what has come so far, and go on
+//!          |  +-- the pool is busy: begin again
+//!          |  +-- a native stream does not fit: compare trees instead, unless that is not wanted
+//!          '----> error: nothing of it was ever visible
+//! ```
+
+mod failure;
+mod incoming;
+
+use std::time::Duration;
+
+use basalt_runtime::chain;
+use basalt_storage::{Attached, NewVolume, Progress, Store};
+
+use crate::dial::{self, Lost};
+use crate::error::Error;
+use crate::link::Link;
+use crate::request::Wish;
+use crate::scratch::Scratch;
+use crate::session::Session;
+use failure::{is_busy, is_of_pool, may_not_fit};
+use incoming::Arrival;
+
+/// How often a transfer begins again because its sender has ended it: somebody else needed the volume, or it was restarted.
+const RESTARTS: usize = 10;
+/// How long to wait if the sender cannot send right now: it has just been started, for example.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The volume that is to be made or refreshed.
+#[derive(Debug, Clone, Copy)]
+pub struct Target<'a> {
+    /// Its pool.
+    pub store: &'a Store,
+    /// What that is called in errors.
+    pub place: &'a str,
+    /// The volume.
+    pub to: &'a NewVolume,
+    /// Whether it exists, and becomes equal to the other one. It keeps its own snapshots.
+    pub refresh: bool,
+    /// Notes the snapshots that this takes.
+    pub scratch: &'a Scratch,
+    /// How its states may come.
+    pub way: Way,
+}
+
+/// How the states of a volume may come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    /// As streams of the file system if possible, or else as changes between trees.
+    Any,
+    /// Only as streams of the file system. If they do not fit, that is [`Error::Unfit`].
+    Native,
+    /// Only as changes between trees.
+    Changes,
+}
+
+/// Makes or refreshes a volume from one that another member has, or another pool. Idempotent: a complete volume with this
+/// epoch is kept, unless it is to be refreshed. All or nothing. `progress` counts bytes of the volume, sent or not.
+pub async fn fetch(link: &dyn Link, target: Target<'_>, wish: &Wish, progress: &Progress) -> Result<Attached, Error> {
+    if let Some(attached) = existing(target).await? {
+        return Ok(attached);
+    }
+    let mut arrival = Arrival::new(target, wish).await?;
+    let made = make(link, &mut arrival, progress).await;
+    arrival.clean_up().await;
+    made
+}
+
+/// The complete volume, if it is the one that is wanted.
+async fn existing(target: Target<'_>) -> Result<Option<Attached>, Error> {
+    let Target { store, to, .. } = target;
+    let found = store.volumes.find(to.id).await?.filter(|found| found.complete && !target.refresh);
+    match found {
+        Some(found) if found.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
+        Some(found) if !(to.replaces && found.epoch < to.epoch) => {
+            Err(basalt_storage::Error::Epoch { id: to.id, found: found.epoch, wanted: to.epoch }.into())
+        }
+        Some(_) | None => Ok(None),
+    }
+}
+
+async fn make(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -> Result<Attached, Error> {
+    let mut last = None;
+    for _ in 0..RESTARTS {
+        match attempt(link, arrival, progress).await {
+            (Ok(()), _) => return arrival.finish().await,
+            // Whether the session was lost, too, makes no difference.
+            (Err(error), Some(_)) if is_of_pool(&error) => return Err(error),
+            (Err(_), Some(Lost::Session)) => {
+                tracing::info!("the sender of a volume has ended the transfer: asking for the rest")
+            }
+            (Err(_), Some(Lost::Peer(error))) => return Err(Error::Gone(error.to_string())),
+            (Err(Error::Refused(refusal)), None) if refusal.passes => {
+                tracing::info!(why = refusal.why, "the sender of a volume is not ready: asking again");
+                last = Some(Error::Refused(refusal));
+                tokio::time::sleep(PAUSE).await;
+            }
+            (Err(error), None) if is_busy(&error) => {
+                tracing::info!(error = chain(&error), "the pool is busy: asking for the volume again");
+                arrival.start_over();
+                last = Some(error);
+                tokio::time::sleep(PAUSE).await;
+            }
+            (Err(error), None) if arrival.is_native() && may_not_fit(&error) => {
+                tracing::info!(error = chain(&error), "a native stream does not fit");
+                arrival.compare_instead()?;
+            }
+            (Err(error), None) => return Err(error),
+        }
+    }
+    let ended = || Error::Gone("the member that sends the volume keeps ending the transfer".into());
+    Err(last.unwrap_or_else(ended))
+}
+
+/// Runs one session; also returns how it was lost.
+async fn attempt(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -> (Result<(), Error>, Option<Lost>) {
+    let (session, mut input, mut output) = Session::new(uuid::Uuid::new_v4());
+    let window = session.window.clone();
+    let receive = async {
+        let received = arrival.receive(&mut input, &mut output, progress).await;
+        window.done();
+        received
+    };
+    // If the session is lost, its streams end, and so does what reads them.
+    let (received, kept) = tokio::join!(receive, dial::keep(link, session));
+    (received, kept.err())
+}

@@ -1,0 +1,152 @@
+//! What a connection carries.
+//!
+//! ```text
+//! frame  kind u8 | number u64 | length u32 | crc32 u32 | payload       little-endian; the checksum covers all the rest
+//!
+//! Hello    JSON             first in each direction: the session, and the next chunk that this side expects
+//! Chunk    bytes, number    a part of the stream; each side counts its own
+//! Packed   bytes, number    a Chunk, compressed with zstd; only to a side whose Hello has asked for them
+//! Seen     number           all chunks of the other side below this number have been used
+//! Done                      this side needs nothing more
+//! Unknown                   in place of a Hello: there is no such session here
+//! ```
+
+use std::io;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use uuid::Uuid;
+
+/// Raised when earlier versions can no longer follow.
+pub const VERSION: u16 = 1;
+/// Largest payload in bytes.
+pub(crate) const PAYLOAD: usize = 1 << 20;
+const HEAD: usize = 17;
+
+/// Greeting of one side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) version: u16,
+    pub(crate) session: Uuid,
+    /// Number of the next chunk that this side expects.
+    pub(crate) next: u64,
+    /// Whether the other side may begin the session now.
+    pub(crate) is_new: bool,
+    /// Whether this side takes compressed chunks. Earlier releases neither say nor read this.
+    #[serde(default)]
+    pub(crate) unpacks: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Frame {
+    Hello(Hello),
+    Chunk { number: u64, bytes: Bytes },
+    Packed { number: u64, bytes: Bytes },
+    Seen(u64),
+    Done,
+    Unknown,
+}
+
+/// Writes a frame, without flushing it.
+pub(crate) async fn write(out: &mut (impl AsyncWrite + Unpin + ?Sized), frame: &Frame) -> io::Result<()> {
+    let greeting;
+    let (kind, number, payload): (u8, u64, &[u8]) = match frame {
+        Frame::Hello(hello) => {
+            greeting = serde_json::to_vec(hello)?;
+            (0, 0, &greeting)
+        }
+        Frame::Chunk { number, bytes } => (1, *number, bytes),
+        Frame::Seen(number) => (2, *number, &[]),
+        Frame::Done => (3, 0, &[]),
+        Frame::Unknown => (4, 0, &[]),
+        Frame::Packed { number, bytes } => (5, *number, bytes),
+    };
+    let length = u32::try_from(payload.len()).map_err(|_| bad("is too long"))?;
+    let mut head = [0; HEAD];
+    head[0] = kind;
+    head[1..9].copy_from_slice(&number.to_le_bytes());
+    head[9..13].copy_from_slice(&length.to_le_bytes());
+    let sum = sum(&head, payload);
+    head[13..].copy_from_slice(&sum);
+    out.write_all(&head).await?;
+    out.write_all(payload).await
+}
+
+/// Reads a frame. A damaged one is an error; after any error, the connection is of no use.
+pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::Result<Frame> {
+    let mut head = [0; HEAD];
+    input.read_exact(&mut head).await?;
+    let (kind, rest) = (head[0], &head[1..]);
+    let number = u64::from_le_bytes(std::array::from_fn(|at| rest[at]));
+    let length = u32::from_le_bytes(std::array::from_fn(|at| rest[8 + at]));
+    let length = usize::try_from(length).ok().filter(|length| *length <= PAYLOAD).ok_or_else(|| bad("is too long"))?;
+    let mut payload = Vec::with_capacity(length);
+    if input.take(length as u64).read_to_end(&mut payload).await? < length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if head[13..] != sum(&head, &payload) {
+        return Err(bad("is damaged: its checksum is wrong"));
+    }
+    match kind {
+        0 => Ok(Frame::Hello(serde_json::from_slice(&payload)?)),
+        1 => Ok(Frame::Chunk { number, bytes: payload.into() }),
+        2 => Ok(Frame::Seen(number)),
+        3 => Ok(Frame::Done),
+        4 => Ok(Frame::Unknown),
+        5 => Ok(Frame::Packed { number, bytes: payload.into() }),
+        _ => Err(bad("is of an unknown kind")),
+    }
+}
+
+fn sum(head: &[u8; HEAD], payload: &[u8]) -> [u8; 4] {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&head[..13]);
+    hasher.update(payload);
+    hasher.finalize().to_le_bytes()
+}
+
+pub fn bad(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("a frame of the transfer {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn frames_survive_the_way_or_are_refused() {
+        let hello = Hello { version: VERSION, session: Uuid::from_u128(7), next: 3, is_new: true, unpacks: true };
+        let chunk = Frame::Chunk { number: 1 << 40, bytes: Bytes::from_static(b"data") };
+        let packed = Frame::Packed { number: 2, bytes: Bytes::from_static(b"less") };
+        for frame in [Frame::Hello(hello), chunk, packed, Frame::Seen(9), Frame::Done, Frame::Unknown] {
+            let mut stream = Vec::new();
+            write(&mut stream, &frame).await.unwrap();
+            assert_eq!(read(&mut stream.as_slice()).await.unwrap(), frame);
+            for at in 0..stream.len() {
+                assert!(read(&mut &stream[..at]).await.is_err(), "{frame:?} cut at {at}");
+                for bit in 0..8 {
+                    let mut altered = stream.clone();
+                    altered[at] ^= 1 << bit;
+                    assert!(read(&mut altered.as_slice()).await.is_err(), "{frame:?} with bit {bit} of {at} altered");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn greetings_are_understood_by_and_from_earlier_releases() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct Earlier {
+            version: u16,
+            session: Uuid,
+            next: u64,
+            is_new: bool,
+        }
+        let earlier = Earlier { version: 1, session: Uuid::nil(), next: 3, is_new: true };
+        let hello = Hello { version: VERSION, session: Uuid::nil(), next: 3, is_new: true, unpacks: false };
+        assert_eq!(serde_json::from_value::<Hello>(serde_json::to_value(&earlier).unwrap()).unwrap(), hello);
+        let ours = serde_json::to_value(Hello { unpacks: true, ..hello }).unwrap();
+        assert_eq!(serde_json::from_value::<Earlier>(ours).unwrap(), earlier);
+    }
+}

@@ -1,0 +1,52 @@
+//! Volumes on their way from one pool to another, on the same member or between two.
+//!
+//! ```text
+//!  receiver: fetch                                             sender: Sessions
+//!    asks, describes what it has ---+                      +--- Library: checks and locks the volume
+//!    Build <--states, one by one----+--- Session ~~~~~~~~~ Session ---+--- compares, or asks its file system
+//!                                        |    connections come and go |
+//!                                        +--- Link::open              +--- Sessions::accept
+//! ```
+//!
+//! Only what the receiver lacks is sent. States are known by their [`Guid`](basalt_storage::Guid), which every copy
+//! keeps: a refresh begins with the newest one that both have, and each snapshot with the one before. Without a common
+//! state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends keep those of their
+//! volumes, and only read what has changed. Pools of the same kind use the streams of their file system.
+//!
+//! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
+//! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are
+//! compressed if the [`Loan`] asks for it and the receiver has said that it can read them.
+//!
+//! **Failure.** A session survives its connection: the receiver tries to connect for four minutes. If the sender was
+//! restarted meanwhile, the receiver describes what has come so far; a stream of a file system begins again. If the receiver
+//! is killed, its pool removes what it had, and its next session ends the one before, which may hold the volume's lock.
+//! Snapshots that only a transfer needs are noted first: see [`Scratch`].
+//!
+//! `volume` connects the protocol to the pools of a member. `external` accepts content from outside the cluster.
+//!
+//! **Not here.** How members are reached: that is the node's.
+
+mod dial;
+mod error;
+mod export;
+pub mod external;
+pub mod fetch;
+pub mod frame;
+mod limit;
+mod link;
+mod pack;
+mod pipe;
+mod request;
+mod scratch;
+mod session;
+mod sessions;
+pub mod volume;
+mod window;
+
+pub use error::Error;
+pub use export::{Freeze, Library, Loan};
+pub use fetch::{Target, Way, fetch};
+pub use link::{Connection, Link};
+pub use request::{Refusal, Request, Wish};
+pub use scratch::Scratch;
+pub use sessions::{Here, Sessions};

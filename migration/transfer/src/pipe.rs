@@ -1,0 +1,350 @@
+//! The application's side of a session: bytes, messages, and sections.
+//!
+//! ```text
+//! message  length u32 | JSON
+//! section  (length u32 | bytes)* 0                       a stream, which need not say itself where it ends
+//!                              | FAILED length u32 | text  or the reason why the rest never comes
+//! ```
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use crate::window::Window;
+
+/// Size of full chunks: a block of a volume's stream just fits, so that none is copied twice.
+const CHUNK: usize = 260 << 10;
+/// Longest message in bytes: one that names 10,000 snapshots has about one million.
+const MESSAGE: usize = 16 << 20;
+/// In place of a length.
+const FAILED: u32 = u32::MAX;
+/// Longest reason in bytes.
+const REASON: usize = 64 << 10;
+const HEAD: usize = 4;
+
+fn bad(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the other member {why}"))
+}
+
+/// What the other end sends.
+#[derive(Debug)]
+pub(crate) struct Input {
+    window: Arc<Window>,
+    chunk: Bytes,
+}
+
+impl Input {
+    pub(crate) fn new(window: Arc<Window>) -> Self {
+        Input { window, chunk: Bytes::new() }
+    }
+
+    /// Waits for bytes; false at the end.
+    fn poll_fill(&mut self, cx: &Context<'_>) -> Poll<bool> {
+        while self.chunk.is_empty() {
+            match ready!(self.window.poll_next(cx)) {
+                Some(chunk) => self.chunk = chunk,
+                None => return Poll::Ready(false),
+            }
+        }
+        Poll::Ready(true)
+    }
+
+    fn take(&mut self, most: usize, buffer: &mut ReadBuf<'_>) -> usize {
+        let length = most.min(self.chunk.len()).min(buffer.remaining());
+        buffer.put_slice(&self.chunk.split_to(length));
+        length
+    }
+
+    pub(crate) async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        let length = usize::try_from(self.read_u32_le().await?).unwrap_or(usize::MAX);
+        if length > MESSAGE {
+            return Err(bad("sends too long a message"));
+        }
+        let mut message = vec![0; length];
+        self.read_exact(&mut message).await?;
+        Ok(serde_json::from_slice(&message)?)
+    }
+
+    pub(crate) fn section(&mut self) -> SectionReader<'_> {
+        SectionReader { input: self, part: Part::Data(0), held: Vec::new() }
+    }
+}
+
+impl AsyncRead for Input {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if ready!(this.poll_fill(cx)) {
+            this.take(usize::MAX, buffer);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// What the other end gets. Written in chunks; what is left goes when it is flushed.
+#[derive(Debug)]
+pub(crate) struct Output {
+    window: Arc<Window>,
+    chunk: BytesMut,
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        self.window.written();
+    }
+}
+
+impl Output {
+    pub(crate) fn new(window: Arc<Window>) -> Self {
+        Output { window, chunk: BytesMut::new() }
+    }
+
+    fn poll_send(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.window.poll_room(cx))?;
+        if !self.chunk.is_empty() {
+            self.window.push(std::mem::take(&mut self.chunk).freeze());
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Waits until this many bytes fit into the current chunk.
+    fn poll_space(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<()>> {
+        match self.chunk.len() + length > CHUNK {
+            true => self.poll_send(cx),
+            false => Poll::Ready(Ok(())),
+        }
+    }
+
+    /// Writes a message and everything before it.
+    pub(crate) async fn message(&mut self, message: &impl Serialize) -> io::Result<()> {
+        let message = serde_json::to_vec(message)?;
+        self.write_u32_le(u32::try_from(message.len()).map_err(|_| bad("cannot take so long a message"))?).await?;
+        self.write_all(&message).await?;
+        self.flush().await
+    }
+
+    /// Ends the session's streams, because what the other end waits for will never come.
+    pub(crate) fn abort(&self) {
+        self.window.end();
+    }
+
+    /// Both streams, to wait for their end.
+    pub(crate) fn window(&self) -> Arc<Window> {
+        self.window.clone()
+    }
+
+    pub(crate) fn section(&mut self) -> SectionWriter<'_> {
+        SectionWriter(self)
+    }
+}
+
+impl AsyncWrite for Output {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        ready!(this.poll_space(cx, 1))?;
+        let length = bytes.len().min(CHUNK - this.chunk.len());
+        this.chunk.extend_from_slice(&bytes[..length]);
+        Poll::Ready(Ok(length))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().poll_send(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
+    }
+}
+
+/// Writes one section. It must be [finished](Self::finish), or [fail](Self::fail).
+pub(crate) struct SectionWriter<'a>(&'a mut Output);
+
+impl SectionWriter<'_> {
+    pub(crate) async fn finish(self) -> io::Result<()> {
+        self.0.write_u32_le(0).await?;
+        self.0.flush().await
+    }
+
+    pub(crate) async fn fail(self, why: &str) -> io::Result<()> {
+        let why = &why.as_bytes()[..why.len().min(REASON)];
+        self.0.write_u32_le(FAILED).await?;
+        self.0.write_u32_le(u32::try_from(why.len()).unwrap_or_default()).await?;
+        self.0.write_all(why).await?;
+        self.0.flush().await
+    }
+}
+
+impl AsyncWrite for SectionWriter<'_> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let out = &mut *self.get_mut().0;
+        // An empty part would end the section.
+        if bytes.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+        ready!(out.poll_space(cx, HEAD + 1))?;
+        let length = bytes.len().min(CHUNK - out.chunk.len() - HEAD);
+        out.chunk.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
+        out.chunk.extend_from_slice(&bytes[..length]);
+        Poll::Ready(Ok(length))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().0.poll_send(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
+    }
+}
+
+/// Reads one section.
+pub(crate) struct SectionReader<'a> {
+    input: &'a mut Input,
+    part: Part,
+    /// The beginning of a length or a reason, which may come in two chunks.
+    held: Vec<u8>,
+}
+
+/// What comes next in a section.
+#[derive(Clone, Copy)]
+enum Part {
+    /// So much data, then a length.
+    Data(usize),
+    /// The length of a reason.
+    Failure,
+    Reason(usize),
+    End,
+}
+
+impl SectionReader<'_> {
+    /// Whether nothing comes, or nothing more.
+    pub(crate) async fn is_empty(&mut self) -> io::Result<bool> {
+        poll_fn(|cx| self.poll_data(cx)).await.map(|left| left == 0)
+    }
+
+    /// Reads the end.
+    pub(crate) async fn finish(mut self) -> io::Result<()> {
+        match self.is_empty().await? {
+            true => Ok(()),
+            false => Err(bad("sends more than it should")),
+        }
+    }
+
+    /// Waits for data; 0 at the end.
+    fn poll_data(&mut self, cx: &Context<'_>) -> Poll<io::Result<usize>> {
+        loop {
+            self.part = match self.part {
+                Part::End => return Poll::Ready(Ok(0)),
+                Part::Data(0) => match ready!(self.poll_length(cx))? {
+                    0 => Part::End,
+                    FAILED => Part::Failure,
+                    length => Part::Data(usize::try_from(length).unwrap_or(usize::MAX)),
+                },
+                Part::Data(left) => return Poll::Ready(Ok(left)),
+                Part::Failure => Part::Reason(usize::try_from(ready!(self.poll_length(cx))?).unwrap_or(REASON)),
+                Part::Reason(length) => {
+                    let reason = ready!(self.poll_bytes(cx, length.min(REASON)))?;
+                    return Poll::Ready(Err(io::Error::other(String::from_utf8_lossy(&reason).into_owned())));
+                }
+            };
+        }
+    }
+
+    fn poll_length(&mut self, cx: &Context<'_>) -> Poll<io::Result<u32>> {
+        let bytes = ready!(self.poll_bytes(cx, HEAD))?;
+        Poll::Ready(Ok(u32::from_le_bytes(std::array::from_fn(|at| bytes[at]))))
+    }
+
+    fn poll_bytes(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<Vec<u8>>> {
+        while self.held.len() < length {
+            if !ready!(self.input.poll_fill(cx)) {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+            let more = (length - self.held.len()).min(self.input.chunk.len());
+            self.held.extend_from_slice(&self.input.chunk.split_to(more));
+        }
+        Poll::Ready(Ok(std::mem::take(&mut self.held)))
+    }
+}
+
+impl AsyncRead for SectionReader<'_> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let left = ready!(this.poll_data(cx))?;
+        if left > 0 {
+            if !ready!(this.input.poll_fill(cx)) {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+            this.part = Part::Data(left - this.input.take(left, buffer));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::session::Session;
+
+    /// Two ends whose connection never breaks.
+    fn ends() -> ((Input, Output), (Input, Output), impl Future<Output = ()>) {
+        let (near, near_input, near_output) = Session::new(Uuid::nil());
+        let (far, far_input, far_output) = Session::new(Uuid::nil());
+        let (one, other) = tokio::io::duplex(1000);
+        let connection = async move {
+            let _ = tokio::join!(near.run(one, far.hello()), far.run(other, near.hello()));
+        };
+        ((near_input, near_output), (far_input, far_output), connection)
+    }
+
+    #[tokio::test]
+    async fn messages_and_sections_arrive() {
+        let ((_near, mut out), (mut input, _far), connection) = ends();
+        let data: Vec<u8> = (0..1_000_000u32).flat_map(u32::to_le_bytes).collect();
+        let write = async {
+            out.message(&["first"]).await.unwrap();
+            let mut section = out.section();
+            section.write_all(&data).await.unwrap();
+            section.finish().await.unwrap();
+            out.section().finish().await.unwrap();
+            let mut section = out.section();
+            section.write_all(b"half").await.unwrap();
+            section.fail("the disk is broken").await.unwrap();
+            out.message(&7).await.unwrap();
+        };
+        let read = async {
+            assert_eq!(input.message::<Vec<String>>().await.unwrap(), ["first"]);
+            let mut section = input.section();
+            assert!(!section.is_empty().await.unwrap());
+            let mut read = Vec::new();
+            section.read_to_end(&mut read).await.unwrap();
+            section.finish().await.unwrap();
+            assert!(read == data);
+            assert!(input.section().is_empty().await.unwrap());
+            let refused = input.section().read_to_end(&mut Vec::new()).await.unwrap_err();
+            assert_eq!(refused.to_string(), "the disk is broken");
+            assert_eq!(input.message::<u8>().await.unwrap(), 7);
+        };
+        tokio::select! {
+            ((), ()) = async { tokio::join!(write, read) } => {}
+            () = connection => panic!("the connection has ended"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_session_that_ends_ends_its_streams() {
+        let (session, mut input, mut out) = Session::new(Uuid::nil());
+        drop(session);
+        assert_eq!(input.read(&mut [0; 9]).await.unwrap(), 0);
+        assert!(input.section().is_empty().await.is_err(), "a section has its own end");
+        assert!(out.message(&1).await.is_err());
+    }
+}

@@ -1,0 +1,198 @@
+//! The sessions in which this member sends volumes.
+//!
+//! ```text
+//!  connection --Hello--> known session: goes on there, in place of the connection that it had
+//!                        new one:       a task that sends the volume, whatever becomes of the connection
+//!                        lost one:      Unknown: this program has been restarted, or the other end was away for too long
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::VolumeId;
+use basalt_runtime::{OnExit, Shutdown, Supervisor, chain};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use crate::error::Error;
+use crate::export::{self, Library};
+use crate::frame::{self, Frame, Hello, VERSION};
+use crate::limit::Limit;
+use crate::link::{Connection, Link};
+use crate::pack::Packing;
+use crate::pipe::{Input, Output};
+use crate::request::Request;
+use crate::scratch::Scratch;
+use crate::session::Session;
+use crate::window::Window;
+
+/// How long a session waits for a connection.
+const KEEP: Duration = Duration::from_secs(300);
+/// How long a new connection may take to greet.
+const GREETING: Duration = Duration::from_secs(20);
+
+/// A connection, and the greeting of the other end.
+type Arrived = (Box<dyn Connection>, Hello);
+
+type Open = BTreeMap<Uuid, mpsc::Sender<Arrived>>;
+
+/// Sends volumes of this member, in any number of sessions.
+pub struct Sessions {
+    library: Arc<dyn Library>,
+    scratch: Scratch,
+    supervisor: Supervisor,
+    open: Mutex<Open>,
+    /// The latest session for each volume that a receiver makes.
+    latest: Mutex<BTreeMap<VolumeId, Weak<Window>>>,
+}
+
+impl Debug for Sessions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sessions").field("open", &self.lock().len()).finish_non_exhaustive()
+    }
+}
+
+impl Sessions {
+    /// Without any session. `scratch` notes the snapshots that they take.
+    pub fn new(library: Arc<dyn Library>, scratch: Scratch, supervisor: Supervisor) -> Arc<Self> {
+        Arc::new(Sessions { library, scratch, supervisor, open: Mutex::default(), latest: Mutex::default() })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Serves a connection from a receiver.
+    pub fn accept(self: &Arc<Self>, connection: Box<dyn Connection>) {
+        let sessions = self.clone();
+        self.supervisor.spawn("volume connection", OnExit::Log, async move { sessions.greet(connection).await });
+    }
+
+    async fn greet(self: Arc<Self>, mut connection: Box<dyn Connection>) {
+        let Ok(Ok(Frame::Hello(hello))) = timeout(GREETING, frame::read(&mut *connection)).await else { return };
+        // The receiver tries again until the next run of this program answers.
+        if self.supervisor.shutdown().is_cancelled() {
+            return;
+        }
+        let session = match hello.version == VERSION {
+            true => self.find(hello.session, hello.is_new),
+            false => None,
+        };
+        match session {
+            // If it has just ended, the connection is dropped, and the next one learns it.
+            Some(session) => drop(session.send((connection, hello)).await),
+            None => {
+                let answer = async {
+                    frame::write(&mut *connection, &Frame::Unknown).await?;
+                    tokio::io::AsyncWriteExt::shutdown(&mut *connection).await
+                };
+                if let Ok(Err(error)) = timeout(GREETING, answer).await {
+                    tracing::debug!(%error, "cannot tell a receiver that its session is unknown");
+                }
+            }
+        }
+    }
+
+    /// The way to a session, which is begun if it may be.
+    fn find(self: &Arc<Self>, id: Uuid, is_new: bool) -> Option<mpsc::Sender<Arrived>> {
+        let mut open = self.lock();
+        if !is_new || open.contains_key(&id) {
+            return open.get(&id).cloned();
+        }
+        let (arrived, connections) = mpsc::channel(1);
+        open.insert(id, arrived.clone());
+        let sessions = self.clone();
+        self.supervisor.spawn("send volume", OnExit::Log, async move {
+            sessions.run(id, connections).await;
+            sessions.lock().remove(&id);
+        });
+        Some(arrived)
+    }
+
+    async fn run(&self, id: Uuid, connections: mpsc::Receiver<Arrived>) {
+        let (session, input, output) = Session::new(id);
+        let (limit, packing, window) = (session.limit.clone(), session.packing.clone(), session.window.clone());
+        let serving = async {
+            tokio::select! {
+                () = serve(session, connections, self.supervisor.shutdown().clone()) => {}
+                () = window.ended() => {}
+            }
+        };
+        let (sent, ()) = tokio::join!(self.send((&limit, &packing), input, output), serving);
+        if let Err(error) = sent {
+            tracing::warn!(session = %id, error = chain(&error), "cannot finish sending a volume");
+        }
+    }
+
+    async fn send(&self, wire: (&Limit, &Packing), mut input: Input, output: Output) -> Result<(), Error> {
+        let request: Request = input.message().await?;
+        self.end_earlier(request.to, &output.window());
+        export::send(&*self.library, &self.scratch, wire, &request, (input, output)).await
+    }
+
+    /// Ends the session that was to make the same volume. Its receiver was restarted and begins again, and must not wait
+    /// for a lock that is kept for itself.
+    fn end_earlier(&self, to: VolumeId, window: &Arc<Window>) {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.retain(|_, window| window.strong_count() > 0);
+        let earlier = latest.insert(to, Arc::downgrade(window));
+        drop(latest);
+        if let Some(earlier) = earlier.and_then(|earlier| earlier.upgrade()) {
+            earlier.end();
+        }
+    }
+}
+
+/// Uses one connection after the other, until the receiver needs nothing more or has been away for too long.
+async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutdown: Shutdown) {
+    let mut next = None;
+    loop {
+        let arrived = match next.take() {
+            Some(arrived) => Some(arrived),
+            None => tokio::select! {
+                arrived = timeout(KEEP, connections.recv()) => arrived.ok().flatten(),
+                () = shutdown.cancelled() => None,
+            },
+        };
+        let Some((mut connection, theirs)) = arrived else { return };
+        let used = async {
+            frame::write(&mut *connection, &Frame::Hello(session.hello())).await?;
+            session.run(connection, theirs).await
+        };
+        tokio::select! {
+            ended = used => match ended {
+                Ok(()) => return,
+                Err(_) if session.window.is_delivered() => return,
+                Err(error) => tracing::info!(session = %session.id, %error, "a transfer was cut off; waiting for its receiver"),
+            },
+            // The receiver has noticed first that the old one is lost.
+            newer = connections.recv() => next = newer,
+            () = shutdown.cancelled() => return,
+        }
+    }
+}
+
+/// The way to the volumes of this member.
+#[derive(Debug)]
+pub struct Here(pub Arc<Sessions>);
+
+/// Bytes that a connection within this process holds.
+const BUFFER: usize = 1 << 20;
+
+#[async_trait]
+impl Link for Here {
+    async fn open(&self) -> io::Result<Box<dyn Connection>> {
+        let (near, far) = tokio::io::duplex(BUFFER);
+        self.0.accept(Box::new(far));
+        Ok(Box::new(near))
+    }
+
+    fn may_compress(&self) -> bool {
+        false
+    }
+}

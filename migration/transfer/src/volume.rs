@@ -1,0 +1,191 @@
+//! Volumes that come from others: copies, moves and refreshes, of root volumes and of those that users have made.
+//!
+//! ```text
+//!   same pool ------------------------------------------> Streams::copy
+//!   another pool, or a refresh --migration::fetch--> Sessions of the home --VolumeSender: checks, locks--> states
+//!   below feature level 4 ------VolumeRequest (POST)--> home ------------- VolumeSender -----------------> one stream
+//! ```
+//! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
+//! move the guest is down and stays down, because the home's view shows the move before the first byte is sent.
+//!
+//! **Failure.** Nothing of a volume is visible before all of it has come. What a transfer takes for itself is noted in the
+//! state folder, and removed by the next run if this one is killed.
+//!
+//! [`Pools::lock`]: crate::pool::Pools::lock
+
+mod request;
+mod sender;
+pub mod standby;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::keys::pool::transfer_rate;
+use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::snapshot::{Snapshot, Stage};
+use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
+use basalt_pools::Pools;
+use basalt_runtime::clock::Clock;
+use basalt_runtime::{OnExit, Supervisor};
+use basalt_step::StepError;
+use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
+use tokio::io::AsyncRead;
+
+use crate::{Here, Link, Target, Way, Wish};
+
+pub use request::VolumeRequest;
+pub use sender::VolumeSender;
+
+/// Time between two looks at volumes with leftovers that are in use.
+const LATER: Duration = Duration::from_secs(30);
+
+/// What a member needs to fetch volumes and to send its own.
+#[derive(Debug, Clone)]
+pub struct Context {
+    pub me: NodeId,
+    pub cluster: Arc<dyn Cluster>,
+    pub pools: Arc<Pools>,
+    pub volume_sender: Arc<VolumeSender>,
+    pub transport: Arc<dyn VolumeTransport>,
+    pub supervisor: Supervisor,
+    pub clock: Clock,
+}
+
+/// A volume on any member, and what of it to take.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    pub node: NodeId,
+    pub pool: PoolName,
+    pub volume: VolumeId,
+    /// Epoch under which the volume is at home there.
+    pub epoch: Epoch,
+    pub selection: Selection,
+    /// Whether its guest runs on, although the volume is being moved: more will change.
+    pub runs: bool,
+}
+
+/// Transport for volumes of other members.
+#[async_trait]
+pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
+    /// Opens the stream that the home of the volume sends; the error names the member and the reason.
+    async fn open(&self, home: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
+
+    /// Asks the home of a volume how many bytes it takes there; level 6. `None` if that does not say.
+    async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64>;
+
+    /// Returns the way to the sessions of a member; level 4.
+    fn link(&self, home: NodeId) -> Box<dyn Link>;
+}
+
+/// Makes volume `to` in the pool from a volume that lies on any member, this one included, in any pool. With `refresh`,
+/// the volume exists, and keeps its snapshots. It changes only once everything has come.
+///
+/// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
+/// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
+#[expect(clippy::too_many_arguments, reason = "each of them is a different thing")]
+pub async fn bring(
+    ctx: &Context,
+    source: &Source,
+    (store, pool): (&Store, &PoolName),
+    to: &NewVolume,
+    refresh: bool,
+    progress: &Progress,
+) -> Result<Attached, StepError> {
+    let view = ctx.cluster.view();
+    let record = view.pools.get(pool);
+    let _shown = ctx.pools.transfers.show(to.id, progress);
+    let ask = VolumeRequest::new(source, to);
+    let is_move = ask.target_epoch.is_some();
+    if source.node == ctx.me && source.pool == *pool && !is_move && !refresh {
+        let at_once = record.is_some_and(|pool| pool.kind.copies_at_once());
+        let _held = ctx.volume_sender.hold(&ask, at_once).await?;
+        ctx.volume_sender.stays(source.volume)?;
+        return Ok(store.streams.copy(source.volume, &source.selection, to, progress).await?);
+    }
+    if view.feature_level < VOLUMES_LEVEL {
+        return whole(ctx, source.node, ask, (store, to), progress).await;
+    }
+    Ok(fetch(ctx, source, (store, pool), (to, refresh, Way::Any), progress).await?)
+}
+
+/// Fetches a volume, or with `refresh` what it lacks, in a session with its home; level 4.
+pub async fn fetch(
+    ctx: &Context,
+    source: &Source,
+    (store, pool): (&Store, &PoolName),
+    (to, refresh, way): (&NewVolume, bool, Way),
+    progress: &Progress,
+) -> Result<Attached, crate::Error> {
+    let link: Box<dyn Link> = match source.node == ctx.me {
+        true => Box::new(Here(ctx.volume_sender.sessions())),
+        false => ctx.transport.link(source.node),
+    };
+    let wish = Wish {
+        source: source.volume,
+        epoch: source.epoch,
+        target_epoch: VolumeRequest::new(source, to).target_epoch,
+        selection: source.selection.clone(),
+        rate: ctx.cluster.view().pools.get(pool).and_then(|pool| transfer_rate(&pool.config)),
+    };
+    let scratch = ctx.volume_sender.scratch();
+    let place = format!("pool {pool}");
+    let target = Target { store, place: &place, to, refresh, scratch: &scratch, way };
+    crate::fetch(&*link, target, &wish, progress).await
+}
+
+/// Makes a volume from one stream with all of it, which every release can send.
+async fn whole(
+    ctx: &Context,
+    home: NodeId,
+    ask: VolumeRequest,
+    (store, to): (&Store, &NewVolume),
+    progress: &Progress,
+) -> Result<Attached, StepError> {
+    let mut stream: Box<dyn AsyncRead + Send + Unpin> = match home == ctx.me {
+        true => Box::new(ctx.volume_sender.send(ask).await?),
+        false => ctx.transport.open(home, &ask).await.map_err(StepError::PeerGone)?,
+    };
+    Ok(store.streams.receive(to, &mut *stream, progress).await?)
+}
+
+/// Removes the snapshots that transfers of an earlier run have left, in the background: their volumes may be in use.
+pub fn clean_up(ctx: &Context) {
+    let (sender, pools, cluster) = (ctx.volume_sender.clone(), ctx.pools.clone(), ctx.cluster.clone());
+    let shutdown = ctx.supervisor.shutdown().clone();
+    ctx.supervisor.spawn("leftovers of transfers", OnExit::Log, async move {
+        let scratch = sender.scratch();
+        let mut noted = scratch.noted().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot look for snapshots that transfers have left");
+            Vec::new()
+        });
+        loop {
+            let mut in_use = Vec::new();
+            for (volume, snapshot) in noted {
+                // The transfer may have gone on, and may take hours. A guest must be able to start meanwhile.
+                let Some(_held) = pools.lock(volume).try_write() else {
+                    in_use.push((volume, snapshot));
+                    continue;
+                };
+                let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
+                let is_all = open.len() == cluster.view().pools.len();
+                scratch.remove(volume, snapshot, &open, is_all).await;
+            }
+            if in_use.is_empty() {
+                return;
+            }
+            noted = in_use;
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                () = tokio::time::sleep(LATER) => {}
+            }
+        }
+    });
+}
+
+/// Returns the snapshots that are moved with the instance; they keep their IDs. Those that a refresh was to replace stay if the
+/// old home is lost during it.
+pub fn snapshots(view: &ClusterState, id: InstanceId) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
+    let stays = |snapshot: &&Snapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
+    view.snapshots_of(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()
+}

@@ -1,0 +1,355 @@
+//! The home's side: checks and locks a volume of this host, and sends it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_driver::{Disk, Drivers, State};
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
+use basalt_model::keys::pool::transfer_rate;
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Content, Volume};
+use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, SnapshotId, VolumeId};
+use basalt_pools::layout::attached_volumes;
+use basalt_pools::{Pools, VolumeGuard};
+use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_step::StepError;
+use basalt_storage::{Attached, Progress, Store};
+use tokio::io::DuplexStream;
+
+use super::VolumeRequest;
+use crate::volume::standby::Lender;
+use crate::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
+
+/// Bytes buffered between sender and receiver.
+const BUFFER: usize = 1 << 20;
+/// How often the progress of a stream is checked. A stream without progress since the last check is aborted.
+const LOOK: Duration = Duration::from_secs(60);
+/// How long the pools of this host may take to open.
+const OPENING: Duration = Duration::from_secs(60);
+/// Time between two looks at that.
+const AGAIN: Duration = Duration::from_millis(100);
+
+/// Sender of this host's volumes.
+#[derive(Debug)]
+pub struct VolumeSender {
+    pub cluster: Arc<dyn Cluster>,
+    pub pools: Arc<Pools>,
+    pub drivers: Drivers,
+    pub supervisor: Supervisor,
+}
+
+/// Whose volume it is.
+enum Record<'a> {
+    Root(&'a Instance),
+    Custom(&'a Volume),
+}
+
+impl<'a> Record<'a> {
+    fn find(view: &'a ClusterState, id: VolumeId) -> Result<Self, StepError> {
+        let root = || view.instances.get(&InstanceId(id.0)).map(Record::Root);
+        let found = view.volumes.get(&id).filter(|volume| volume.is_ready()).map(Record::Custom).or_else(root);
+        found.ok_or_else(|| "the volume to be copied no longer exists".into())
+    }
+
+    fn home(&self) -> Option<(NodeId, Epoch)> {
+        match self {
+            Record::Root(instance) => instance.placement.home(),
+            Record::Custom(volume) => Some((volume.home, volume.epoch)),
+        }
+    }
+
+    fn pool(&self, view: &ClusterState) -> Result<PoolName, StepError> {
+        match self {
+            Record::Root(instance) => {
+                let pool = view.root_pool(&instance.project, &instance.spec);
+                pool.ok_or_else(|| "the instance has no root disk".into())
+            }
+            Record::Custom(volume) => Ok(volume.pool.clone()),
+        }
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Record::Root(instance) => format!("instance {}", instance.name),
+            Record::Custom(volume) => format!("storage volume {}", volume.name),
+        }
+    }
+
+    /// Returns the instances that may use the volume.
+    fn users(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
+        match self {
+            Record::Root(instance) => vec![*instance],
+            Record::Custom(volume) => view.instances_with(volume).collect(),
+        }
+    }
+
+    /// Returns the virtual machines that may write to the volume, if it is a disk.
+    fn machines(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
+        match self {
+            Record::Root(instance) if instance.spec.kind == Kind::VirtualMachine => vec![*instance],
+            Record::Custom(volume) if volume.content == Content::Block => view.instances_with(volume).collect(),
+            Record::Root(_) | Record::Custom(_) => Vec::new(),
+        }
+    }
+}
+
+/// Answers requests at level 4.
+#[async_trait]
+impl Library for VolumeSender {
+    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+        let Request { source, epoch, point, target_epoch, .. } = *request;
+        let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch };
+        let refused = |why: StepError| Refusal { passes: why.passes(), why: why.to_string() };
+        let (pool, store) = self.find(&ask).await.map_err(refused)?;
+        let view = self.cluster.view();
+        let pool = view.pools.get(&pool);
+        let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
+        // Whoever reads the volume for long would keep the guest down at the end of its move: see `stays`.
+        while is_round(request) && self.pools.lock(source).try_write().is_none() {
+            tokio::time::sleep(AGAIN).await;
+        }
+        if is_round(request) {
+            self.track(&store, source).await.map_err(refused)?;
+        }
+        let (held, freeze) = match self.hold(&ask, false).await {
+            // Of a disk that a machine writes to, a snapshot can be sent.
+            Err(StepError::Refused(_)) if at_once => (self.hold(&ask, true).await.map_err(refused)?, Freeze::Always),
+            // What changes meanwhile is sent again.
+            Err(StepError::Refused(_)) if is_round(request) => {
+                (self.hold(&ask, true).await.map_err(refused)?, Freeze::Never)
+            }
+            held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
+        };
+        // Only the new home keeps the id.
+        if request.to != request.source {
+            self.stays(source).map_err(refused)?;
+        }
+        let rate = pool.and_then(|pool| transfer_rate(&pool.config));
+        let compress = TRANSFER_COMPRESSION.of(&view.config);
+        Ok(Loan { store, freeze, rate, compress, held: Box::new(held) })
+    }
+
+    /// Waits for the end of a move: if the new home is lost, for example, the guest may have to start here again.
+    async fn recalled(&self, request: &Request) {
+        if request.target_epoch.is_none() && !is_round(request) {
+            return std::future::pending().await;
+        }
+        // This replica may not show the move yet.
+        let mut view = loop {
+            match self.cluster.linearizable().await {
+                Ok(view) => break view,
+                Err(_) => tokio::time::sleep(AGAIN).await,
+            }
+        };
+        let goes_on = |view: &ClusterState| {
+            let moving = mover(view, request.source).and_then(|instance| instance.placement.moving());
+            moving.is_some_and(|moving| request.target_epoch.is_none_or(|epoch| moving.target_epoch == epoch))
+        };
+        while goes_on(&view) {
+            view = self.cluster.changed_since(view.version).await;
+        }
+    }
+}
+
+impl VolumeSender {
+    /// Returns sessions in which this host's volumes can be had.
+    pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
+        Sessions::new(Arc::new(Lender::new(self.clone())), self.scratch(), self.supervisor.clone())
+    }
+
+    /// Returns the notes on snapshots that transfers take.
+    pub fn scratch(&self) -> Scratch {
+        Scratch::new(self.pools.host().state_dir.join("transfers"))
+    }
+
+    /// Starts sending a whole volume; the error says why it cannot.
+    pub async fn send(&self, ask: VolumeRequest) -> Result<DuplexStream, StepError> {
+        let (_, store) = self.find(&ask).await?;
+        let held = self.hold(&ask, false).await?;
+        let (out, stream) = tokio::io::duplex(BUFFER);
+        self.supervisor.spawn("send volume", OnExit::Log, async move {
+            if let Err(why) = send(&store, &ask, out, held).await {
+                tracing::warn!(volume = %ask.source, %why, "cannot finish sending the volume");
+            }
+        });
+        Ok(stream)
+    }
+
+    /// Returns how many bytes a volume of this host takes.
+    ///
+    /// # Errors
+    /// It is not here, or its pool cannot tell.
+    pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
+        let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
+        Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
+    }
+
+    /// Locks a volume of this host that another server copies, as it is now or was at `point`. Returns its epoch and its
+    /// pool, too.
+    pub async fn lend_out(
+        &self,
+        id: VolumeId,
+        point: Option<SnapshotId>,
+    ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
+        let home = Record::find(&self.cluster.view(), id)?.home();
+        let (_, epoch) = home.ok_or("the volume to be copied is not on a member yet")?;
+        let ask = VolumeRequest { source: id, epoch, point, snapshots: Vec::new(), target_epoch: None };
+        let (_, store) = self.find(&ask).await?;
+        let held = self.hold(&ask, false).await?;
+        self.stays(id)?;
+        Ok((epoch, store, held))
+    }
+
+    /// Remembers from now on what a running machine changes on a disk, which is copied next for its move.
+    async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
+        let view = self.cluster.view();
+        let Some(instance) = mover(&view, id) else { return Ok(()) };
+        let engine = self.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
+        let Some(engine) = engine else { return Ok(()) };
+        let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
+        // A machine with a volume of files is stopped for the last changes.
+        let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
+        for (device, wanted, _) in
+            attached_volumes(&view, volume.home, instance).into_iter().filter(|(.., found)| found.id == id)
+        {
+            let readonly = wanted.readonly || volume.content == Content::Iso;
+            let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
+            engine.track(instance.id, Some(&disk)).await?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a volume whose instance is being moved: until whoever reads it has finished, the guest could not start at its
+    /// new home. The caller has locked the volume, so that a move sees those who were earlier.
+    pub fn stays(&self, id: VolumeId) -> Result<(), StepError> {
+        let view = self.cluster.view();
+        match mover(&view, id) {
+            Some(Instance { name, .. }) => {
+                Err(StepError::Busy(format!("instance {name} is being moved: try again afterwards")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a request, and returns the pool that has the volume.
+    pub(crate) async fn find(&self, ask: &VolumeRequest) -> Result<(PoolName, Store), StepError> {
+        // The requester has seen the source at home here; this replica may lag behind.
+        let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
+        let me = self.cluster.standing().me;
+        let source = Record::find(&view, ask.source)?;
+        if source.home() != Some((me, ask.epoch)) {
+            let why = format!("{} is not placed on this member with epoch {}", source.name(), ask.epoch);
+            return Err(StepError::Refused(why));
+        }
+        let pool = source.pool(&view)?;
+        self.opened(view.pools.get(&pool)).await;
+        let store = self.pools.get(&pool)?;
+        Ok((pool, store))
+    }
+
+    /// Waits until this host has tried to open a pool: it may just have been started, in the middle of a transfer.
+    async fn opened(&self, pool: Option<&Pool>) {
+        let opened = async {
+            while pool.is_some_and(|pool| !self.pools.knows(pool)) {
+                tokio::time::sleep(AGAIN).await;
+            }
+        };
+        if tokio::time::timeout(OPENING, opened).await.is_err() {
+            tracing::warn!("a storage pool is not open yet, and one of its volumes is wanted");
+        }
+    }
+
+    /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its virtual
+    /// machines must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the
+    /// present state if the pool copies it `at_once`.
+    pub(crate) async fn hold(&self, ask: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
+        if let Some(epoch) = ask.target_epoch {
+            let held = self.pools.lock(ask.source).write().await;
+            self.down_for_good(ask.source, epoch).await?;
+            return Ok(held);
+        }
+        let view = self.cluster.view();
+        let source = Record::find(&view, ask.source)?;
+        let machines = source.machines(&view);
+        if machines.is_empty() || ask.point.is_some() || at_once {
+            return Ok(self.pools.lock(ask.source).read().await);
+        }
+        let held = self.pools.lock(ask.source).write().await;
+        for machine in machines {
+            if self.runs(machine.id).await? {
+                let why =
+                    format!("virtual machine {} is running: stop it first, or copy a snapshot of it", machine.name);
+                return Err(StepError::Refused(why));
+            }
+        }
+        Ok(held)
+    }
+
+    /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
+    pub async fn unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
+        let held = self.pools.lock(id).write().await;
+        let view = self.cluster.view();
+        for user in Record::find(&view, id)?.users(&view) {
+            if self.runs(user.id).await? {
+                let why = format!("instance {} was started meanwhile: make the backup again", user.name);
+                return Err(StepError::Refused(why));
+            }
+        }
+        Ok(held)
+    }
+
+    /// Checks that the guest is down and that this host will not start it: the view must show the move.
+    async fn down_for_good(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
+        let view = self.cluster.view();
+        let source = view.carrier(id).or_else(|| view.instances.get(&InstanceId(id.0)));
+        let source = source.ok_or("the instance no longer exists, or is not being moved")?;
+        if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
+            return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
+        }
+        match self.runs(source.id).await? {
+            true => Err(StepError::Refused(format!("instance {} is running", source.name))),
+            false => Ok(()),
+        }
+    }
+
+    async fn runs(&self, id: InstanceId) -> Result<bool, StepError> {
+        for driver in self.drivers.values() {
+            if driver.inspect(id).await?.is_some_and(|guest| guest.state != State::Stopped) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns the instance that is being moved with this volume, as its root volume or another one.
+fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
+    let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
+    root.or_else(|| view.carrier(id))
+}
+
+/// Whether the volume of a running guest is copied for a move.
+fn is_round(request: &Request) -> bool {
+    request.to == request.source && request.target_epoch.is_none()
+}
+
+async fn send(store: &Store, ask: &VolumeRequest, mut out: DuplexStream, _held: VolumeGuard) -> Result<(), String> {
+    let (selection, progress) = (ask.selection(), Progress::new());
+    let sending = store.streams.send(ask.source, &selection, &mut out, &progress);
+    tokio::pin!(sending);
+    let mut before = None;
+    loop {
+        tokio::select! {
+            done = &mut sending => return done.map_err(|e| chain(&e)),
+            () = tokio::time::sleep(LOOK) => {
+                let now = progress.get().0;
+                if before == Some(now) {
+                    return Err("the transfer stalled".into());
+                }
+                before = Some(now);
+            }
+        }
+    }
+}

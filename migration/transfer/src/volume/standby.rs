@@ -1,0 +1,295 @@
+//! The home's side of standby copies. Whoever else needs the whole volume comes first: the transfer ends, and its receiver asks
+//! again. Snapshots are taken and removed meanwhile: a first copy may take longer than the time between two of them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::instance::{Instance, Intent, Placement};
+use basalt_model::keys::cluster::TRANSFER_COMPRESSION;
+use basalt_model::keys::pool::transfer_rate;
+use basalt_model::member::Health;
+use basalt_model::{ClusterState, Epoch, InstanceId, NodeId, SnapshotId, Timestamp, VolumeId};
+use basalt_pools::Pools;
+use basalt_step::StepError;
+use basalt_storage::Store;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Context;
+use crate::volume::{VolumeRequest, VolumeSender};
+use crate::{Freeze, Library, Loan, Refusal, Request, Scratch};
+
+/// Volumes that are sent for copies at once.
+const AT_ONCE: usize = 3;
+/// How often to look whether somebody waits for the volume.
+const LOOK: Duration = Duration::from_millis(500);
+/// Seconds for which a state is kept for a member that is offline. It takes the space of all that is deleted meanwhile, and
+/// would fill the pool in the end.
+const AWAY: u64 = 24 * 3600;
+
+/// This host's volumes, for standby copies and for all others.
+#[derive(Debug)]
+pub struct Lender {
+    sender: Arc<VolumeSender>,
+    turns: Turns,
+}
+
+#[async_trait]
+impl Library for Lender {
+    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+        match self.keeper(request) {
+            Some(keeper) => {
+                let lent = self.lend_to(keeper, request).await;
+                lent.map_err(|why| Refusal { passes: why.passes(), why: self.named(&why) })
+            }
+            None => self.sender.lend(request).await,
+        }
+    }
+
+    async fn recalled(&self, request: &Request) {
+        let Some(keeper) = self.keeper(request) else { return self.sender.recalled(request).await };
+        let (pools, cluster) = (&self.sender.pools, &self.sender.cluster);
+        // Until then, whoever changes the volume keeps this request waiting.
+        drop(pools.lock(request.source).read().await);
+        loop {
+            tokio::time::sleep(LOOK).await;
+            let is_wanted = original(&cluster.view(), keeper, InstanceId(request.source.0)).is_some();
+            if !is_wanted || pools.lock(request.source).is_recalled() {
+                return;
+            }
+        }
+    }
+}
+
+impl Lender {
+    pub(crate) fn new(sender: Arc<VolumeSender>) -> Self {
+        Lender { sender, turns: Turns::default() }
+    }
+
+    /// Adds the name of this member to a reason: the pool of the copy has the same name.
+    fn named(&self, why: &StepError) -> String {
+        let (view, me) = (self.sender.cluster.view(), self.sender.cluster.standing().me);
+        let name = view.members.get(&me).map_or_else(|| me.to_string(), |member| member.name.to_string());
+        format!("member {name}: {why}")
+    }
+
+    /// Returns the member that asks for its standby copy, if the request is for one.
+    fn keeper(&self, request: &Request) -> Option<NodeId> {
+        let (view, instance) = (self.sender.cluster.view(), InstanceId(request.source.0));
+        view.members.keys().copied().find(|node| VolumeId::standby(instance, *node) == request.to)
+    }
+
+    async fn lend_to(&self, keeper: NodeId, request: &Request) -> Result<Loan, StepError> {
+        let Request { source, epoch, point, .. } = *request;
+        let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
+        let turn = self.turns.wait(!request.describes && request.have.is_empty()).await;
+        // The states for two copies are taken one after the other. This home keeps none, so nobody else needs the lock.
+        let _alone = pools.lock(VolumeId::standby(InstanceId(source.0), me)).write().await;
+        let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch: None };
+        let (pool, store) = self.sender.find(&ask).await?;
+        let view = self.sender.cluster.view();
+        let pool = view.pools.get(&pool);
+        let at_once = pool.is_some_and(|pool| pool.kind.copies_at_once());
+        let held = self.sender.hold(&ask, at_once).await?;
+        if at_once {
+            keep_state(&states(pools, keeper), &store, request).await?;
+        }
+        let lent = pools.lock(source).lend().await;
+        let mut sent = Vec::new();
+        for snapshot in request.snapshots.iter().map(|(taken, _)| *taken).chain(point) {
+            sent.push(pools.lock(lock_of(snapshot)).read().await);
+        }
+        // Only now: whoever removes a snapshot looks for that.
+        drop(held);
+        let freeze = if at_once { Freeze::Always } else { Freeze::Never };
+        let rate = pool.and_then(|pool| transfer_rate(&pool.config));
+        let compress = TRANSFER_COMPRESSION.of(&view.config);
+        Ok(Loan { store, freeze, rate, compress, held: Box::new((lent, sent, turn)) })
+    }
+}
+
+/// The lock of a snapshot that is sent. No volume has its id.
+fn lock_of(snapshot: SnapshotId) -> VolumeId {
+    VolumeId(snapshot.0)
+}
+
+/// Whether a standby copy would have to begin again without this snapshot. The caller has locked the volume, or has to ask
+/// again afterwards.
+pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
+    pools.lock(lock_of(snapshot)).try_write().is_none()
+}
+
+/// Limits how many volumes are sent at once. First copies take long, and leave a turn to the others.
+#[derive(Debug)]
+struct Turns {
+    all: Arc<Semaphore>,
+    first: Arc<Semaphore>,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Turns { all: Arc::new(Semaphore::new(AT_ONCE)), first: Arc::new(Semaphore::new(AT_ONCE - 1)) }
+    }
+}
+
+impl Turns {
+    async fn wait(&self, is_first: bool) -> Vec<OwnedSemaphorePermit> {
+        let mut turn = Vec::new();
+        for permits in is_first.then_some(&self.first).into_iter().chain([&self.all]) {
+            // Nobody closes them.
+            turn.extend(permits.clone().acquire_owned().await);
+        }
+        turn
+    }
+}
+
+/// Folders with notes of the states that this home keeps for the next copies, one for each member that makes them.
+fn folder(pools: &Pools) -> PathBuf {
+    pools.host().state_dir.join("standby-states")
+}
+
+fn states(pools: &Pools, keeper: NodeId) -> Scratch {
+    Scratch::new(folder(pools).join(keeper.to_string()))
+}
+
+async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
+    states.noted().await.map_err(|error| StepError::Host(format!("cannot read notes on snapshots: {error}")))
+}
+
+/// Takes the state that this copy brings last, so that the next one can begin with it. Of the earlier ones, those stay that
+/// the receiver has, even if all of it is sent again: until that has come, its copy is the one that it has.
+async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Result<(), StepError> {
+    let volume = request.source;
+    let next = request.snapshots.last().map(|(state, _)| *state);
+    // A receiver that goes on after a cut says nothing of what it has.
+    let goes_on = request.describes && request.have.is_empty();
+    let has = |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
+    for (_, state) in noted(states).await?.into_iter().filter(|(of, _)| *of == volume && !goes_on) {
+        if next != Some(state) && !has(state) {
+            states.end(store, volume, state).await;
+        }
+    }
+    let Some(next) = next else { return Ok(()) };
+    let added = states.add(volume, next).await;
+    added.map_err(|error| StepError::Host(format!("cannot note a snapshot: {error}")))?;
+    Ok(store.snapshots.take(volume, next).await?)
+}
+
+/// Removes the states that were kept for copies which are not made any more.
+pub async fn sweep(ctx: &Context) {
+    let (view, pools) = (ctx.cluster.view(), &ctx.pools);
+    let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
+    let is_all = open.len() == view.pools.len();
+    let keepers = std::fs::read_dir(folder(pools)).into_iter().flatten().flatten();
+    let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
+    for keeper in keepers {
+        let states = states(pools, keeper);
+        for (volume, state) in noted(&states).await.unwrap_or_default() {
+            let id = InstanceId(volume.0);
+            let home = view.instances.get(&id).and_then(|instance| instance.placement.home());
+            let is_kept = home.is_some_and(|(home, _)| home == ctx.me)
+                && view.standbys_of(id).any(|node| node == keeper)
+                && may_return(&view, keeper, ctx.clock.now());
+            // A guest must be able to start meanwhile. Another member may get its first copy, which can take days.
+            if !is_kept
+                && let Some(_held) = pools.lock(volume).try_snapshot()
+                && !is_sent(pools, state)
+            {
+                states.remove(volume, state, &open, is_all).await;
+            }
+        }
+    }
+}
+
+/// Whether a member is online, or has been offline for a short time only.
+fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
+    view.members.get(&node).is_some_and(|member| match member.health {
+        Health::Online => true,
+        Health::Offline { since } => now < since.plus_secs(AWAY),
+    })
+}
+
+/// The same, even if the home is offline.
+pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
+    let instance = view.instances.get(&id).filter(|_| view.standbys_of(id).any(|keeper| keeper == node))?;
+    let Placement::On { node: home, epoch } = instance.placement else { return None };
+    let is_replaced = instance.pending_restore().is_some() || instance.pending.refresh.is_some();
+    let is_there = instance.made() && !is_replaced && instance.run.intent != Intent::Deleted;
+    is_there.then_some((instance, (home, epoch)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use basalt_model::member::Member;
+    use basalt_model::pool::PoolKind;
+    use basalt_model::volume::Content;
+    use basalt_model::{Epoch, testing};
+    use basalt_storage::fake::FakeStore;
+    use basalt_storage::{NewVolume, Origin};
+    use futures_util::FutureExt;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_member_that_is_away_for_long_is_not_waited_for() {
+        let (mut state, since) = (ClusterState::default(), Timestamp(7));
+        let waits = |state: &ClusterState, secs| may_return(state, NodeId(2), since.plus_secs(secs));
+        assert!(!waits(&state, 0), "it was removed");
+        for (health, after_a_day) in [(Health::Online, true), (Health::Offline { since }, false)] {
+            state.members.insert(NodeId(2), Member { health, ..testing::member(NodeId(2), "node2") });
+            assert_eq!((waits(&state, AWAY - 1), waits(&state, AWAY)), (true, after_a_day));
+        }
+    }
+
+    #[tokio::test]
+    async fn first_copies_leave_a_turn_to_the_others() {
+        let turns = Turns::default();
+        let _sent: Vec<_> = (1..AT_ONCE).map(|_| turns.wait(true).now_or_never().expect("there are turns")).collect();
+        assert!(turns.wait(true).now_or_never().is_none());
+        assert!(turns.wait(false).now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn states_stay_as_long_as_a_copy_has_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
+        let (states, volume) = (Scratch::new(dir.path().join("states")), VolumeId(Uuid::from_u128(9)));
+        store.volumes.ensure(&NewVolume::custom(volume, Epoch(1), Content::Files, None), Origin::Empty).await.unwrap();
+        let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(|id| SnapshotId(Uuid::from_u128(id)));
+        for (has, replaces, describes, next, kept) in [
+            (None, None, false, a, vec![a]),
+            (Some(a), None, true, b, vec![a, b]),
+            // The transfer of `b` has failed.
+            (Some(a), None, true, c, vec![a, c]),
+            // That of `c` goes on after a cut.
+            (None, None, true, c, vec![a, c]),
+            (Some(c), None, true, d, vec![c, d]),
+            // Everything is sent again, twice.
+            (None, Some(c), false, e, vec![c, e]),
+            (None, Some(c), false, f, vec![c, f]),
+        ] {
+            let request = Request {
+                source: volume,
+                epoch: Epoch(1),
+                target_epoch: None,
+                to: VolumeId(Uuid::from_u128(8)),
+                point: None,
+                snapshots: vec![(next, next)],
+                have: has.map(Into::into).into_iter().collect(),
+                replaces: replaces.map(Into::into).into_iter().collect(),
+                describes,
+                formats: Vec::new(),
+                last: SnapshotId(Uuid::nil()),
+                rate: None,
+            };
+            keep_state(&states, &store, &request).await.unwrap();
+            let found: BTreeSet<SnapshotId> = store.snapshots.list(volume).await.unwrap().into_iter().collect();
+            let noted: BTreeSet<SnapshotId> = noted(&states).await.unwrap().into_iter().map(|(_, id)| id).collect();
+            assert_eq!((found, noted), (kept.iter().copied().collect(), kept.iter().copied().collect()), "{next}");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
+
+mod cuts;
+mod native;
+mod recall;

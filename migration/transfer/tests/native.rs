@@ -1,0 +1,102 @@
+//! Volumes that follow others in a pool like ZFS, which only adds changes to a state that has come as its own stream.
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+mod numbered;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use basalt_model::{Epoch, SnapshotId, VolumeId};
+use basalt_runtime::{Shutdown, Supervisor};
+use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
+use basalt_transfer::{
+    Error, Freeze, Here, Library, Loan, Refusal, Request, Scratch, Sessions, Target, Way, Wish, fetch,
+};
+use uuid::Uuid;
+
+/// Lends every volume of a pool.
+#[derive(Debug)]
+struct Lender {
+    store: Store,
+    /// What the last request was to replace.
+    replaced: Mutex<Vec<Guid>>,
+}
+
+#[async_trait]
+impl Library for Lender {
+    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+        *self.replaced.lock().unwrap() = request.replaces.clone();
+        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress: false, held: Box::new(()) })
+    }
+}
+
+/// A volume, and another pool that has a copy of it.
+struct Bench {
+    near: Store,
+    lender: Arc<Lender>,
+    far: Store,
+    link: Here,
+    scratch: Scratch,
+    source: VolumeId,
+    root: PathBuf,
+    copy: VolumeId,
+    _dir: tempfile::TempDir,
+}
+
+impl Bench {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let [near, far] = ["near", "far"].map(|name| numbered::pool(dir.path().join(name)));
+        let [source, copy] = [(); 2].map(|()| VolumeId(Uuid::new_v4()));
+        let made = NewVolume::custom(source, Epoch(1), Content::Files, None);
+        let root = near.volumes.ensure(&made, Origin::Empty).await.unwrap().root().unwrap().path;
+        let lender = Arc::new(Lender { store: near.clone(), replaced: Mutex::default() });
+        let scratch = Scratch::new(dir.path().join("scratch"));
+        let link = Here(Sessions::new(lender.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
+        Bench { near, lender, far, link, scratch, source, root, copy, _dir: dir }
+    }
+
+    /// Changes the volume, and brings that to its copy.
+    async fn follow(&self, epoch: u64, refresh: bool, way: Way) -> Result<(), Error> {
+        let state = SnapshotId(Uuid::new_v4());
+        std::fs::write(self.root.join("file"), state.to_string()).unwrap();
+        self.near.snapshots.take(self.source, state).await.unwrap();
+        let to = NewVolume::custom(self.copy, Epoch(epoch), Content::Files, None);
+        let to = NewVolume { replaces: true, follows: true, ..to };
+        let selection = Selection { point: Point::Now, snapshots: vec![(state, state)] };
+        let wish = Wish { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        let target = Target { store: &self.far, place: "pool far", to: &to, refresh, scratch: &self.scratch, way };
+        let root = fetch(&self.link, target, &wish, &Progress::new()).await?.root().unwrap();
+        assert_eq!(std::fs::read_to_string(root.path.join("file")).unwrap(), state.to_string());
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_was_compared_is_followed_by_streams_once_all_of_it_has_come_again() {
+    let bench = Bench::new().await;
+    bench.follow(1, false, Way::Native).await.unwrap();
+    bench.follow(1, true, Way::Native).await.unwrap();
+    bench.follow(1, true, Way::Changes).await.unwrap();
+    let unfit = bench.follow(1, true, Way::Native).await;
+    assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
+    assert_eq!(bench.far.volumes.find(bench.copy).await.unwrap().unwrap().epoch, Epoch(1), "it is as it was");
+    let states = bench.far.snapshots.guids(bench.copy).await.unwrap();
+    bench.follow(2, false, Way::Native).await.unwrap();
+    let replaced = bench.lender.replaced.lock().unwrap().clone();
+    assert_eq!(replaced, states.into_iter().map(|(_, guid)| guid).collect::<Vec<_>>(), "they are kept until then");
+    bench.follow(2, true, Way::Native).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_need_a_state_that_both_have() {
+    let bench = Bench::new().await;
+    bench.follow(1, false, Way::Native).await.unwrap();
+    for state in bench.near.snapshots.list(bench.source).await.unwrap() {
+        bench.near.snapshots.remove(bench.source, state).await.unwrap();
+    }
+    let unfit = bench.follow(1, true, Way::Native).await;
+    assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
+    bench.follow(1, true, Way::Any).await.unwrap();
+}

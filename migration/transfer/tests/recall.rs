@@ -1,0 +1,137 @@
+//! A volume that somebody else needs while it is sent. Its receiver may be there, away, or restarted.
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::pool::PoolKind;
+use basalt_model::{Epoch, VolumeId};
+use basalt_runtime::{Shutdown, Supervisor};
+use basalt_storage::fake::FakeStore;
+use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
+use basalt_transfer::{
+    Error, Freeze, Here, Library, Loan, Refusal, Request, Scratch, Sessions, Target, Way, Wish, fetch,
+};
+use tokio::sync::{Mutex, Notify};
+use uuid::Uuid;
+
+/// Lends a volume to one receiver at a time, until somebody else needs it.
+#[derive(Debug)]
+struct Lender {
+    store: Store,
+    held: Arc<Mutex<()>>,
+    needed: Notify,
+}
+
+#[async_trait]
+impl Library for Lender {
+    async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
+        let held = self.held.clone().lock_owned().await;
+        Ok(Loan {
+            store: self.store.clone(),
+            freeze: Freeze::Always,
+            rate: None,
+            compress: false,
+            held: Box::new(held),
+        })
+    }
+
+    async fn recalled(&self, _: &Request) {
+        self.needed.notified().await;
+    }
+}
+
+/// A volume, the pool that it is to be copied to, and who lends it.
+struct Bench {
+    lender: Arc<Lender>,
+    far: Store,
+    scratch: Scratch,
+    source: VolumeId,
+    _dir: tempfile::TempDir,
+}
+
+impl Bench {
+    async fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let store = |name: &str| Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join(name))));
+        let (near, far, scratch) = (store("near"), store("far"), Scratch::new(dir.path().join("scratch")));
+        let source = new_volume();
+        let root = near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap();
+        // More than what is sent without an answer.
+        std::fs::write(root.path.join("large"), vec![1; 128 << 20]).unwrap();
+        let lender = Arc::new(Lender { store: near, held: Arc::default(), needed: Notify::new() });
+        Bench { lender, far, scratch, source: source.id, _dir: dir }
+    }
+
+    fn link(&self) -> Here {
+        Here(Sessions::new(self.lender.clone(), self.scratch.clone(), Supervisor::new(Shutdown::new())))
+    }
+
+    async fn fetch(&self, link: &Here, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
+        let (store, scratch, way) = (&self.far, &self.scratch, Way::Any);
+        let target = Target { store, place: "pool far", to, refresh: false, scratch, way };
+        let selection = Selection::of(Point::Now);
+        let wish = Wish { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        fetch(link, target, &wish, progress).await
+    }
+
+    /// Whether nothing is left of a transfer at the home of the volume.
+    async fn is_clean(&self) -> bool {
+        self.lender.store.snapshots.list(self.source).await.unwrap().is_empty()
+    }
+}
+
+fn new_volume() -> NewVolume {
+    NewVolume::custom(VolumeId(Uuid::new_v4()), Epoch(1), Content::Files, None)
+}
+
+async fn begun(progress: &Progress) {
+    while progress.get().0 == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_receiver_keeps_no_volume_that_is_needed() {
+    let (bench, to) = (Bench::new().await, new_volume());
+    let (lender, link) = (&bench.lender, bench.link());
+    // The second time, it does not wait for what it was lent before.
+    for _ in 0..2 {
+        let progress = Progress::new();
+        tokio::select! {
+            received = bench.fetch(&link, &to, &progress) => panic!("{received:?}"),
+            begun = tokio::time::timeout(Duration::from_secs(20), begun(&progress)) => begun.unwrap(),
+        }
+        // The receiver is gone, and may come back.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert!(lender.held.try_lock().is_err());
+    }
+    lender.needed.notify_one();
+    let free = async {
+        while lender.held.try_lock().is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), free).await.unwrap();
+    assert!(bench.is_clean().await, "nothing is left of the transfer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_asks_again_for_a_volume_that_was_needed() {
+    let bench = Bench::new().await;
+    let link = bench.link();
+    for is_begun in [false, true] {
+        let (to, progress) = (new_volume(), Progress::new());
+        let needed = async {
+            if is_begun {
+                begun(&progress).await;
+            }
+            bench.lender.needed.notify_one();
+        };
+        let received = async { tokio::join!(bench.fetch(&link, &to, &progress), needed).0 };
+        let received = tokio::time::timeout(Duration::from_secs(60), received).await;
+        let root = received.expect("it does not wait for ever").unwrap().root().unwrap();
+        assert_eq!(std::fs::metadata(root.path.join("large")).unwrap().len(), 128 << 20, "{is_begun}");
+    }
+}

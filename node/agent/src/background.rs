@@ -1,0 +1,167 @@
+//! Background tasks for objects that the instances of this host share: pools, networks and images, and for leftovers
+//! that no request covers. Each has its own task, woken by the agent's loop and by a timer, so a disk, program or
+//! member that hangs blocks only that task.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_migration::standby;
+use basalt_model::StateView;
+use basalt_model::pool::Pool;
+use basalt_net::TableDeletions;
+use basalt_runtime::{OnExit, host_info};
+use basalt_transfer::volume;
+use tokio::sync::{Notify, oneshot, watch};
+
+use crate::{Agent, Context};
+
+/// Interval of each background task when nothing wakes it.
+const FULL_PASS: Duration = Duration::from_secs(30);
+/// How long an instance waits for a pool that was just defined.
+const NEW_POOL: Duration = Duration::from_secs(10);
+/// How long a pass over all pools waits for a pool that hangs.
+const SLOW_POOL: Duration = Duration::from_secs(20);
+/// Same limit for the first pass after the host has booted: guests start in their configured order only from open
+/// pools, and a pool may be slow after a crash.
+const BOOT_POOL: Duration = Duration::from_secs(300);
+/// How long after its boot a host counts as still starting.
+const BOOT: Duration = Duration::from_secs(600);
+
+/// Wake-up signals of the background tasks.
+#[derive(Debug)]
+pub(super) struct BackgroundTasks {
+    pools: Notify,
+    networks: Notify,
+    images: Notify,
+    /// Never notified: only the timer triggers a full pass.
+    everything: Notify,
+    /// Signals that a storage pool was checked.
+    looked: watch::Sender<()>,
+}
+
+impl BackgroundTasks {
+    pub(super) fn new() -> Self {
+        BackgroundTasks {
+            pools: Notify::new(),
+            networks: Notify::new(),
+            images: Notify::new(),
+            everything: Notify::new(),
+            looked: watch::channel(()).0,
+        }
+    }
+
+    /// Wakes the tasks for pools and networks, after a change of either or of objects that belong to them.
+    pub(super) fn host_changed(&self) {
+        self.pools.notify_one();
+        self.networks.notify_one();
+    }
+
+    /// Wakes the task for unused images, after images were removed from the replicated state.
+    pub(super) fn images_changed(&self) {
+        self.images.notify_one();
+    }
+
+    /// Waits until the pool's state on this host is known, at most `NEW_POOL`: an instance may have arrived with its
+    /// pool.
+    pub(super) async fn pool_is_open(&self, ctx: &Context, pool: &Pool) {
+        let mut looked = self.looked.subscribe();
+        let known = async { while !ctx.pools.knows(pool) && looked.changed().await.is_ok() {} };
+        if tokio::time::timeout(NEW_POOL, known).await.is_err() {
+            tracing::debug!(pool = %pool.name, "the storage pool is slow to open; continuing without it");
+        }
+    }
+}
+
+/// Returns how long the agent's first pass over the pools may take.
+pub(super) fn first_patience() -> Duration {
+    if host_info::uptime() < BOOT { BOOT_POOL } else { SLOW_POOL }
+}
+
+/// Starts the tasks; they end with the agent.
+pub(super) fn start(agent: &Arc<Agent>) {
+    repeat(agent, ("storage pools", |background| &background.pools), |agent| async move {
+        agent.pools_pass(&agent.ctx.cluster.view(), SLOW_POOL).await;
+    });
+    repeat(agent, ("host networks", |background| &background.networks), |agent| async move {
+        agent.networks_pass(&agent.ctx.cluster.view()).await;
+    });
+    repeat(agent, ("unused images", |background| &background.images), |agent| async move {
+        agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
+    });
+    repeat(agent, ("full pass", |background| &background.everything), |agent| async move {
+        agent.full_pass(&agent.ctx.cluster.view()).await;
+    });
+    repeat(agent, ("states for standby copies", |background| &background.everything), |agent| async move {
+        volume::standby::sweep(&agent.migration.transfers).await;
+    });
+    agent.ctx.supervisor.spawn("standby copies", OnExit::Log, standby::run(agent.for_migration()));
+    if agent.ctx.host_network {
+        agent.ctx.supervisor.spawn("deleted firewall tables", OnExit::Log, watch_firewall(Arc::clone(agent)));
+    }
+    agent.background.images.notify_one();
+}
+
+/// Wakes the task for networks when the host's firewall is reloaded: without our tables, guests have neither NAT nor filters.
+async fn watch_firewall(agent: Arc<Agent>) {
+    let watched = async {
+        let mut deletions = TableDeletions::watch()?;
+        loop {
+            deletions.next().await?;
+            agent.background.networks.notify_one();
+        }
+    };
+    let ended: std::io::Result<()> = tokio::select! {
+        () = agent.ctx.supervisor.shutdown().cancelled() => Ok(()),
+        ended = watched => ended,
+    };
+    if let Err(error) = ended {
+        tracing::warn!(%error, "cannot watch the firewall; deleted tables come back only with the next regular pass");
+    }
+}
+
+impl Agent {
+    /// Checks each storage pool in its own task, and waits at most `patience` for all of them. A check that hangs
+    /// continues in its task; the pools are checked again when it ends.
+    pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, patience: Duration) {
+        let looks = self.ctx.pools.concerned(view).into_iter().filter_map(|name| {
+            let turn = self.ctx.pools.turn(&name)?;
+            let (agent, view) = (Arc::clone(self), view.clone());
+            let (done, ended) = oneshot::channel();
+            self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
+                let ctx = &agent.ctx;
+                ctx.pools.look(&*ctx.cluster, ctx.me, &view, &name).await;
+                drop(turn);
+                agent.background.looked.send_replace(());
+                if done.send(()).is_err() {
+                    // The pass no longer waited for this check, and the pool's definition may have changed: check
+                    // again.
+                    agent.background.pools.notify_one();
+                }
+            });
+            Some(ended)
+        });
+        let all = futures_util::future::join_all(looks);
+        if tokio::time::timeout(patience, all).await.is_err() {
+            tracing::warn!("a storage pool does not respond; continuing with the others");
+        }
+    }
+}
+
+fn repeat<W, F>(agent: &Arc<Agent>, (name, wake): (&'static str, fn(&BackgroundTasks) -> &Notify), work: W)
+where
+    W: Fn(Arc<Agent>) -> F + Send + 'static,
+    F: Future<Output = ()> + Send + 'static,
+{
+    let supervisor = agent.ctx.supervisor.clone();
+    let (agent, shutdown) = (Arc::clone(agent), supervisor.shutdown().clone());
+    supervisor.spawn(name, OnExit::Log, async move {
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                () = wake(&agent.background).notified() => {}
+                () = tokio::time::sleep(FULL_PASS) => {}
+            }
+            work(Arc::clone(&agent)).await;
+        }
+    });
+}

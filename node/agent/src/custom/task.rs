@@ -1,0 +1,163 @@
+//! Task of one storage volume: observe, plan, execute. Repeats until there is nothing to do, then waits to be woken.
+
+use std::sync::Arc;
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::volume::{Report, Stage, Volume};
+use basalt_model::{Cluster, Command, ProposeError, Rejected, StateView, VolumeId};
+use basalt_step::user_error::hinted;
+use basalt_step::{Pass, StepError};
+use basalt_transfer::external::awaits_content;
+use tokio::sync::Notify;
+
+use super::plan::{self, Actual, HostStep, Step};
+use super::{execute, snapshots};
+use crate::instance::plan::{FoundVolume, SnapshotRequest};
+use crate::{Agent, Context, tasks};
+
+/// Looks after one volume until shutdown, or until nothing is left of it here.
+pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
+    tasks::run(
+        agent,
+        |agent| &agent.volumes.tasks,
+        (id, notify),
+        |agent, id, patient| async move { pass(&agent, id, patient).await },
+    )
+    .await;
+}
+
+async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
+    let ctx = &agent.ctx;
+    let view = ctx.cluster.view();
+    let Some(volume) = view.volumes.get(&id).filter(|volume| volume.home == ctx.me) else {
+        return leftover(agent, id).await;
+    };
+    if !agent.has_work(&view, volume) {
+        return Pass::Done;
+    }
+    if let Some(pool) = view.pools.get(&volume.pool) {
+        agent.background.pool_is_open(ctx, pool).await;
+    }
+    let snapshots = snapshots(&view, id);
+    let found = match find(ctx, volume).await {
+        Ok(found) => found,
+        Err(why) => return without_pool(ctx, (&view, volume), &snapshots, why, patient).await,
+    };
+    let actual = Actual { volume: found, has_size: agent.volumes.sizes.has(volume) };
+    let steps = plan::plan(volume, &snapshots, actual);
+    if steps.is_empty() {
+        return Pass::Done;
+    }
+    let mut stays = None;
+    for step in steps {
+        let report = match step {
+            Step::Tell(report) => Some(report),
+            Step::Host(step) => match carry_out(agent, &view, volume, step, patient).await {
+                Ok(report) => report,
+                Err(StepError::Overtaken) => return Pass::Again,
+                // A snapshot that cannot be removed now does not keep the others.
+                Err(why) if matches!(step, HostStep::Remove(_)) => {
+                    stays = Some(why);
+                    None
+                }
+                Err(why) => return Pass::Later(why),
+            },
+        };
+        if let Some(report) = report
+            && let Err(why) = tell(ctx, volume, report).await
+        {
+            return Pass::Later(why);
+        }
+    }
+    stays.map_or(Pass::Again, Pass::Later)
+}
+
+/// Removes a volume that was deleted while this member was away, or that a move has left here.
+async fn leftover(agent: &Agent, id: VolumeId) -> Pass {
+    let pool = agent.volumes.leftovers().get(&id).cloned();
+    let Some(pool) = pool else { return Pass::Gone };
+    match execute::remove_leftover(&agent.ctx, &pool, id).await {
+        Ok(()) => {
+            agent.volumes.leftovers().remove(&id);
+            agent.volumes.sizes.forget(id);
+            Pass::Gone
+        }
+        Err(why) => Pass::Later(why),
+    }
+}
+
+async fn find(ctx: &Context, volume: &Volume) -> Result<Option<FoundVolume>, StepError> {
+    let found = ctx.pools.get(&volume.pool)?.volumes.find(volume.id).await?;
+    Ok(found.map(|found| FoundVolume { epoch: found.epoch, complete: found.complete }))
+}
+
+/// Waits for a pool that is not available. After a while, those who wait for the volume are told. A volume that is being
+/// deleted waits only for a pool that is open.
+async fn without_pool(
+    ctx: &Context,
+    (view, volume): (&StateView, &Volume),
+    snapshots: &[SnapshotRequest],
+    why: StepError,
+    patient: bool,
+) -> Pass {
+    let is_closed = || ctx.pools.get(&volume.pool).is_err();
+    if !patient || volume.stage == Stage::Doomed && is_closed() {
+        let reason = hinted(view, ctx.me, &why.to_string(), &[]);
+        for report in plan::give_up(volume, snapshots, &reason) {
+            if let Err(why) = tell(ctx, volume, report).await {
+                return Pass::Later(why);
+            }
+        }
+    }
+    Pass::Later(why)
+}
+
+/// Executes a step. Returns the report on it.
+async fn carry_out(
+    agent: &Arc<Agent>,
+    view: &StateView,
+    volume: &Volume,
+    step: HostStep,
+    patient: bool,
+) -> Result<Option<Report>, StepError> {
+    let ctx = &agent.ctx;
+    let (turns, is_long) = match step {
+        HostStep::Ensure | HostStep::Work(_) => (&agent.making, true),
+        HostStep::Resize(_) | HostStep::Take(_) | HostStep::Remove(_) | HostStep::Destroy => (&agent.working, false),
+    };
+    // A sender outside takes any time, and must not keep others waiting.
+    let _permit = if awaits_content(volume) { None } else { turns.acquire().await.ok() };
+    tracing::debug!(volume = %volume.id, ?step, "working");
+    ctx.metrics.steps.inc();
+    let done = tokio::select! {
+        done = execute::perform(agent, view, volume, step) => done,
+        () = overtaken(&*ctx.cluster, volume), if is_long => return Err(StepError::Overtaken),
+    };
+    let error = match done {
+        Err(error) if error != StepError::Overtaken && !(patient && error.passes()) => error,
+        done => return done,
+    };
+    let error = error.with_fault(&volume.pool, ctx.pools.fault(&volume.pool));
+    let reason = hinted(view, ctx.me, &error.to_string(), &[]);
+    let Some(report) = execute::failure(step, reason) else { return Err(error) };
+    tracing::warn!(volume = %volume.name, id = %volume.id, ?step, %error, "failed");
+    ctx.metrics.failures.inc();
+    Ok(Some(report))
+}
+
+/// Waits until the volume has got into another stage, as when its user deletes it.
+async fn overtaken(cluster: &dyn Cluster, volume: &Volume) {
+    let mut view = cluster.view();
+    while view.volumes.get(&volume.id).is_some_and(|now| now.stage == volume.stage) {
+        view = cluster.changed_since(view.version).await;
+    }
+}
+
+/// Reports to the cluster. A rejection because the state has moved on is not an error: the next pass makes a new plan.
+async fn tell(ctx: &Context, volume: &Volume, report: Report) -> Result<(), StepError> {
+    let command = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report };
+    match ctx.cluster.propose(Command::Volume(command)).await {
+        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,133 @@
+//! Devices of an instance, converted to the form its engine takes. Each device type has its own file.
+
+mod disk;
+mod file;
+pub(super) mod nic;
+mod source;
+pub(super) mod volume;
+
+use basalt_driver::{DeviceFile, Disk, Nic, Proxy};
+use basalt_model::StateView;
+use basalt_model::device::Device;
+use basalt_model::instance::{Ability, Instance};
+use basalt_model::restriction::check_machine_folders;
+use basalt_step::StepError;
+
+use crate::Context;
+use crate::volatile::Drawn;
+pub(super) use source::{check as check_sources, check_interfaces};
+
+/// Devices of a guest, without its root disk.
+#[derive(Debug, Default)]
+pub(super) struct GuestDevices {
+    pub(super) nics: Vec<Nic>,
+    pub(super) disks: Vec<Disk>,
+    pub(super) files: Vec<DeviceFile>,
+    pub(super) proxies: Vec<Proxy>,
+    /// What of its storage volumes are files.
+    pub(super) volumes: Vec<volume::Files>,
+    pub(super) lacking: Lacking,
+}
+
+/// Devices that this host cannot provide, and why.
+pub(super) type Lacking = Vec<(String, StepError)>;
+
+/// Builds the devices of an instance. Containers and virtual machines share profiles, so a profile's device is left out,
+/// as in Incus, if only the engine does not support it. An instance that `runs` keeps the names of its interfaces, and what
+/// it has of a pool that does not answer.
+///
+/// # Errors
+/// Names the instance's own device that the engine cannot provide.
+pub(super) async fn build(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    drawn: &mut Drawn<'_>,
+    runs: bool,
+) -> Result<GuestDevices, StepError> {
+    let mut built = GuestDevices::default();
+    let folders = view.disk_paths(&instance.project);
+    let mounts = instance.spec.engine().abilities().contains(&Ability::Mounts);
+    let mut devices = view.parsed_devices(&instance.project, &instance.spec);
+    if runs {
+        built.lacking = nic::take_blocked(&mut devices, instance);
+    }
+    let mut interfaces = nic::names(&devices, drawn);
+    for (name, device) in devices {
+        let own = instance.spec.devices.contains_key(&name);
+        let device = match device {
+            Device::Mount(mount) if !mounts => match disk::drive_with_path(&mount, own) {
+                Some(drive) => Device::Drive(drive),
+                None if own => {
+                    let allowed = check_machine_folders(view, &instance.project);
+                    allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
+                    Device::Mount(mount)
+                }
+                // Machines that share the profile with containers must not depend on a program that serves folders.
+                None => continue,
+            },
+            other => other,
+        };
+        if let Err(error) = device.check_engine(instance.spec.engine()) {
+            if own {
+                return Err(StepError::Refused(format!("device {name}: {error}")));
+            }
+            tracing::warn!(instance = %instance.name, device = name, %error, "leaving out a device of a profile");
+            continue;
+        }
+        let added = match &device {
+            Device::Mount(mount) => disk::mount(&name, mount, folders.as_deref()).map(|disk| built.disks.extend(disk)),
+            // It needs values that are still to be recorded: see `instance::spec::cloud_init`.
+            Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
+            // The engine makes it.
+            Device::Drive(drive) if drive.is_for_agent() => Ok(()),
+            Device::Drive(drive) => disk::drive(&name, drive, folders.as_deref()).map(|disk| built.disks.extend(disk)),
+            Device::Volume(disk) => volume::build(ctx, view, instance, (&name, disk), runs).await.map(|found| {
+                let (disk, files) = found.unzip();
+                built.disks.extend(disk);
+                built.volumes.extend(files.flatten());
+            }),
+            Device::Nic(nic) => {
+                let inside = interfaces.remove(&name).unwrap_or_else(|| name.clone());
+                nic::build(ctx, view, (&name, nic), inside, drawn).await.map(|nic| built.nics.push(nic))
+            }
+            Device::Unix(file) => file::build(&name, file).map(|file| built.files.extend(file)),
+            // The host's firewall does its work: see `network::proxies`.
+            Device::Proxy(proxy) if proxy.nat => Ok(()),
+            Device::Proxy(proxy) => {
+                built.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
+                Ok(())
+            }
+            // The root disk is a volume and part of the guest itself, as is the hardware of a machine.
+            Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
+        };
+        built.lacking.extend(added.err().map(|error| (name, error)));
+    }
+    Ok(built)
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::ClusterState;
+    use basalt_model::instance::Kind;
+    use basalt_model::pool::{Pool, PoolKind};
+    use basalt_model::testing::{self, map};
+
+    #[test]
+    fn a_pool_of_folders_limits_only_disks_of_machines() {
+        let mut state = ClusterState::default();
+        let mut instance = testing::instance("c1");
+        let root = map(&[("type", "disk"), ("path", "/"), ("pool", "p"), ("size", "1GiB")]);
+        instance.spec.devices.insert("root".into(), root);
+        for (pool, kind, size) in [
+            (PoolKind::Dir, Kind::Container, None),
+            (PoolKind::Dir, Kind::VirtualMachine, Some(1 << 30)),
+            (PoolKind::Zfs, Kind::Container, Some(1 << 30)),
+        ] {
+            let pool = Pool { kind: pool, ..testing::pool("p") };
+            state.pools.insert(pool.name.clone(), pool);
+            instance.spec.kind = kind;
+            assert_eq!(basalt_pools::layout::root(&state, &instance).unwrap().size, size);
+        }
+    }
+}

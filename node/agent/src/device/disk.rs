@@ -1,0 +1,128 @@
+//! Disks other than the root disk.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+
+use basalt_driver::Disk;
+use basalt_model::device::{Drive, Mount};
+use basalt_step::StepError;
+
+/// Builds the disk for a host folder or file that a guest mounts. For `within` see [`source`]. `None` if there is no
+/// such folder or file, and the guest can do without.
+pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
+    if !mount.required && is_missing(device, &mount.source) {
+        return Ok(None);
+    }
+    Ok(Some(Disk {
+        device: device.to_owned(),
+        source: source(device, &mount.source, within)?,
+        path: Some(mount.path.clone()),
+        readonly: mount.readonly,
+        options: mount.options.clone(),
+        ..Disk::default()
+    }))
+}
+
+/// Builds the disk for a block device or disk image of the host that a virtual machine uses. `None` as in [`mount`].
+pub(super) fn drive(device: &str, drive: &Drive, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
+    if !drive.required && is_missing(device, &drive.source) {
+        return Ok(None);
+    }
+    let source = source(device, &drive.source, within)?;
+    Ok(Some(Disk { device: device.to_owned(), source, readonly: drive.readonly, ..Disk::default() }))
+}
+
+/// Whether there is no such folder or file. One whose server has ended, as with FUSE, is not there either.
+fn is_missing(device: &str, source: &str) -> bool {
+    let gone =
+        [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
+    let missing = std::fs::metadata(source).is_err_and(|error| gone.contains(&error.kind()));
+    if missing {
+        tracing::info!(device, source, "leaving out a disk whose source is not there");
+    }
+    missing
+}
+
+/// The disk of a virtual machine that has a path too, as all disks once had to; the path is ignored. `None` for a folder,
+/// and for a file from a profile, which is more likely meant for containers. `own` says
+/// that the device is not from a profile.
+pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
+    let is_drive = match std::fs::metadata(&mount.source) {
+        Ok(found) => found.file_type().is_block_device() || own && found.is_file(),
+        Err(_) => false,
+    };
+    is_drive.then(|| Drive { source: mount.source.clone(), readonly: mount.readonly, required: mount.required })
+}
+
+/// Returns the source as it is or, with `within`, with all links resolved. The resolved source must be in one of those
+/// folders: in a folder shared with the host, a guest may have created a link that points elsewhere.
+fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathBuf, StepError> {
+    let Some(folders) = within else { return Ok(source.into()) };
+    // It may be mounted later.
+    let real = std::fs::canonicalize(source);
+    let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
+    let inside = |folder: &String| std::fs::canonicalize(folder).is_ok_and(|folder| real.starts_with(folder));
+    match folders.iter().any(inside) {
+        true => Ok(real),
+        false => Err(StepError::Refused(format!(
+            "device {device}: {source}: is outside the folders that the project may use \
+             (restricted.devices.disk.paths)"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_driver::MountOptions;
+
+    use super::*;
+
+    fn of(source: &std::path::Path, required: bool) -> Mount {
+        let source = source.to_str().unwrap().to_owned();
+        Mount { source, path: "/mnt".into(), readonly: true, options: MountOptions::default(), required }
+    }
+
+    #[test]
+    fn only_a_required_source_must_exist() {
+        let folder = tempfile::tempdir().unwrap();
+        let missing = folder.path().join("missing");
+        assert_eq!(mount("data", &of(&missing, false), None).unwrap(), None);
+        assert!(mount("data", &of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
+        assert!(mount("data", &of(folder.path(), false), None).unwrap().is_some());
+        let file = folder.path().join("file");
+        std::fs::write(&file, "").unwrap();
+        assert_eq!(mount("data", &of(&file.join("below"), false), None).unwrap(), None);
+    }
+
+    #[test]
+    fn only_folders_are_not_disks_of_virtual_machines() {
+        let folder = tempfile::tempdir().unwrap();
+        let image = folder.path().join("disk.raw");
+        std::fs::write(&image, "").unwrap();
+        let given = |source: &std::path::Path, own| drive_with_path(&of(source, true), own);
+        let drive = Drive { source: image.to_str().unwrap().into(), readonly: true, required: true };
+        assert_eq!(given(&image, true), Some(drive));
+        assert_eq!((given(&image, false), given(folder.path(), true)), (None, None));
+        let missing = folder.path().join("missing");
+        assert_eq!((given(&missing, true), given(&missing, false)), (None, None));
+    }
+
+    #[test]
+    fn a_link_does_not_lead_out_of_the_folders() {
+        let folder = tempfile::tempdir().unwrap();
+        let (open, shut) = (folder.path().join("open"), folder.path().join("shut"));
+        for made in [&open.join("data"), &shut] {
+            std::fs::create_dir_all(made).unwrap();
+        }
+        std::os::unix::fs::symlink(&shut, open.join("out")).unwrap();
+        std::os::unix::fs::symlink(open.join("data"), open.join("in")).unwrap();
+        let folders = [open.to_str().unwrap().to_owned()];
+        let asked = |name: &str| source("data", open.join(name).to_str().unwrap(), Some(&folders));
+        assert_eq!(asked("data"), Ok(open.canonicalize().unwrap().join("data")));
+        assert_eq!(asked("in"), Ok(open.canonicalize().unwrap().join("data")));
+        let refused = asked("out").unwrap_err();
+        assert!(refused.to_string().contains("restricted.devices.disk.paths") && !refused.is_of_host());
+        assert!(asked("missing").unwrap_err().is_of_host(), "it may be mounted later");
+    }
+}

@@ -1,0 +1,75 @@
+//! Device files of containers.
+
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+use basalt_driver::DeviceFile;
+use basalt_model::device::{self, FileKind};
+use basalt_step::StepError;
+use rustix::fs::{major, minor};
+
+/// Builds the device file. `None` if this member has no such device, and the container can do without.
+pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<DeviceFile>, StepError> {
+    let number = match file.number {
+        Some(number) => number,
+        None => match number(&file.source, file.kind) {
+            Ok(number) => number,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !file.required => {
+                tracing::info!(device = name, source = file.source, "leaving out a device that is not there");
+                return Ok(None);
+            }
+            // The host may find it later.
+            Err(error) => return Err(StepError::Host(format!("device {name}: source: {}: {error}", file.source))),
+        },
+    };
+    Ok(Some(DeviceFile {
+        device: name.to_owned(),
+        kind: file.kind,
+        major: number.0,
+        minor: number.1,
+        path: file.path.clone(),
+        uid: file.uid,
+        gid: file.gid,
+        mode: file.mode,
+    }))
+}
+
+/// Returns the major and minor number of a device of this member.
+fn number(source: &str, kind: FileKind) -> io::Result<(u32, u32)> {
+    let found = std::fs::metadata(source)?;
+    let (is_kind, word) = match kind {
+        FileKind::Character => (found.file_type().is_char_device(), "character"),
+        FileKind::Block => (found.file_type().is_block_device(), "block"),
+    };
+    match is_kind {
+        true => Ok((major(found.rdev()), minor(found.rdev()))),
+        false => Err(io::Error::other(format!("is not a {word} device"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(source: &str, kind: FileKind, required: bool) -> device::DeviceFile {
+        let (source, path) = (source.to_owned(), "/dev/x".to_owned());
+        device::DeviceFile { kind, source, path, number: None, uid: 0, gid: 0, mode: 0o660, required }
+    }
+
+    #[test]
+    fn the_number_is_that_of_the_source() {
+        let built = build("x", &file("/dev/null", FileKind::Character, true)).unwrap().unwrap();
+        assert_eq!((built.major, built.minor, built.path.as_str()), (1, 3, "/dev/x"));
+        let refused = build("x", &file("/dev/null", FileKind::Block, false)).unwrap_err().to_string();
+        assert_eq!(refused, "device x: source: /dev/null: is not a block device");
+    }
+
+    #[test]
+    fn only_a_required_device_must_exist() {
+        let missing = |required| build("x", &file("/dev/no/such", FileKind::Character, required));
+        assert!(missing(true).unwrap_err().to_string().starts_with("device x: source: /dev/no/such: "));
+        assert_eq!(missing(false).unwrap(), None);
+        let numbered = device::DeviceFile { number: Some((8, 16)), ..file("/dev/no/such", FileKind::Block, true) };
+        assert_eq!(build("x", &numbered).unwrap().map(|built| (built.major, built.minor)), Some((8, 16)));
+    }
+}

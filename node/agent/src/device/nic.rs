@@ -1,0 +1,174 @@
+//! Network interfaces.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use basalt_driver::{Attachment, Nic, Routed};
+use basalt_model::device::{self, Device, Parent};
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::keys::instance as keys;
+use basalt_model::network::port;
+use basalt_model::{InstanceId, Mac, StateView};
+use basalt_step::StepError;
+use rand::Rng;
+use sha2::{Digest, Sha256};
+
+use crate::Context;
+use crate::device::Lacking;
+use crate::volatile::Drawn;
+
+/// Prefix of our interface names on the host, followed by a digest of instance and device.
+pub(crate) const HOST_PREFIX: &str = "bst";
+
+/// Returns the name of the host end of a device's veth pair: always the same for a device, and at most 15 characters.
+pub(crate) fn host_interface(id: InstanceId, device: &str) -> String {
+    let digest = Sha256::digest(format!("{id}/{device}"));
+    let hex: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();
+    format!("{HOST_PREFIX}{hex}")
+}
+
+/// Returns the name inside the guest of each interface, by device: the configured one, else the one it had before, else
+/// the first free one. A running guest must not see an interface renamed because another one is gone.
+pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTreeMap<String, String> {
+    let nics = || devices.iter().filter_map(|(device, parsed)| Some((device, parsed.nic()?)));
+    let mut names: BTreeMap<String, String> =
+        nics().filter_map(|(device, nic)| Some((device.clone(), nic.name.clone()?))).collect();
+    let taken = |names: &BTreeMap<String, String>, name: &String| names.values().any(|taken| taken == name);
+    for (device, _) in nics() {
+        let before = drawn.instance.spec.config.get(&keys::inside_name(device)).filter(|name| !taken(&names, name));
+        if let Some(before) = before.filter(|_| !names.contains_key(device)) {
+            names.insert(device.clone(), before.clone());
+        }
+    }
+    for (device, _) in nics() {
+        if !names.contains_key(device) {
+            let free = (0..).map(|n| format!("eth{n}")).find(|name| !taken(&names, name)).unwrap_or_default();
+            // Virtual machines name their interfaces themselves.
+            if drawn.instance.spec.kind == Kind::Container {
+                drawn.set(&keys::inside_name(device), free.clone());
+            }
+            names.insert(device.clone(), free);
+        }
+    }
+    names
+}
+
+/// Takes those interfaces out of `devices` that are to get a name which another one has without a setting: the running
+/// instance would lose that one for a moment. At the next start, that one gets another name.
+pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> Lacking {
+    let drawn = |(device, parsed): &(String, Device)| {
+        let name = instance.spec.config.get(&keys::inside_name(device))?;
+        parsed.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
+    };
+    let holders: BTreeMap<String, String> = devices.iter().filter_map(drawn).collect();
+    let mut blocked = Lacking::new();
+    devices.retain(|(device, parsed)| {
+        let name = parsed.nic().and_then(|nic| nic.name.as_ref());
+        let Some((name, holder)) = name.and_then(|name| holders.get_key_value(name)) else { return true };
+        let why = format!("device {device}: name: device {holder} is called {name} now: give that another name first");
+        blocked.push((device.clone(), StepError::Refused(why)));
+        false
+    });
+    blocked
+}
+
+/// Builds one interface, called `inside` in the guest.
+pub(super) async fn build(
+    ctx: &Context,
+    view: &StateView,
+    (name, nic): (&str, &device::Nic),
+    inside: String,
+    drawn: &mut Drawn<'_>,
+) -> Result<Nic, StepError> {
+    let instance = drawn.instance;
+    let logical = port::of(view, instance).into_iter().find(|port| port.device == name);
+    let (attachment, usual_mtu) = match (logical, &nic.parent) {
+        (Some(port), _) => {
+            let overlay = ctx.overlay.as_ref();
+            let lack = "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
+            let (attachment, mtu) = overlay.ok_or(lack)?.interface(&port).await;
+            (attachment, Some(mtu))
+        }
+        (None, Parent::Network(network)) => (Attachment::Bridge(network.to_string()), None),
+        (None, Parent::Bridge(bridge)) if !nic.vlans.is_default() => {
+            (Attachment::Vlans(bridge.clone(), nic.vlans.clone()), None)
+        }
+        (None, Parent::Bridge(bridge)) => (Attachment::Bridge(bridge.clone()), None),
+        (None, Parent::PointToPoint) => (Attachment::Loose, None),
+        (None, Parent::Ipvlan(ipvlan)) => (Attachment::Ipvlan(ipvlan.clone(), nic.addresses().collect()), None),
+        (None, Parent::Macvlan(parent)) => (Attachment::Macvlan(parent.clone()), None),
+        (None, Parent::Physical(parent)) => (Attachment::Physical(parent.clone()), None),
+        (None, Parent::Routed(routed)) => {
+            let ipv4 = nic.ipv4.map(|ip| (IpAddr::V4(ip), routed.ipv4_gateway));
+            let ipv6 = nic.ipv6.map(|ip| (IpAddr::V6(ip), routed.ipv6_gateway));
+            let addresses = ipv4.into_iter().chain(ipv6).collect();
+            (Attachment::Routed(Routed { parent: routed.parent.clone(), addresses }), None)
+        }
+    };
+    let key = keys::hwaddr(name);
+    let mac = match nic.mac {
+        Some(mac) => mac,
+        // It has that of the member's interface.
+        None if matches!(nic.parent, Parent::Ipvlan(_) | Parent::Physical(_)) => Mac([0; 6]),
+        None => drawn.draw(&key, || fresh_mac(view).to_string()).parse().map_err(|e| format!("{key}: {e}"))?,
+    };
+    let host_name = host_interface(instance.id, name);
+    if nic.parent.has_other_end() {
+        drawn.draw(&keys::host_name(name), || host_name.clone());
+    }
+    Ok(Nic { device: name.to_owned(), name: inside, host_name, attachment, mac, mtu: nic.mtu.or(usual_mtu) })
+}
+
+/// Draws a MAC address that no instance in the cluster has, with the prefix customary for LXC guests.
+fn fresh_mac(view: &StateView) -> Mac {
+    let mut rng = rand::rng();
+    loop {
+        let [a, b, c]: [u8; 3] = rng.random();
+        let mac = Mac([0x00, 0x16, 0x3e, a, b, c]);
+        if !view.instances.has_mac(mac) {
+            return mac;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn host_interfaces_fit_the_kernel_and_stay_the_same() {
+        let id = "11111111-1111-4111-8111-111111111111".parse().unwrap();
+        let name = host_interface(id, "eth0");
+        assert!(name.len() <= 15 && name.starts_with(HOST_PREFIX), "{name}");
+        assert_eq!(name, host_interface(id, "eth0"));
+        assert_ne!(name, host_interface(id, "eth1"));
+    }
+
+    #[test]
+    fn interfaces_keep_their_names() {
+        let nic = |name: Option<&str>| {
+            let mut properties = testing::map(&[("type", "nic"), ("network", "lan")]);
+            properties.extend(name.map(|name| ("name".to_owned(), name.to_owned())));
+            device::parse(&properties).unwrap()
+        };
+        let [a, b, c] = ["a", "b", "c"].map(str::to_owned);
+        let mut instance = testing::instance("c1");
+        let mut drawn = Drawn::new(&instance);
+        let all = [(a.clone(), nic(None)), (b.clone(), nic(None)), (c.clone(), nic(Some("eth0")))];
+        let first = names(&all, &mut drawn);
+        assert_eq!(first, testing::map(&[("a", "eth1"), ("b", "eth2"), ("c", "eth0")]));
+        let changes = drawn.into_changes();
+        instance.spec.config.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
+        let mut drawn = Drawn::new(&instance);
+        assert_eq!(names(&all[1..2], &mut drawn), testing::map(&[("b", "eth2")]), "although eth0 is free");
+        assert!(drawn.into_changes().is_empty());
+        // Another device was given that name since. A running instance does not lose the first one for it.
+        let mut named = vec![(a, nic(Some("eth2"))), (b, nic(None))];
+        assert_eq!(names(&named, &mut Drawn::new(&instance)), testing::map(&[("a", "eth2"), ("b", "eth0")]));
+        let blocked = take_blocked(&mut named, &instance);
+        assert_eq!((named.len(), named[0].0.as_str(), blocked[0].0.as_str()), (1, "b", "a"));
+        assert!(take_blocked(&mut vec![(c, nic(Some("eth2")))], &instance).is_empty(), "no device has it");
+    }
+}

@@ -1,0 +1,62 @@
+//! What devices are made from on this member. A running instance can do without it, but one that starts cannot.
+
+use basalt_driver::GuestSpec;
+use basalt_driver::host::interface_exists;
+use basalt_model::StateView;
+use basalt_model::device::{Nic, Parent};
+use basalt_model::instance::Instance;
+use basalt_step::StepError;
+
+/// Checks that a running instance, whose specification is `guest`, could start again with its devices.
+///
+/// # Errors
+/// Names the device, and what this member lacks.
+pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
+    for disk in &guest.disks {
+        if let Err(error) = disk.source.metadata() {
+            let (device, source) = (&disk.device, disk.source.display());
+            return Err(StepError::Host(format!("device {device}: source: {source}: {error}")));
+        }
+    }
+    check_links(view, instance, guest, true)
+}
+
+/// Checks that an instance that is down could start with its interfaces: LXC only says `Invalid argument` if one that they
+/// share is missing. It does name a disk or a bridge.
+///
+/// # Errors
+/// Names the device, and what this member lacks.
+pub(crate) fn check_interfaces(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
+    check_links(view, instance, guest, false)
+}
+
+fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: bool) -> Result<(), StepError> {
+    for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
+        // A device of a profile may be for the other type of instances.
+        let is_used = guest.nics.iter().any(|nic| nic.device == name);
+        // The agent makes the bridges of networks, however an interface names them.
+        let is_made = |nic: &Nic| view.network_on(&instance.project, nic).is_some();
+        let nic = device.nic().filter(|nic| is_used && !is_made(nic));
+        let link = nic.and_then(|nic| needed(&nic.parent, runs));
+        if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
+            let home = instance.placement.home().and_then(|(home, _)| view.members.get(&home));
+            let member = home.map_or_else(|| "this member".to_owned(), |home| format!("member {}", home.name));
+            return Err(StepError::Host(format!("device {name}: {member} has no {what} {link}")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the interface that must be there before the instance starts, and what it is.
+fn needed(parent: &Parent, runs: bool) -> Option<(&'static str, &str)> {
+    match parent {
+        Parent::Bridge(bridge) => runs.then_some(("bridge", bridge.as_str())),
+        // That of a VLAN is made if it is missing.
+        Parent::Ipvlan(ipvlan) => Some(("interface", ipvlan.vlan.as_ref().map_or(&ipvlan.link, |(parent, _)| parent))),
+        Parent::Macvlan(interface) => Some(("interface", interface)),
+        // One that is in a running instance comes back when that stops.
+        Parent::Physical(interface) => (!runs).then_some(("interface", interface.as_str())),
+        Parent::Routed(routed) => Some(("interface", routed.parent.as_ref()?)),
+        Parent::Network(_) | Parent::PointToPoint => None,
+    }
+}

@@ -1,0 +1,142 @@
+//! Disks that are storage volumes.
+//!
+//! On disk, files have the owners that guests see, so that all containers and machines see the same ones: each mount
+//! translates them. Where the file system cannot do that, their owners are changed on disk: see [`Files`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use basalt_driver::{Disk, Medium, MountOptions};
+use basalt_model::device::VolumeDisk;
+use basalt_model::instance::Instance;
+use basalt_model::keys::volume::SECURITY_SHARED;
+use basalt_model::mount::MountFlag;
+use basalt_model::volume::{Content, Volume};
+use basalt_model::{InstanceId, StateView, VolumeId};
+use basalt_pools::VolumeGuard;
+use basalt_pools::layout::attached_volumes;
+use basalt_runtime::spawn_blocking;
+use basalt_step::StepError;
+use basalt_storage::beneath::{NodeKind, Tree};
+use basalt_storage::{Attached, Root};
+
+use crate::Context;
+
+/// Files of a volume, whose owners on disk may have to change for a guest.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) device: String,
+    pub(crate) volume: VolumeId,
+    pub(crate) root: Root,
+}
+
+/// Builds the disk for a volume, and names its files. `None` if it is not there, and the guest can do without.
+pub(super) async fn build(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    (device, wanted): (&str, &VolumeDisk),
+    runs: bool,
+) -> Result<Option<(Disk, Option<Files>)>, StepError> {
+    let error = match attach(ctx, view, instance, (device, wanted)).await {
+        Ok(found) => return Ok(Some(found)),
+        Err(error) => error,
+    };
+    let may_lack = !wanted.required && matches!(error, StepError::Host(_));
+    // Otherwise a guest that runs would lose a volume that is still there.
+    if may_lack && (!runs || answers(ctx, view, instance, wanted).await) {
+        tracing::info!(device, why = %error, "leaving out a storage volume that is not there");
+        return Ok(None);
+    }
+    Err(error.of_device(device))
+}
+
+/// Whether the pool says what it has of a volume.
+async fn answers(ctx: &Context, view: &StateView, instance: &Instance, wanted: &VolumeDisk) -> bool {
+    let Some(volume) = view.volume_on(ctx.me, &instance.project, wanted) else { return true };
+    match ctx.pools.get(&volume.pool) {
+        Ok(store) => store.volumes.open(volume.id).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+async fn attach(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    (device, wanted): (&str, &VolumeDisk),
+) -> Result<(Disk, Option<Files>), StepError> {
+    let name = &wanted.volume;
+    let here = view.volume_for(ctx.me, &instance.project, wanted).filter(|volume| volume.is_ready());
+    let volume = here.ok_or_else(|| format!("storage volume {name} is not on this member"))?;
+    if let Some(why) = view.volume_busy(volume) {
+        return Err(StepError::Busy(format!("storage volume {name} {why}")));
+    }
+    let attached = ctx.pools.get(&volume.pool)?.volumes.open(volume.id).await?;
+    let missing = || format!("storage volume {name} is missing from storage pool {}", volume.pool);
+    let disk = Disk { device: device.to_owned(), readonly: wanted.readonly, ..Disk::default() };
+    match attached.ok_or_else(missing)? {
+        Attached::Device { disk: source, .. } => {
+            let medium = match volume.content {
+                Content::Iso => Medium::Cd,
+                Content::Block if SECURITY_SHARED.of(&volume.config) => Medium::Shared,
+                Content::Block | Content::Files => Medium::Disk,
+            };
+            Ok((Disk { source, medium, ..disk }, None))
+        }
+        Attached::Folder(root) => {
+            let within = PathBuf::from(&wanted.within);
+            check(root.path.clone(), within.clone()).await?;
+            // The host mounts it for a container, which cannot reach the volume by itself.
+            let mut options = MountOptions { shift: root.idmap_mounts, is_single: true, ..wanted.options.clone() };
+            // A privileged container could leave a device file for another one, which may open any.
+            if !options.flags.contains(&MountFlag::NoDev) {
+                options.flags.push(MountFlag::NoDev);
+            }
+            let disk = Disk { source: root.path.clone(), within, path: wanted.path.clone(), options, ..disk };
+            Ok((disk, Some(Files { device: device.to_owned(), volume: volume.id, root })))
+        }
+    }
+}
+
+/// Checks that a volume has the folder or file that a guest is to see. No part of the way may be a link: guests could lead
+/// it elsewhere.
+async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
+    if within.as_os_str().is_empty() {
+        return Ok(());
+    }
+    let path = within.display().to_string();
+    let look = move || -> io::Result<NodeKind> { Ok(Tree::open(&root)?.stat(&within)?.kind) };
+    let found = spawn_blocking("look into a storage volume", look).await;
+    match found.map_err(|panicked| panicked.to_string())? {
+        Ok(NodeKind::Symlink) => Err(StepError::Refused(format!("source: {path} in the storage volume is a link"))),
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(StepError::Host(format!("source: the storage volume has no {path}")))
+        }
+        Err(error) => Err(StepError::Refused(format!("source: {path} in the storage volume: {error}"))),
+    }
+}
+
+/// Keeps the volumes of an instance as they are until the guards are dropped: their content may only be replaced while
+/// nobody uses them. Waits at most `limit` for each.
+pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Result<Vec<VolumeGuard>, StepError> {
+    let view = ctx.cluster.view();
+    let Some(instance) = view.instances.get(&id) else { return Ok(Vec::new()) };
+    let volumes = attached_volumes(&view, ctx.me, instance).into_iter();
+    let volumes: BTreeMap<VolumeId, &Volume> = volumes.map(|(_, _, volume)| (volume.id, volume)).collect();
+    let mut guards = Vec::new();
+    for (id, volume) in volumes {
+        let busy = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
+        let held = tokio::time::timeout(limit, ctx.pools.lock(id).read()).await;
+        guards.push(held.map_err(|_| busy("is being copied: start the instance after that"))?);
+        // Only now: work may have been requested since.
+        let now = ctx.cluster.view();
+        if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy(volume)) {
+            return Err(busy(why));
+        }
+    }
+    Ok(guards)
+}

@@ -1,0 +1,386 @@
+//! Files of this member's containers and storage volumes, reached from the host.
+//!
+//! ```text
+//!   runs here -------> /proc/PID/root, all mounts of the guest     ids by /proc/PID/{uid,gid}_map
+//!   does not --------> its root volume, mounted by the pool        ids as on disk, or shifted (volume's record)
+//!   storage volume --> the volume, mounted by the pool             the same
+//!                       |
+//!                  Chroot (links stay inside) --> rule (what the guest's root may) --> act as the guest's root
+//! ```
+//!
+//! **Invariants.** No call does anything that the guest's own root could not do. Files whose owners are not in the
+//! guest's id map are accessible only as far as their mode allows others. `/proc`, `/sys` and similar file systems are
+//! listed but never opened or changed, because this program would access them with the host's rights. New files belong
+//! to the guest's root. The guest's process is held open by its folder in `/proc` and checked again afterwards, so a
+//! reused pid is detected.
+//!
+//! **Failure.** If a guest starts or stops during a call, the call fails with a conflict or an I/O error; the next call
+//! uses the new state. File systems served by the guest itself (FUSE in a user namespace) refuse the host: permission
+//! denied.
+
+mod identity;
+mod owner;
+mod root;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use basalt_driver::{Drivers, GuestStatus, State};
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::volume::Content;
+use basalt_model::{Cluster, InstanceId, PoolName, VolumeId};
+use basalt_pools::Pools;
+use basalt_port::PortError;
+use basalt_port::files::{
+    FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
+};
+use basalt_runtime::spawn_blocking;
+use basalt_step::user_error::answer;
+use basalt_storage::beneath::{Attributes, Chroot, Listing, Node, NodeKind};
+use basalt_storage::shift;
+use bytes::Bytes;
+use rustix::io::Errno;
+
+use owner::{Ids, Owners};
+use root::Root;
+
+/// Access to files, through the guests' processes and the pools.
+#[derive(Debug)]
+pub struct NodeFiles {
+    pub cluster: Arc<dyn Cluster>,
+    pub drivers: Drivers,
+    pub pools: Arc<Pools>,
+}
+
+impl NodeFiles {
+    /// Finds the current location of the files.
+    async fn root(&self, tree: Tree) -> Result<Root, FileError> {
+        match tree {
+            Tree::Instance(id) => self.guest(id).await,
+            Tree::Volume(id) => self.storage_volume(id).await,
+        }
+    }
+
+    /// Returns the pool of the volume.
+    fn pool(&self, tree: Tree) -> Option<PoolName> {
+        let view = self.cluster.view();
+        match tree {
+            Tree::Instance(id) => {
+                let instance = view.instances.get(&id)?;
+                view.root_pool(&instance.project, &instance.spec)
+            }
+            Tree::Volume(id) => Some(view.volumes.get(&id)?.pool.clone()),
+        }
+    }
+
+    async fn guest(&self, id: InstanceId) -> Result<Root, FileError> {
+        let view = self.cluster.view();
+        let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
+        match instance.spec.kind {
+            Kind::Container => {}
+            Kind::VirtualMachine => {
+                return Err(PortError::Invalid("the host cannot access the files of a virtual machine".into()).into());
+            }
+        }
+        if let Some((found, pid)) = self.running(id, instance).await? {
+            let process = blocking("open a guest's process", move || root::process(pid)).await?;
+            // The process belonged to the guest before and after its folder was opened, so the folder is the guest's.
+            match (process, self.running(id, instance).await?) {
+                (Some(process), Some((_, now))) if now == pid => {
+                    return blocking("enter a guest", move || Root::of_process(&process)).await;
+                }
+                // Guests of the fake engine are not processes of this host; they only have a volume.
+                (None, Some((again, now))) if now == pid && again == found => {}
+                (Some(_) | None, Some(_) | None) => {
+                    return Err(PortError::Conflict("the instance is changing: try again".into()).into());
+                }
+            }
+        }
+        self.volume(id).await
+    }
+
+    /// Returns the guest's status and the pid of its init; `None` while it does not run.
+    async fn running(&self, id: InstanceId, instance: &Instance) -> Result<Option<(GuestStatus, u32)>, FileError> {
+        let Some(driver) = self.drivers.get(&instance.spec.kind) else { return Ok(None) };
+        let found = driver.inspect(id).await.map_err(|e| PortError::Internal(answer(basalt_runtime::chain(&e))))?;
+        let Some(found) = found else { return Ok(None) };
+        match (found.state, found.pid) {
+            (State::Stopped, _) => Ok(None),
+            (State::Running | State::Frozen, Some(pid)) => Ok(Some((found, pid))),
+            (State::Running | State::Frozen, None) => {
+                Err(PortError::Conflict("the instance is starting or stopping: try again".into()).into())
+            }
+        }
+    }
+
+    async fn volume(&self, id: InstanceId) -> Result<Root, FileError> {
+        let pool = self.pool(Tree::Instance(id));
+        let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
+        self.mounted(&pool, id.into()).await
+    }
+
+    async fn storage_volume(&self, id: VolumeId) -> Result<Root, FileError> {
+        let view = self.cluster.view();
+        let volume = view.volumes.get(&id).ok_or_else(|| PortError::NotFound("Storage volume".into()))?;
+        match volume.content {
+            Content::Files => self.mounted(&volume.pool, id).await,
+            Content::Block | Content::Iso => {
+                Err(PortError::Invalid("a disk has no files that the host can access".into()).into())
+            }
+        }
+    }
+
+    /// Returns the root folder of a volume, as the pool has mounted it.
+    async fn mounted(&self, pool: &PoolName, id: VolumeId) -> Result<Root, FileError> {
+        let store = self.pools.get(pool).map_err(PortError::Unavailable)?;
+        let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
+        let attached = store.volumes.open(id).await.map_err(storage)?;
+        let attached = attached.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
+        let disk = || PortError::Conflict("the files of a virtual machine can only be reached while it runs".into());
+        let root = attached.root().ok_or_else(disk)?;
+        let map = shift::current(&root.path).await.map_err(storage)?;
+        let map = map.ok_or_else(|| PortError::Conflict("the ids of its files are being changed: try again".into()))?;
+        let ids = || if map.base == 0 { Ids::same() } else { Ids::range(map.base, map.size) };
+        let owners = Owners { uids: ids(), gids: ids() };
+        blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners))).await
+    }
+
+    /// Runs `work` on the guest's files, as the guest's root.
+    async fn act<T: Send + 'static>(
+        &self,
+        tree: Tree,
+        work: impl FnOnce(&Root) -> io::Result<T> + Send + 'static,
+    ) -> Result<(T, Arc<Owners>), FileError> {
+        let root = self.root(tree).await?;
+        let owners = root.owners();
+        let done = blocking("guest files", move || {
+            let (uid, gid) = root.owners().root()?;
+            identity::act_as(uid, gid, || work(&root))
+        });
+        Ok((done.await?, owners))
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    name: &'static str,
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, FileError> {
+    let done = spawn_blocking(name, work).await.map_err(|lost| PortError::Internal(lost.to_string()))?;
+    done.map_err(error)
+}
+
+fn error(error: io::Error) -> FileError {
+    match Errno::from_io_error(&error) {
+        Some(Errno::NOENT) => FileError::NotFound,
+        Some(Errno::ACCESS | Errno::PERM | Errno::XDEV) => FileError::Permission,
+        Some(Errno::EXIST) => FileError::Exists,
+        Some(Errno::NOTEMPTY) => FileError::NotEmpty,
+        Some(Errno::ISDIR) => FileError::IsDir,
+        Some(Errno::NOTDIR) => FileError::NotDir,
+        Some(Errno::LOOP) => FileError::Loop,
+        Some(Errno::NOSPC) => FileError::NoSpace(None),
+        Some(Errno::DQUOT) => FileError::VolumeFull,
+        Some(Errno::ROFS) => FileError::ReadOnly,
+        Some(Errno::INVAL | Errno::NAMETOOLONG | Errno::TXTBSY | Errno::BUSY | Errno::FBIG) => {
+            FileError::Invalid(error.to_string())
+        }
+        Some(_) => FileError::Other(error.to_string()),
+        None if error.kind() == io::ErrorKind::InvalidInput => FileError::Invalid(error.to_string()),
+        None => FileError::Other(error.to_string()),
+    }
+}
+
+fn attributes(found: &Attributes, owners: &Owners) -> FileAttributes {
+    let kind = match found.kind {
+        NodeKind::File => FileKind::File,
+        NodeKind::Dir => FileKind::Dir,
+        NodeKind::Symlink => FileKind::Symlink,
+        NodeKind::Fifo => FileKind::Fifo,
+        NodeKind::Socket => FileKind::Socket,
+        NodeKind::CharDevice => FileKind::CharDevice,
+        NodeKind::BlockDevice => FileKind::BlockDevice,
+    };
+    FileAttributes {
+        kind,
+        mode: found.mode,
+        uid: owners.uids.shown(found.uid),
+        gid: owners.gids.shown(found.gid),
+        size: found.size,
+        links: found.links,
+        modified: found.modified.0,
+    }
+}
+
+/// An open file. It stays open whatever happens to the guest.
+struct Opened {
+    file: Arc<File>,
+    root: Arc<Root>,
+    /// The storage pool that it is in.
+    pool: Option<PoolName>,
+}
+
+#[async_trait]
+impl OpenFile for Opened {
+    async fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
+        let file = Arc::clone(&self.file);
+        let read = move || {
+            let mut data = vec![0; length];
+            let mut filled = 0;
+            while filled < length {
+                match file.read_at(&mut data[filled..], offset.saturating_add(filled as u64)) {
+                    Ok(0) => break,
+                    Ok(count) => filled += count,
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            data.truncate(filled);
+            Ok(Bytes::from(data))
+        };
+        blocking("read a guest's file", read).await
+    }
+
+    async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
+        let file = Arc::clone(&self.file);
+        let written = blocking("write a guest's file", move || file.write_all_at(&bytes, offset)).await;
+        written.map_err(|error| match error {
+            FileError::NoSpace(_) => FileError::NoSpace(self.pool.clone()),
+            other => other,
+        })
+    }
+
+    async fn attributes(&self) -> Result<FileAttributes, FileError> {
+        let (file, root) = (Arc::clone(&self.file), Arc::clone(&self.root));
+        let stat = move || Ok(attributes(Node::of_file(&file)?.attributes(), &root.owners()));
+        blocking("look at a guest's file", stat).await
+    }
+
+    async fn set_attributes(&self, set: SetAttributes) -> Result<(), FileError> {
+        let (file, root) = (Arc::clone(&self.file), Arc::clone(&self.root));
+        let change = move || {
+            let (uid, gid) = root.owners().root()?;
+            identity::act_as(uid, gid, || root.set(&Node::of_file(&file)?, set))
+        };
+        blocking("change a guest's file", change).await
+    }
+
+    async fn sync(&self) -> Result<(), FileError> {
+        let file = Arc::clone(&self.file);
+        blocking("sync a guest's file", move || file.sync_all()).await
+    }
+}
+
+/// An open folder listing.
+struct Listed {
+    listing: Arc<Mutex<Listing>>,
+    owners: Arc<Owners>,
+}
+
+#[async_trait]
+impl OpenDir for Listed {
+    async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError> {
+        let (listing, owners) = (Arc::clone(&self.listing), Arc::clone(&self.owners));
+        let list = move || {
+            let found = listing.lock().unwrap_or_else(PoisonError::into_inner).next(count)?;
+            let entry =
+                |(name, found): (OsString, Attributes)| FileEntry { name, attributes: attributes(&found, &owners) };
+            Ok(found.into_iter().map(entry).collect())
+        };
+        blocking("list a guest's folder", list).await
+    }
+}
+
+#[async_trait]
+impl Files for NodeFiles {
+    async fn stat(&self, tree: Tree, path: &Path, follow: bool) -> Result<FileAttributes, FileError> {
+        let path = path.to_owned();
+        let (found, owners) = self.act(tree, move |root| root.node(&path, follow)).await?;
+        Ok(attributes(found.attributes(), &owners))
+    }
+
+    async fn set_attributes(&self, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
+        let path = path.to_owned();
+        self.act(tree, move |root| root.set(&root.node(&path, true)?, set)).await.map(|_| ())
+    }
+
+    async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError> {
+        let path = path.to_owned();
+        let (root, pool) = (self.root(tree).await?, self.pool(tree));
+        let open = move || {
+            let (uid, gid) = root.owners().root()?;
+            let file = identity::act_as(uid, gid, || root.open(&path, how))?;
+            let pool = pool.filter(|_| root.has(&file));
+            Ok(Opened { file: Arc::new(file), root: Arc::new(root), pool })
+        };
+        Ok(Arc::new(blocking("open a guest's file", open).await?))
+    }
+
+    async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError> {
+        let path = path.to_owned();
+        let (listing, owners) = self.act(tree, move |root| root.list(&path)).await?;
+        Ok(Box::new(Listed { listing: Arc::new(Mutex::new(listing)), owners }))
+    }
+
+    async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
+        let path = path.to_owned();
+        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.mkdir(&name, mode)))
+            .await
+            .map(|_| ())
+    }
+
+    async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
+        let path = path.to_owned();
+        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.unlink(&name))).await.map(|_| ())
+    }
+
+    async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
+        let path = path.to_owned();
+        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.rmdir(&name))).await.map(|_| ())
+    }
+
+    async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
+        let (from, to) = (from.to_owned(), to.to_owned());
+        let rename = move |root: &Root| {
+            let ((old, name), (new, renamed)) = (root.place(&from)?, root.place(&to)?);
+            old.rename(&name, &new, &renamed, replace)
+        };
+        self.act(tree, rename).await.map(|_| ())
+    }
+
+    async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
+        let (target, path) = (target.to_owned(), path.to_owned());
+        let link = move |root: &Root| root.place(&path).and_then(|(folder, name)| folder.symlink(&name, &target));
+        self.act(tree, link).await.map(|_| ())
+    }
+
+    async fn hard_link(&self, tree: Tree, existing: &Path, path: &Path) -> Result<(), FileError> {
+        let (existing, path) = (existing.to_owned(), path.to_owned());
+        let link = move |root: &Root| {
+            let ((old, name), (new, linked)) = (root.place(&existing)?, root.place(&path)?);
+            root.owned(&old.entry(&name)?)?;
+            old.hard_link(&name, &new, &linked)
+        };
+        self.act(tree, link).await.map(|_| ())
+    }
+
+    async fn readlink(&self, tree: Tree, path: &Path) -> Result<PathBuf, FileError> {
+        let path = path.to_owned();
+        Ok(self.act(tree, move |root| root.node(&path, false)?.target()).await?.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_volume_is_not_a_full_pool() {
+        assert!(matches!(error(Errno::DQUOT.into()), FileError::VolumeFull));
+        assert!(matches!(error(Errno::NOSPC.into()), FileError::NoSpace(None)));
+    }
+}

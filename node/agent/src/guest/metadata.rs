@@ -1,0 +1,176 @@
+//! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's folder beside the
+//! root.
+//!
+//! Guests cannot access this folder. Files are replaced atomically: after a crash, either the old or the new one
+//! exists.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_model::{Cluster, InstanceId, PoolName};
+use basalt_pools::Pools;
+use basalt_port::PortError;
+use basalt_port::parts::{ImageParts, MAX_TEMPLATE, is_template_name};
+use basalt_runtime::spawn_blocking;
+use basalt_step::user_error::answer;
+use basalt_storage::beneath::Tree;
+use basalt_types::image_metadata::{ImageMetadata, MetadataYaml};
+
+const METADATA: &str = "metadata.yaml";
+const TEMPLATES: &str = "templates";
+/// Folder of rendered templates for the agent in a virtual machine.
+pub(crate) const RENDERED: &str = "rendered";
+/// Maximum size of metadata in bytes; larger files are not read.
+const MAX_METADATA: u64 = 1 << 20;
+
+/// Access to image metadata and templates, through the pools.
+#[derive(Debug)]
+pub struct NodeMetadata {
+    pub cluster: Arc<dyn Cluster>,
+    pub pools: Arc<Pools>,
+    /// The folder of the only volume that this is for, if that has been opened.
+    pub opened: Option<PathBuf>,
+}
+
+impl NodeMetadata {
+    async fn folder(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
+        let view = self.cluster.view();
+        let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
+        let pool = view.root_pool(&instance.project, &instance.spec);
+        let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
+        if let Some(folder) = &self.opened {
+            return Ok((folder.clone(), pool));
+        }
+        let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
+        let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
+        let attached = store.volumes.open(id.into()).await.map_err(storage)?;
+        let attached =
+            attached.ok_or_else(|| PortError::Conflict("the instance's root volume is not there yet".into()))?;
+        Ok((attached.volume().to_owned(), pool))
+    }
+
+    /// Runs `work` in the volume's folder.
+    async fn act<T: Send + 'static>(
+        &self,
+        id: InstanceId,
+        work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, PortError> {
+        let (folder, pool) = self.folder(id).await?;
+        let done = spawn_blocking("parts of an image", move || work(&Tree::open(&folder)?)).await;
+        done.map_err(|lost| PortError::Internal(lost.to_string()))?.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => PortError::NotFound("Template".into()),
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                PortError::NoSpace(format!("storage pool {pool}: {error}"))
+            }
+            _ => PortError::Internal(format!("parts of an image: {error}")),
+        })
+    }
+}
+
+impl NodeMetadata {
+    /// Reads one of the agent's own small files beside the root; `None` if it does not exist.
+    pub(crate) async fn note(&self, id: InstanceId, name: &'static str) -> Result<Option<Vec<u8>>, PortError> {
+        let read = |tree: &Tree| match read(tree, Path::new(name), MAX_METADATA) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            other => other.map(Some),
+        };
+        self.act(id, read).await
+    }
+
+    /// Replaces one of the agent's own small files.
+    pub(crate) async fn set_note(&self, id: InstanceId, name: &'static str, text: Vec<u8>) -> Result<(), PortError> {
+        self.act(id, move |tree| tree.replace(name, &text, 0o600)).await
+    }
+}
+
+impl NodeMetadata {
+    /// Replaces the files that the agent in a virtual machine has to write there, by template name. A copy of the
+    /// metadata, which gives the destination of each, is stored beside them.
+    pub(crate) async fn offer(&self, id: InstanceId, files: BTreeMap<String, Vec<u8>>) -> Result<(), PortError> {
+        let metadata = self.note(id, METADATA).await?.unwrap_or_default();
+        let work = move |tree: &Tree| {
+            let folder = Path::new(RENDERED);
+            match tree.exists(folder)? {
+                true => tree.read_dir(folder)?.iter().try_for_each(|old| tree.remove(folder.join(&old.name)))?,
+                false => tree.mkdir(folder, 0o700)?,
+            }
+            tree.replace(folder.join(METADATA), &metadata, 0o600)?;
+            files.iter().try_for_each(|(name, content)| tree.replace(folder.join(name), content, 0o600))
+        };
+        self.act(id, work).await
+    }
+}
+
+fn read(tree: &Tree, path: &Path, most: u64) -> io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let mut content = Vec::new();
+    let count = tree.open_file(path)?.take(most + 1).read_to_end(&mut content)?;
+    match count as u64 <= most {
+        true => Ok(content),
+        false => Err(io::Error::other(format!("{} is larger than {most} bytes", path.display()))),
+    }
+}
+
+fn template(name: &str) -> Result<PathBuf, PortError> {
+    match is_template_name(name) {
+        true => Ok(Path::new(TEMPLATES).join(name)),
+        false => Err(PortError::Invalid(format!("{name:?} is not the name of a template"))),
+    }
+}
+
+#[async_trait]
+impl ImageParts for NodeMetadata {
+    async fn metadata(&self, id: InstanceId) -> Result<ImageMetadata, PortError> {
+        let Some(text) = self.note(id, METADATA).await? else { return Ok(ImageMetadata::default()) };
+        let bad = |why: String| PortError::Conflict(format!("metadata.yaml cannot be read: {why}"));
+        let text = String::from_utf8(text).map_err(|error| bad(error.to_string()))?;
+        let read = serde_saphyr::from_str::<MetadataYaml>(&text).map(Into::into);
+        read.map_err(|error| bad(error.to_string()))
+    }
+
+    async fn set_metadata(&self, id: InstanceId, metadata: ImageMetadata) -> Result<(), PortError> {
+        let text = serde_saphyr::to_string(&metadata).map_err(|error| PortError::Invalid(error.to_string()))?;
+        // Parse the text again: an error now is better than metadata that cannot be read later.
+        let again = serde_saphyr::from_str::<MetadataYaml>(&text).map(ImageMetadata::from);
+        if again.map_err(|error| PortError::Invalid(error.to_string()))? != metadata {
+            return Err(PortError::Invalid("the metadata cannot be written as YAML".into()));
+        }
+        self.set_note(id, METADATA, text.into_bytes()).await
+    }
+
+    async fn templates(&self, id: InstanceId) -> Result<Vec<String>, PortError> {
+        let names = self.act(id, |tree| match tree.exists(TEMPLATES)? {
+            false => Ok(Vec::new()),
+            true => tree.read_dir(TEMPLATES),
+        });
+        let entries = names.await?;
+        let mut names: Vec<String> = entries.iter().filter_map(|e| Some(e.name.to_str()?.to_owned())).collect();
+        names.retain(|name| is_template_name(name));
+        names.sort();
+        Ok(names)
+    }
+
+    async fn template(&self, id: InstanceId, name: &str) -> Result<Vec<u8>, PortError> {
+        let path = template(name)?;
+        self.act(id, move |tree| read(tree, &path, MAX_TEMPLATE as u64)).await
+    }
+
+    async fn set_template(&self, id: InstanceId, name: &str, content: Vec<u8>) -> Result<(), PortError> {
+        let path = template(name)?;
+        let write = move |tree: &Tree| {
+            if !tree.exists(TEMPLATES)? {
+                tree.mkdir(TEMPLATES, 0o700)?;
+            }
+            tree.replace(&path, &content, 0o600)
+        };
+        self.act(id, write).await
+    }
+
+    async fn remove_template(&self, id: InstanceId, name: &str) -> Result<(), PortError> {
+        let path = template(name)?;
+        self.act(id, move |tree| tree.remove(&path)).await
+    }
+}

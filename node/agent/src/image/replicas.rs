@@ -1,0 +1,152 @@
+//! Copies of images: enough members hold each image that losing one member loses no image. Every member decides by
+//! itself whether to fetch a missing copy, and all members reach the same result.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::command::ImageCommand;
+use basalt_model::image::Image;
+use basalt_model::{Cluster, Command, Fingerprint, NodeId, StateView};
+use basalt_pools::image_cache::ImageCache;
+use basalt_runtime::Shutdown;
+use sha2::{Digest, Sha256};
+
+/// Delay before copying. A new image is often needed at once by an instance, which fetches it itself: stay out of its
+/// way.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Shortest time between two looks at the state.
+const CALM: Duration = Duration::from_millis(200);
+/// Delay before a retry after a failure.
+const AGAIN: Duration = Duration::from_secs(30);
+
+/// Fetches the copies that this member must hold, until shutdown.
+pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCache>, shutdown: Shutdown) {
+    let mut view = cluster.view();
+    loop {
+        let mut whole = true;
+        for image in wanted(&view, me) {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                done = image_cache.files(me, &image, |node| view.online(node)) => match done {
+                    Ok(_) => announce(&*cluster, &image.fingerprint, me).await,
+                    Err(error) => {
+                        tracing::debug!(image = %image.fingerprint, %error, "cannot fetch a copy of the image yet");
+                        whole = false;
+                    }
+                }
+            }
+        }
+        let again = if whole { Duration::MAX } else { AGAIN };
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(again) => {}
+            () = changed(&*cluster, &view) => {}
+        }
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(SETTLE) => view = cluster.view(),
+        }
+    }
+}
+
+/// Waits for a change that affects which members hold copies.
+async fn changed(cluster: &dyn Cluster, old: &StateView) {
+    let digest = |view: &StateView| {
+        let images: Vec<_> = view.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
+        let members: Vec<_> = view.members.keys().filter(|node| view.online(**node)).copied().collect();
+        (images, members, view.image_replicas())
+    };
+    let (before, mut version) = (digest(old), old.version);
+    loop {
+        let now = cluster.settings_changed_since(version).await;
+        if digest(&now) != before {
+            return;
+        }
+        version = now.version;
+        // Nobody waits for a copy, and there may be many commits a second.
+        tokio::time::sleep(CALM).await;
+    }
+}
+
+/// Returns the images that `me` must get a copy of.
+fn wanted(view: &StateView, me: NodeId) -> Vec<Image> {
+    let online: Vec<NodeId> = view.members.keys().copied().filter(|node| view.online(*node)).collect();
+    let wanted = view.image_replicas().min(online.len());
+    let lacks = |image: &&Image| {
+        let held = online.iter().filter(|node| image.holders.contains(node)).count();
+        let mut others: Vec<NodeId> = online.iter().copied().filter(|node| !image.holders.contains(node)).collect();
+        others.sort_by_key(|node| rank(&image.fingerprint, *node));
+        others.iter().take(wanted.saturating_sub(held)).any(|node| *node == me)
+    };
+    // Several images may have the same files.
+    let mut seen = BTreeSet::new();
+    view.images.values().filter(lacks).filter(|image| seen.insert(&image.fingerprint)).cloned().collect()
+}
+
+/// Ranks a member for an image. The order is the same on every member and differs per image, so that copies spread.
+fn rank(image: &Fingerprint, node: NodeId) -> Vec<u8> {
+    Sha256::digest(format!("{image}/{node}")).to_vec()
+}
+
+async fn announce(cluster: &dyn Cluster, image: &Fingerprint, me: NodeId) {
+    let command = ImageCommand::AddHolder { fingerprint: image.clone(), node: me };
+    if let Err(error) = cluster.propose(Command::Image(command)).await {
+        tracing::debug!(%image, %error, "the new copy of the image was not announced");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::member::Health;
+    use basalt_model::{ClusterState, ProjectName, Timestamp, Version, testing};
+
+    use super::*;
+
+    fn state(members: u64, holders: &[u64], replicas: Option<&str>) -> ClusterState {
+        let mut state = ClusterState::default();
+        for id in 1..=members {
+            state.members.insert(NodeId(id), testing::member(NodeId(id), &format!("node{id}")));
+        }
+        let image = Image { holders: holders.iter().copied().map(NodeId).collect(), ..testing::image("a") };
+        state.images.insert(image.id(), image);
+        if let Some(replicas) = replicas {
+            state.config.insert("cluster.images_minimal_replica".into(), replicas.into());
+        }
+        state
+    }
+
+    /// Returns how many members would fetch a copy now.
+    fn fetching(state: &ClusterState) -> usize {
+        let view = StateView::new(Version(1), Arc::new(state.clone()));
+        state.members.keys().filter(|me| !wanted(&view, **me).is_empty()).count()
+    }
+
+    #[test]
+    fn just_as_many_as_are_missing() {
+        assert_eq!(fetching(&state(5, &[2], None)), 2);
+        assert_eq!(fetching(&state(5, &[1, 2, 3], None)), 0);
+        assert_eq!(fetching(&state(5, &[2], Some("-1"))), 4);
+        assert_eq!(fetching(&state(5, &[2], Some("1"))), 0);
+        assert_eq!(fetching(&state(2, &[2], None)), 1, "no more than there are members");
+    }
+
+    #[test]
+    fn files_of_several_images_are_fetched_once() {
+        let mut state = state(2, &[2], None);
+        let shared = state.images.values().next().unwrap().clone();
+        let own = Image { project: ProjectName::new("own").unwrap(), ..shared };
+        state.images.insert(own.id(), own);
+        let view = StateView::new(Version(1), Arc::new(state));
+        assert_eq!(wanted(&view, NodeId(1)).len(), 1);
+    }
+
+    #[test]
+    fn a_holder_that_is_gone_counts_for_nothing() {
+        let mut state = state(4, &[1, 2, 3], None);
+        let mut lost = state.members.get(&NodeId(1)).unwrap().clone();
+        lost.health = Health::Offline { since: Timestamp(1) };
+        state.members.insert(NodeId(1), lost);
+        assert_eq!(fetching(&state), 1);
+    }
+}

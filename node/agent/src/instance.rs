@@ -1,0 +1,25 @@
+//! Instances on this host. Each has a task that compares desired and actual state, and closes the gap.
+//!
+//! ```text
+//!   task --> desired (replicated state) --+
+//!     |                                   +--> plan --> execute --> spec --> drivers, pools, networks
+//!     '----> observe (this host) ---------+
+//! ```
+
+pub(super) mod autostart;
+pub(super) mod boot;
+mod copy;
+pub mod desired;
+mod execute;
+pub(super) mod id_map;
+mod memory;
+pub(super) mod observe;
+pub mod plan;
+mod requirements;
+mod revive;
+pub mod sample;
+pub mod shutdown;
+mod snapshot;
+pub(super) mod spec;
+pub(super) mod task;
+mod templates;

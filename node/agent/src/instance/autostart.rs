@@ -1,0 +1,205 @@
+//! Start after the host has booted: guests start in order of `boot.autostart.priority`, each followed by its
+//! `boot.autostart.delay`. An instance is on hold until its turn: its task does nothing.
+//!
+//! The planner decides as always which instances must start; this module only decides when. For those that have never
+//! run, or whose last start had failed, it makes the request that their users would make: see [`boot`](super::boot). It
+//! does so for those that were paused, too, as no guest can start paused. If the agent is killed halfway, its next
+//! start queues the instances that still do not run, and continues.
+//!
+//! A guest that lacks something, such as a disk that is mounted late, does not hold up the next one: its task tries
+//! again until it runs. But all wait while the cluster answers no requests: no later start could be reported either.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use basalt_driver::{GuestStatus, State};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Intent, Phase, StopMode};
+use basalt_model::keys::instance;
+use basalt_model::{Command, InstanceId, StateView};
+use basalt_runtime::Backoff;
+use basalt_step::StepError;
+
+use super::boot::Down;
+use super::plan::{Actual, Desired, HostStep, ended_before_boot, plan, ran, settled};
+use super::{desired, observe};
+use crate::{Agent, Context};
+
+/// How long one guest may take to start before the next one is started.
+const TURN: Duration = Duration::from_secs(60);
+
+/// Starts that the host's boot has brought about.
+#[derive(Debug, Default)]
+pub(crate) struct PendingStarts {
+    /// Instances that wait for their turn.
+    on_hold: Mutex<BTreeSet<InstanceId>>,
+    /// Instances with `boot.autostart=true` when the agent began, each with its latest request at that time.
+    due: Mutex<BTreeMap<InstanceId, u64>>,
+}
+
+impl PendingStarts {
+    /// Whether `id` must wait.
+    pub(crate) fn contains(&self, id: InstanceId) -> bool {
+        lock(&self.on_hold).contains(&id)
+    }
+
+    /// Returns the desired state without a start after the boot if the user has started or stopped the instance since.
+    pub(crate) fn unless_over(&self, wanted: Desired) -> Desired {
+        let boot_is_due = lock(&self.due).get(&wanted.id) == Some(&wanted.run.request);
+        Desired { boot_is_due, ..wanted }
+    }
+}
+
+fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
+    held.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// One guest to start; values sort in start order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuedStart {
+    priority: Reverse<u64>,
+    id: InstanceId,
+    delay: u64,
+    /// The instance's latest request, if it takes another one to start it.
+    request: Option<u64>,
+    /// Its `boot.autostart`.
+    autostart: Option<bool>,
+}
+
+/// Finds the instances that must start because the host has booted, and puts them on hold. Pass the result to [`run`].
+pub(crate) async fn queue(agent: &Agent, view: &StateView) -> StartQueue {
+    let (mut queue, mut due, mut down) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for instance in view.assigned_to(agent.ctx.me) {
+        let Some(wanted) = desired::desired(view, instance, agent.ctx.me, true) else { continue };
+        if wanted.autostart == Some(true) {
+            due.insert(wanted.id, wanted.run.request);
+        }
+        let settled = settled(&wanted);
+        let Ok(actual) = observe::actual(&agent.ctx, instance.id, Some(instance)).await else { continue };
+        let config = view.expanded_config(&instance.project, &instance.spec);
+        let next = QueuedStart {
+            priority: Reverse(instance::BOOT_AUTOSTART_PRIORITY.of(&config)),
+            id: instance.id,
+            delay: instance::BOOT_AUTOSTART_DELAY.of(&config),
+            request: None,
+            autostart: wanted.autostart,
+        };
+        if settled && wanted.autostart != Some(false) && was_paused(&wanted, &actual) {
+            queue.push(QueuedStart { request: Some(wanted.run.request), ..next });
+        } else if settled && plan(&wanted, &actual).contains(&HostStep::Start.into()) {
+            queue.push(next);
+        } else if settled && wanted.autostart == Some(true) && is_down(&wanted, &actual) {
+            down.push(QueuedStart { request: Some(wanted.run.request), ..next });
+        }
+    }
+    *lock(&agent.pending_starts.due) = due;
+    *lock(&agent.pending_starts.on_hold) = queue.iter().map(|next| next.id).collect();
+    let now: Down = down.iter().filter_map(|next| Some((next.id, next.request?))).collect();
+    let at_boot = agent.ctx.boot.down(now);
+    queue.extend(down.into_iter().filter(|next| at_boot.get(&next.id) == next.request.as_ref()));
+    queue.sort();
+    StartQueue(queue)
+}
+
+/// Whether the guest was paused when it ended with the host.
+fn was_paused(wanted: &Desired, actual: &Actual) -> bool {
+    ran(wanted) && wanted.run.intent == Intent::Frozen && actual.guest.as_ref().is_none_or(ended_before_boot)
+}
+
+/// Whether the instance could run, but does not, and has not since the host has booted. One that ran was stopped later.
+fn is_down(wanted: &Desired, actual: &Actual) -> bool {
+    let held = wanted.report.as_ref().filter(|held| held.made);
+    let has_run = |guest: &GuestStatus| guest.same_boot && guest.start > 0;
+    held.is_some_and(|held| matches!(held.phase, Phase::Stopped | Phase::Failed))
+        && actual.guest.as_ref().is_none_or(|guest| guest.state == State::Stopped && !has_run(guest))
+}
+
+/// Requests a start, again and again until the cluster answers: an instance that was paused would be reported as stopped
+/// otherwise. Returns whether the instance will start.
+async fn request(ctx: &Context, id: InstanceId, latest: u64, autostart: Option<bool>) -> bool {
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+    loop {
+        match try_request(ctx, id, latest, autostart).await {
+            Ok(starts) => return starts,
+            Err(error) if error.passes() => {
+                tracing::warn!(instance = %id, %error, "cannot be started after the boot yet; trying again");
+            }
+            Err(error) => {
+                tracing::warn!(instance = %id, %error, "cannot be started after the boot");
+                return false;
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Requests a start, unless there was another request since `latest`, the instance was moved, its member was evacuated,
+/// or `boot.autostart` has changed since from `autostart`. Returns whether the instance will start.
+pub(crate) async fn try_request(
+    ctx: &Context,
+    id: InstanceId,
+    latest: u64,
+    autostart: Option<bool>,
+) -> Result<bool, StepError> {
+    // The local state may not show the latest request yet, which may be that of an earlier try.
+    let view = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
+    let wanted = view.instances.get(&id).and_then(|instance| desired::desired(&view, instance, ctx.me, true));
+    let Some(wanted) = wanted else { return Ok(false) };
+    if wanted.run.request != latest {
+        return Ok(wanted.run.intent == Intent::Running && !settled(&wanted));
+    }
+    if wanted.autostart != Some(true) && wanted.autostart != autostart {
+        return Ok(false);
+    }
+    let (intent, stop, at) = (Intent::Running, StopMode::default(), ctx.clock.now());
+    let command = InstanceCommand::SetRun { id, intent, restart: false, stop, at };
+    ctx.cluster.propose(Command::Instance(command)).await?;
+    Ok(true)
+}
+
+/// Result of [`queue`].
+#[derive(Debug)]
+pub(crate) struct StartQueue(Vec<QueuedStart>);
+
+/// Starts the queued instances one after another.
+pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
+    let shutdown = agent.ctx.supervisor.shutdown().clone();
+    for next in queue.0 {
+        let before = agent.ctx.cluster.view();
+        let held_report = before.instances.get(&next.id).and_then(|i| i.report.clone());
+        // Before the hold ends: otherwise its task might report a guest that was paused as stopped.
+        let starts = match next.request {
+            Some(latest) => tokio::select! {
+                // The next agent finds out whether the request was made.
+                () = shutdown.cancelled() => return,
+                starts = request(&agent.ctx, next.id, latest, next.autostart) => starts,
+            },
+            None => true,
+        };
+        lock(&agent.pending_starts.on_hold).remove(&next.id);
+        agent.wake(next.id);
+        if !starts {
+            continue;
+        }
+        let reported = async {
+            let mut view = before;
+            while view.instances.get(&next.id).is_some_and(|i| i.report == held_report) {
+                view = agent.ctx.cluster.changed_since(view.version).await;
+            }
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            outcome = tokio::time::timeout(TURN, reported) => {
+                if outcome.is_err() {
+                    tracing::warn!(instance = %next.id, "slow to start after boot; continuing with the next");
+                }
+            }
+        }
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = tokio::time::sleep(Duration::from_secs(next.delay)) => {}
+        }
+    }
+}

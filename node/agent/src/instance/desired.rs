@@ -1,0 +1,185 @@
+//! Desired state of one instance, derived from the replicated state for the planner.
+
+use basalt_model::evacuation::Evacuation;
+use basalt_model::instance::{Instance, Intent};
+use basalt_model::member::Duty;
+use basalt_model::{ClusterState, Generation, InstanceId, NodeId, keys};
+use basalt_pools::layout;
+
+use super::plan::{Desired, SnapshotRequest};
+
+/// Returns the desired state of `instance` if its home is `me` and no move keeps its guest down. `restart_budget` says
+/// whether `boot.autorestart` may act now.
+pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_budget: bool) -> Option<Desired> {
+    let (home, epoch) = instance.placement.home()?;
+    if home != me || !instance.placement.is_tended() {
+        return None;
+    }
+    let config = state.expanded_config(&instance.project, &instance.spec);
+    let is_copied = instance.placement.moving().is_some();
+    // Until it is stopped for its move, a guest goes on as if its member were not evacuated.
+    let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
+    let goes_on = is_copied || moves_away && instance.run.intent == Intent::Running;
+    // On a member that was evacuated for maintenance, nothing else starts automatically.
+    let evacuated = !goes_on && state.members.get(&me).is_some_and(|m| m.duty == Duty::Evacuated);
+    let autostart = if evacuated { Some(false) } else { keys::instance::BOOT_AUTOSTART.of(&config) };
+    Some(Desired {
+        id: instance.id,
+        epoch,
+        generation: instance.generation,
+        configuration: configuration(state, instance),
+        run: instance.run,
+        report: instance.current_report().cloned(),
+        autostart,
+        // The agent notices when that is over: see `autostart`.
+        boot_is_due: true,
+        // A guest that had to end with its member's lease goes on once that has a new one, even if the key was unset since.
+        autorestart: restart_budget
+            && !evacuated
+            && (keys::instance::BOOT_AUTORESTART.of(&config)
+                || keys::instance::REPLICATION_FAILOVER.of(&config)
+                || instance.is_guarded()),
+        // An instance that an evacuation has stopped was not stopped for good, and a protected one must not be deleted.
+        ephemeral: instance.spec.ephemeral && (is_copied || !instance.held()) && !state.protected(instance),
+        rebuild: instance.replaces_root(),
+        kept_volume: instance.pending.kept_root,
+        restore: instance.pending_restore(),
+        refresh: instance.pending.refresh.as_ref().map(|refresh| refresh.request),
+        // During a move, they are left to the new home, which may have them already.
+        snapshots: match instance.placement.moving() {
+            Some(_) => Vec::new(),
+            None => snapshots(state, instance.id),
+        },
+    })
+}
+
+/// Returns the snapshots of an instance that must be taken or removed, those of its backups included.
+pub fn snapshots(state: &ClusterState, id: InstanceId) -> Vec<SnapshotRequest> {
+    let snapshots = state.snapshots_of(id).map(|snapshot| (snapshot.id, &snapshot.stage));
+    let backups = state.backups_of(id).map(|backup| (backup.id, &backup.stage));
+    snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage)).collect()
+}
+
+/// Returns one number for everything a guest is built from: it changes whenever the instance's spec, one of its profiles
+/// or one of its storage volumes changes.
+///
+/// The lowest 24 bits count edits of the profiles. Those above them hold the instance's own generation, because adding or
+/// removing a profile increments it. The highest 16 bits belong to the volumes: a profile that loses one again must not
+/// look as it did before it had that.
+pub fn configuration(state: &ClusterState, instance: &Instance) -> Generation {
+    let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
+    let edits: u64 = profiles.map(|profile| profile.generation.0).sum();
+    let home = instance.placement.home();
+    let volumes = home.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
+    let volumes: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
+    Generation((volumes << 48) ^ (instance.generation.0 << 24) ^ (edits & 0xff_ffff))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use basalt_model::evacuation::Stage;
+    use basalt_model::instance::{Live, Move, MovePlan, Placement, Run};
+    use basalt_model::member::Member;
+    use basalt_model::profile::Profile;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{Epoch, Timestamp};
+
+    use super::*;
+
+    fn instance() -> Instance {
+        let mut instance = testing::instance("c1");
+        instance.spec.config = map(&[("boot.autostart", "true"), ("boot.autorestart", "true")]);
+        instance.spec.profiles.clear();
+        instance.run = Run { request: 1, start: 1, ..Run::stopped() };
+        instance.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        instance
+    }
+
+    #[test]
+    fn nothing_starts_by_itself_on_an_evacuated_member() {
+        for (duty, autostart, autorestart) in [(Duty::Active, Some(true), true), (Duty::Evacuated, Some(false), false)]
+        {
+            let mut state = ClusterState::default();
+            state.members.insert(NodeId(1), Member { duty, ..testing::member(NodeId(1), "node1") });
+            let wanted = desired(&state, &instance(), NodeId(1), true).unwrap();
+            assert_eq!((wanted.autostart, wanted.autorestart), (autostart, autorestart), "{duty:?}");
+        }
+    }
+
+    #[test]
+    fn a_guest_that_had_to_end_with_the_lease_goes_on() {
+        let (state, mut ended) = (ClusterState::default(), instance());
+        ended.spec.config.clear();
+        let starts = |instance: &Instance| desired(&state, instance, NodeId(1), true).unwrap().autorestart;
+        assert!(!starts(&ended));
+        ended.pending.guarded = Some(Epoch(1));
+        assert!(starts(&ended), "its user has unset the key since");
+    }
+
+    #[test]
+    fn a_guest_goes_on_until_it_is_stopped_for_its_move() {
+        let mut state = ClusterState::default();
+        let (from, duty) = (NodeId(1), Duty::Evacuated);
+        state.members.insert(from, Member { duty, ..testing::member(from, "node1") });
+        let mut leaving = instance();
+        leaving.spec.ephemeral = true;
+        let Instance { project, name, spec, target, .. } = leaving.clone();
+        leaving.pending.evacuation = Some(Evacuation {
+            origin: from,
+            target: target.clone(),
+            starts: true,
+            stage: Stage::Leaving { from, moves: true },
+            order: Timestamp(1),
+            failed: None,
+        });
+        let shown = |instance: &Instance| {
+            let wanted = desired(&state, instance, from, true).unwrap();
+            (wanted.autostart, wanted.autorestart, wanted.ephemeral)
+        };
+        assert_eq!(shown(&leaving), (Some(false), false, false));
+        leaving.run.intent = Intent::Running;
+        assert_eq!(shown(&leaving), (Some(true), true, false));
+        let plan = MovePlan { target, project, name, spec };
+        let (epoch, target_epoch, live) = (Epoch(1), Epoch(2), Some(Live::begun(None, false)));
+        leaving.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
+        assert_eq!(shown(&leaving), (Some(true), true, true));
+    }
+
+    #[test]
+    fn what_a_profile_protects_outlives_its_stop() {
+        let mut state = ClusterState::default();
+        state.members.insert(NodeId(1), testing::member(NodeId(1), "node1"));
+        let mut ephemeral = instance();
+        ephemeral.spec.ephemeral = true;
+        assert!(desired(&state, &ephemeral, NodeId(1), true).unwrap().ephemeral);
+        let config = map(&[("security.protection.delete", "true")]);
+        let guarded = Profile { config, ..testing::profile("guarded") };
+        ephemeral.spec.profiles = vec![guarded.name.clone()];
+        state.profiles.insert((guarded.project.clone(), guarded.name.clone()), guarded);
+        assert!(!desired(&state, &ephemeral, NodeId(1), true).unwrap().ephemeral);
+    }
+
+    #[test]
+    fn each_edit_of_a_profile_or_volume_is_another_configuration() {
+        let mut state = ClusterState::default();
+        let mut volume = testing::volume("default", "data");
+        let name = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+        state.volume_names.insert(name, volume.id);
+        let disk = map(&[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")]);
+        let (mut profile, mut user) = (testing::profile("shared"), instance());
+        user.spec.profiles = vec![profile.name.clone()];
+        let mut seen = BTreeSet::new();
+        for has_volume in [false, true, false, true] {
+            profile.devices = has_volume.then(|| ("data".to_owned(), disk.clone())).into_iter().collect();
+            profile.generation = profile.generation.next();
+            state.profiles.insert((profile.project.clone(), profile.name.clone()), profile.clone());
+            state.volumes.insert(volume.id, volume.clone());
+            assert!(seen.insert(configuration(&state, &user)), "{:?}", profile.generation);
+        }
+        volume.generation = volume.generation.next();
+        state.volumes.insert(volume.id, volume);
+        assert!(seen.insert(configuration(&state, &user)));
+    }
+}

@@ -1,0 +1,312 @@
+//! Executes the planner's steps. A failed step is reported, which settles the user's request.
+//!
+//! ```text
+//!   Step::Host --host::perform--> done, or StepError --consequence--> report to the cluster, or retry later
+//!   Step::Tell -----------------------------------------------------> report to the cluster
+//! ```
+
+mod host;
+mod root;
+
+use std::sync::Arc;
+
+use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::instance::{Instance, Intent, Phase, Report, Restore, StopMode};
+use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::{Command, InstanceId, ProposeError, Rejected, SnapshotId, StateView, Timestamp};
+use basalt_step::StepError;
+use basalt_step::user_error::recorded;
+
+use super::plan::{Actual, Desired, HostStep, Leftover, Message, Step, settled};
+use super::{memory, observe, snapshot};
+use crate::{Agent, Context};
+
+pub(super) use host::destroy;
+pub(super) use root::new_volume;
+
+/// Reason why a pass ended before all steps were done.
+pub(crate) enum Stopped {
+    /// A step failed, and the cluster knows.
+    Reported,
+    /// Nothing was settled: the pass must be repeated later.
+    Later(StepError),
+    /// The step failed, the cluster knows, and it would fail again now.
+    Unchanged,
+    /// A newer request has replaced this one.
+    Overtaken,
+}
+
+/// State of an instance, as reported to the cluster.
+struct Status {
+    phase: Phase,
+    made: bool,
+    reason: Option<String>,
+}
+
+/// Consequence of a failed step.
+enum Consequence {
+    /// The request stays open, and nothing is reported: the step is retried.
+    TryAgain,
+    SnapshotFailed(SnapshotId),
+    Report(Phase, bool),
+}
+
+/// Executes `steps` in order, which were planned for the desired and the actual state; the first failure ends the pass.
+/// With `patient`, a temporary failure settles nothing yet.
+pub(crate) async fn all(
+    agent: &Arc<Agent>,
+    (wanted, actual): (&Desired, &Actual),
+    steps: &[Step],
+    patient: bool,
+) -> Result<(), Stopped> {
+    let ctx = &agent.ctx;
+    for step in steps {
+        let view = ctx.cluster.view();
+        let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
+        if !instance.placement.is_tended() {
+            // The instance is being moved to another home: start nothing here any more.
+            return Ok(());
+        }
+        match step {
+            Step::Tell(message) => tell(ctx, &view, wanted, message).await.map_err(Stopped::Later)?,
+            Step::Host(step) => {
+                ctx.metrics.steps.inc();
+                let done = host::perform(agent, (&view, instance), (wanted, actual), *step).await;
+                let Err(error) = done else { continue };
+                return Err(match patient && error.passes() {
+                    _ if error == StepError::Overtaken => Stopped::Overtaken,
+                    true => Stopped::Later(error),
+                    false => settle_failure(ctx, (wanted, instance), *step, error).await,
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reports to the cluster that a step failed, if that settles anything.
+async fn settle_failure(
+    ctx: &Context,
+    (wanted, instance): (&Desired, &Instance),
+    step: HostStep,
+    error: StepError,
+) -> Stopped {
+    let error = match ctx.cluster.view().root_pool(&instance.project, &instance.spec) {
+        Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
+        None => error,
+    };
+    // No user waits for a start after the host's boot, and what the guest lacks may come later: see `plan::keep`.
+    let goes_on = step == HostStep::Start
+        && settled(wanted)
+        && error.is_of_host()
+        && !is_lost_if_stopped(ctx, wanted)
+        && host::waits_since_boot(ctx, instance).await;
+    let undone = undone(wanted, instance, step);
+    let consequence = match consequence(wanted, step, &error) {
+        _ if goes_on => Consequence::Report(Phase::Stopped, true),
+        Consequence::Report(..) if undone.is_some() => Consequence::Report(Phase::Stopped, true),
+        // A failed step does not say whether the guest runs: look it up.
+        Consequence::Report(Phase::Failed, made) => Consequence::Report(host::phase(ctx, instance).await, made),
+        other => other,
+    };
+    if matches!(consequence, Consequence::Report(phase, _) if is_known(ctx, wanted, phase, &error)) {
+        return if goes_on { Stopped::Later(error) } else { Stopped::Unchanged };
+    }
+    // As for a known failure. Clients wait for it, and a second attempt may take as long as the first one.
+    let runs_on = step == HostStep::Prepare
+        && settled(wanted)
+        && matches!(consequence, Consequence::Report(Phase::Running | Phase::Frozen, _));
+    tracing::warn!(instance = %instance.name, id = %wanted.id, ?step, %error, "failed");
+    ctx.metrics.failures.inc();
+    let command = match consequence {
+        Consequence::TryAgain => return Stopped::Later(error),
+        Consequence::SnapshotFailed(id) => Command::Snapshot(snapshot_failed(ctx, wanted, id, &error.to_string())),
+        Consequence::Report(phase, made) => {
+            let status = Status { phase, made, reason: Some(error.to_string()) };
+            let mut report = report(ctx, wanted, undone.unwrap_or(wanted.run.request), status);
+            if goes_on {
+                // It has not run since the last report. Otherwise `snapshots.schedule` would want another snapshot for
+                // each attempt.
+                report.at = after_last(wanted);
+            }
+            Command::Instance(match step == HostStep::EnsureVolume && has_former_root(ctx, wanted.id).await {
+                true => InstanceCommand::AbortRebuild { id: wanted.id, report },
+                false => InstanceCommand::Report { id: wanted.id, report },
+            })
+        }
+    };
+    match propose(ctx, command).await {
+        Ok(()) if goes_on => Stopped::Later(error),
+        Ok(()) if runs_on => Stopped::Unchanged,
+        Ok(()) => Stopped::Reported,
+        Err(error) => Stopped::Later(error),
+    }
+}
+
+/// Returns the number of the request for a refresh or a restore that has failed. It leaves the instance as it was, and what
+/// was requested since goes on: a guest that ran starts again.
+fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
+    match step {
+        HostStep::Refresh(request) => Some(request),
+        // Below feature level 4, the configuration is that of the snapshot now.
+        HostStep::RestoreSnapshot(_) if instance.pending.former_spec.is_some() => wanted.restore.map(|r| r.request),
+        HostStep::EnsureVolume
+        | HostStep::Prepare
+        | HostStep::Start
+        | HostStep::Stop(_)
+        | HostStep::Pause
+        | HostStep::Resume
+        | HostStep::TakeSnapshot(_)
+        | HostStep::RemoveSnapshot(_)
+        | HostStep::RestoreSnapshot(_)
+        | HostStep::Destroy(_) => None,
+    }
+}
+
+/// Whether an earlier release, to which this member may still go back, would delete the instance if it were reported as
+/// stopped.
+fn is_lost_if_stopped(ctx: &Context, wanted: &Desired) -> bool {
+    wanted.ephemeral && ctx.cluster.view().feature_level < LAST_COPY_LEVEL
+}
+
+/// Whether the volume is still there that a rebuild was to replace.
+async fn has_former_root(ctx: &Context, id: InstanceId) -> bool {
+    let view = ctx.cluster.view();
+    let Some(instance) = view.instances.get(&id) else { return false };
+    let Some(former) = &instance.pending.former_root else { return false };
+    let found = observe::actual(ctx, id, Some(instance)).await.ok().and_then(|actual| actual.volume);
+    found.is_some_and(|found| found.complete && found.epoch == former.epoch)
+}
+
+/// Answers a pending request although the host's state cannot be read.
+pub(super) async fn give_up(ctx: &Context, wanted: &Desired, instance: &Instance, why: StepError) -> Stopped {
+    let made = wanted.report.as_ref().is_some_and(|held| held.made);
+    let status = Status { phase: host::phase(ctx, instance).await, made, reason: Some(why.to_string()) };
+    let report = report(ctx, wanted, wanted.run.request, status);
+    match propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await {
+        Ok(()) => Stopped::Reported,
+        Err(error) => Stopped::Later(error),
+    }
+}
+
+/// Reports a guest as stopped that ran before the host's boot, while its volume cannot be reached. The reason makes it start
+/// once that is back: see `plan::keep`.
+pub(super) async fn report_down_since_boot(
+    ctx: &Context,
+    wanted: &Desired,
+    instance: &Instance,
+    why: &StepError,
+) -> Result<(), StepError> {
+    let is_shown_up = wanted.report.as_ref().is_some_and(|held| matches!(held.phase, Phase::Running | Phase::Frozen));
+    if !is_shown_up || is_lost_if_stopped(ctx, wanted) || !host::waits_since_boot(ctx, instance).await {
+        return Ok(());
+    }
+    let status = Status { phase: Phase::Stopped, made: true, reason: Some(why.to_string()) };
+    let report = report(ctx, wanted, wanted.run.request, status);
+    propose(ctx, Command::Instance(InstanceCommand::Report { id: wanted.id, report })).await
+}
+
+/// Whether a guest that only needs to be kept running, or started after a boot, fails in the same way as last time. The
+/// next edit of its configuration, or the next full pass, tries again.
+fn is_known(ctx: &Context, wanted: &Desired, phase: Phase, error: &StepError) -> bool {
+    let goes_on = matches!(phase, Phase::Running | Phase::Frozen | Phase::Stopped);
+    let reason = recorded(&ctx.cluster.view(), wanted.id, ctx.me, &error.to_string());
+    let same = |held: &Report| {
+        held.request >= wanted.run.request
+            && held.generation >= wanted.generation
+            && held.phase == phase
+            && held.reason.as_ref() == Some(&reason)
+    };
+    goes_on && wanted.restore.is_none() && wanted.report.as_ref().is_some_and(same)
+}
+
+fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequence {
+    let made = wanted.report.as_ref().is_some_and(|r| r.made);
+    match step {
+        HostStep::TakeSnapshot(id) => Consequence::SnapshotFailed(id),
+        HostStep::RemoveSnapshot(_) | HostStep::Destroy(Leftover::Strays) => Consequence::TryAgain,
+        _ if wanted.run.intent == Intent::Deleted => Consequence::TryAgain,
+        HostStep::EnsureVolume => Consequence::Report(Phase::Failed, false),
+        // The guest did not shut down: report that it still runs.
+        HostStep::Stop(_) if matches!(error, StepError::StillRuns(_)) => Consequence::Report(Phase::Running, true),
+        // No user waits for this start, as with `boot.autorestart`: start the guest as soon as possible.
+        HostStep::Start if error.passes() && settled(wanted) => Consequence::TryAgain,
+        // It may have been done before, when only its report failed.
+        HostStep::RestoreSnapshot(_) if matches!(error, StepError::NoQuorum(_)) => Consequence::TryAgain,
+        HostStep::Pause => Consequence::Report(Phase::Running, true),
+        HostStep::Resume => Consequence::Report(Phase::Frozen, true),
+        HostStep::Prepare
+        | HostStep::Start
+        | HostStep::Stop(_)
+        | HostStep::RestoreSnapshot(_)
+        | HostStep::Refresh(_) => Consequence::Report(Phase::Failed, true),
+        HostStep::Destroy(Leftover::Guest | Leftover::Volume) => Consequence::Report(Phase::Failed, made),
+    }
+}
+
+/// Converts a message to a command, and proposes it.
+async fn tell(ctx: &Context, view: &StateView, wanted: &Desired, message: &Message) -> Result<(), StepError> {
+    let (id, epoch) = (wanted.id, wanted.epoch);
+    let command = match message {
+        Message::SnapshotTaken(snapshot) => {
+            let size = snapshot::size(ctx, view, id, *snapshot).await;
+            Command::Snapshot(SnapshotCommand::Taken { instance: id, id: *snapshot, epoch, size })
+        }
+        Message::SnapshotFailed(snapshot, why) => Command::Snapshot(snapshot_failed(ctx, wanted, *snapshot, why)),
+        Message::SnapshotRemoved(snapshot) => {
+            Command::Snapshot(SnapshotCommand::Forget { instance: id, id: *snapshot, epoch })
+        }
+        Message::Restored(Restore { request, .. }) | Message::Refreshed(request) => {
+            memory::record(ctx, view, wanted, false).await;
+            // Whatever comes next, the guest is down now.
+            let status = Status { phase: Phase::Stopped, made: true, reason: None };
+            Command::Instance(InstanceCommand::Report { id, report: report(ctx, wanted, *request, status) })
+        }
+        Message::DeleteEphemeral => {
+            if let Some(moving) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
+                let (target_epoch, reason) = (moving.target_epoch, "it has ended, and is ephemeral".to_owned());
+                propose(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await?;
+            }
+            let (intent, stop, at) = (Intent::Deleted, StopMode::default(), ctx.clock.now());
+            Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })
+        }
+        Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
+        Message::Report { phase, made, reason } => {
+            if let Some(why) = reason {
+                tracing::info!(instance = %wanted.id, why, ?phase, "reporting a problem");
+            }
+            memory::record(ctx, view, wanted, phase.runs()).await;
+            let status = Status { phase: *phase, made: *made, reason: reason.clone() };
+            Command::Instance(InstanceCommand::Report { id, report: report(ctx, wanted, wanted.run.request, status) })
+        }
+    };
+    propose(ctx, command).await
+}
+
+fn snapshot_failed(ctx: &Context, wanted: &Desired, id: SnapshotId, reason: &str) -> SnapshotCommand {
+    let reason = recorded(&ctx.cluster.view(), wanted.id, ctx.me, reason);
+    SnapshotCommand::Failed { instance: wanted.id, id, epoch: wanted.epoch, reason }
+}
+
+/// Builds the report of the instance's state after `request`.
+fn report(ctx: &Context, wanted: &Desired, request: u64, status: Status) -> Report {
+    let Status { phase, made, reason } = status;
+    let at = ctx.clock.now().max(after_last(wanted));
+    let reason = reason.filter(|reason| !reason.is_empty());
+    let reason = reason.map(|reason| recorded(&ctx.cluster.view(), wanted.id, ctx.me, &reason));
+    let (epoch, generation) = (wanted.epoch, wanted.generation);
+    Report { epoch, generation, phase, made, request, reason, at }
+}
+
+/// Returns the earliest time that a report can have: an older one would be ignored.
+fn after_last(wanted: &Desired) -> Timestamp {
+    wanted.report.as_ref().map_or(Timestamp::default(), |last| Timestamp(last.at.0 + 1))
+}
+
+/// Proposes a command. A rejection because the state has moved on is not an error: the next pass makes a new plan.
+async fn propose(ctx: &Context, command: Command) -> Result<(), StepError> {
+    match ctx.cluster.propose(command).await {
+        Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

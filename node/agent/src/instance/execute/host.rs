@@ -1,0 +1,442 @@
+//! Steps on this host: each changes a driver's guest or a pool's volume, and can be repeated.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use basalt_driver::{Guest, GuestStatus, InstanceDriver, State};
+use basalt_migration::downtime;
+use basalt_migration::failover::fencing;
+use basalt_model::device::Root;
+use basalt_model::instance::{Instance, Intent, Kind, Origin, Phase, Run};
+use basalt_model::volume::Content;
+use basalt_model::{Cluster, Generation, InstanceId, PoolName, SnapshotId, StateView};
+use basalt_pools::layout::{self, accounting};
+use basalt_step::StepError;
+use basalt_storage::Store;
+
+use super::root::new_volume;
+use crate::instance::plan::{Actual, Desired, HostStep, Leftover, SnapshotRequest, ended_before_boot};
+use crate::instance::spec::{self, Purpose};
+use crate::instance::{copy, desired, memory, observe, requirements, snapshot, templates};
+use crate::pause::while_paused;
+use crate::{Agent, Context, device};
+
+/// How long a start waits for the lock on each of the instance's volumes, and a change for their sizes.
+const LENT: Duration = Duration::from_secs(2);
+
+/// Executes one step.
+pub(super) async fn perform(
+    agent: &Arc<Agent>,
+    (view, instance): (&StateView, &Instance),
+    (wanted, actual): (&Desired, &Actual),
+    step: HostStep,
+) -> Result<(), StepError> {
+    let ctx = &agent.ctx;
+    match step {
+        HostStep::EnsureVolume => ensure_volume(ctx, view, instance, wanted).await,
+        HostStep::Prepare => prepare(agent, view, instance, wanted).await,
+        HostStep::Start => start(agent, (view, instance), wanted, actual.guest.as_ref()).await,
+        HostStep::Stop(_) if memory::is_to_be_saved(wanted) => {
+            memory::suspend(&**driver(ctx, instance)?, view, instance).await
+        }
+        HostStep::Stop(mode) => {
+            can_go_on(agent, view, instance, wanted).await?;
+            let begun = Instant::now();
+            let stopped = driver(ctx, instance)?.stop(wanted.id, mode);
+            if mode.force {
+                return Ok(stopped.await?);
+            }
+            // A guest may never react to a request to stop, and a newer request must not wait for it.
+            tokio::select! {
+                stopped = stopped => stopped?,
+                () = newer_request(&*ctx.cluster, wanted) => return Err(StepError::Overtaken),
+            }
+            downtime::stopped(&ctx.pools, instance, begun.elapsed());
+            Ok(())
+        }
+        HostStep::Pause => Ok(driver(ctx, instance)?.pause(wanted.id).await?),
+        HostStep::Resume => {
+            match driver(ctx, instance)?.resume(wanted.id).await {
+                // Only its move has paused it, so its user would not think of resuming it.
+                Err(why) if agent.migration.downtimes.lasts(wanted.id) => {
+                    return Err(StepError::Busy(why.user_message()));
+                }
+                resumed => resumed?,
+            }
+            agent.migration.downtimes.end(&agent.migration, instance, None);
+            Ok(())
+        }
+        HostStep::TakeSnapshot(snapshot) => take_snapshot(agent, view, instance, snapshot).await,
+        HostStep::RemoveSnapshot(snapshot) => snapshot::remove(ctx, view, instance, snapshot).await,
+        HostStep::RestoreSnapshot(snapshot) => {
+            snapshot::restore(ctx, view, instance, snapshot).await?;
+            spec::went_back(ctx, wanted).await
+        }
+        HostStep::Refresh(_) => {
+            copy::refresh(ctx, view, instance).await?;
+            spec::went_back(ctx, wanted).await
+        }
+        HostStep::Destroy(leftover) => destroy(ctx, wanted.id, Some(instance), leftover).await,
+    }
+}
+
+/// Waits until a newer request for the instance arrives, or a request for a snapshot. A request to keep running does
+/// not count: the guest may already have been asked to stop.
+async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
+    let snapshot =
+        |wish: &SnapshotRequest| matches!(wish, SnapshotRequest::Take(_)) && !wanted.snapshots.contains(wish);
+    let overtakes = |run: &Run| {
+        let runs_on = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == wanted.run.start;
+        run.request > wanted.run.request && !runs_on
+    };
+    let mut view = cluster.view();
+    while view.instances.get(&wanted.id).is_some_and(|instance| !overtakes(&instance.run))
+        && !desired::snapshots(&view, wanted.id).iter().any(snapshot)
+    {
+        view = cluster.changed_since(view.version).await;
+    }
+}
+
+/// Checks, before the stop of a restart or a restore, that what follows is possible. If not, the guest must not be
+/// stopped.
+async fn can_go_on(
+    agent: &Arc<Agent>,
+    view: &StateView,
+    instance: &Instance,
+    wanted: &Desired,
+) -> Result<(), StepError> {
+    if let Some(restore) = wanted.restore {
+        return snapshot::check(&agent.ctx, view, instance, restore.snapshot).await;
+    }
+    if wanted.run.intent != Intent::Running || wanted.refresh.is_some() {
+        return Ok(());
+    }
+    requirements::check(view, instance)?;
+    grow(&agent.ctx, view, instance).await?;
+    let driver = driver(&agent.ctx, instance)?;
+    let found = running(&**driver, wanted.id).await?;
+    let purpose = found.as_ref().map_or(Purpose::Start, Purpose::Restart);
+    let spec = spec::build(agent, view, instance, wanted, purpose).await?;
+    device::check_sources(view, instance, &spec)?;
+    match driver.prepare(&spec).await {
+        Err(error @ (basalt_driver::Error::Host(_) | basalt_driver::Error::Unsupported(_))) => Err(error.into()),
+        // Settings that a running guest cannot accept may still work at a new start.
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Takes a snapshot. A virtual machine is paused meanwhile.
+async fn take_snapshot(
+    agent: &Arc<Agent>,
+    view: &StateView,
+    instance: &Instance,
+    snapshot: SnapshotId,
+) -> Result<(), StepError> {
+    let ctx = &agent.ctx;
+    // Lock first: a copy may hold the volume for long, and the machine must not stay paused for that time.
+    let _held = ctx.pools.lock(instance.id).snapshot().await;
+    let take = snapshot::take(ctx, view, instance, snapshot);
+    match instance.spec.kind {
+        Kind::Container => take.await,
+        Kind::VirtualMachine => match memory::of_snapshot(view, instance, snapshot) {
+            Some(name) => memory::while_saved(agent, (view, instance), name, take).await,
+            None => snapshot::quiesced(ctx, view, instance, snapshot, while_paused(agent, &[instance], take)).await,
+        },
+    }
+}
+
+/// Returns the guest's phase after a failed step.
+pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Phase::Failed };
+    match driver.inspect(instance.id).await.map(|found| found.map(|guest| guest.state)) {
+        Ok(Some(State::Running)) => Phase::Running,
+        Ok(Some(State::Frozen)) => Phase::Frozen,
+        Ok(Some(State::Stopped) | None) | Err(_) => Phase::Failed,
+    }
+}
+
+/// Whether the guest has not run since the host has booted, but did before.
+pub(super) async fn waits_since_boot(ctx: &Context, instance: &Instance) -> bool {
+    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return false };
+    matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
+}
+
+/// Looks for a guest that runs, which may end at any time.
+async fn running(driver: &dyn InstanceDriver, id: InstanceId) -> Result<Option<GuestStatus>, StepError> {
+    Ok(driver.inspect(id).await?.filter(|guest| guest.state != State::Stopped))
+}
+
+/// Gives a running guest the current configuration. It gets its new devices at once, so the networks must be ready for
+/// them.
+async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, wanted: &Desired) -> Result<(), StepError> {
+    let ctx = &agent.ctx;
+    let driver = driver(ctx, instance)?;
+    // If it has ended since, the next plan says what follows.
+    let Some(found) = running(&**driver, wanted.id).await? else { return Ok(()) };
+    let late = late_disk(agent, view, instance).await;
+    let mut spec = spec::build(agent, view, instance, wanted, Purpose::Change(&found)).await?;
+    if late.is_some() {
+        // It does not follow its configuration yet.
+        spec.generation = Generation::default();
+    }
+    // From the latest view: the MAC address that a lease is for may just have been drawn.
+    if let Err(why) = connect(ctx, &ctx.cluster.view(), instance).await {
+        // A change that does not need this network must not fail for it. One that does names the device.
+        tracing::warn!(instance = %instance.name, %why, "a network of the running guest is not ready");
+    }
+    if ctx.host_network {
+        rule(ctx, wanted.id).await?;
+    }
+    grow(ctx, view, instance).await?;
+    if !has_size(instance, wanted, Some(&found)) {
+        resize(ctx, view, instance).await?;
+    }
+    let prepared = driver.prepare(&spec).await;
+    // Only now: until then, a process of a proxy may have listened at a port that the firewall takes over. Also if
+    // another device has failed: it must not hold these up.
+    let translated = if ctx.host_network { translate(ctx, wanted.id).await } else { Ok(()) };
+    prepared?;
+    translated?;
+    late.map_or(Ok(()), Err)
+}
+
+/// Waits until the disks of a running machine have their sizes, which it learns next. Returns which one does not.
+async fn late_disk(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
+    for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
+        let is_disk = volume.content == Content::Block;
+        if is_disk && tokio::time::timeout(LENT, agent.resized(volume.id, volume.generation)).await.is_err() {
+            return Some(StepError::Busy(format!("storage volume {} does not have its new size yet", volume.name)));
+        }
+    }
+    None
+}
+
+/// Makes sure that the networks of an instance are there, and know it.
+async fn connect(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    if ctx.host_network {
+        ctx.networks.ready_for(ctx, view, instance).await?;
+    }
+    if let Some(overlay) = &ctx.overlay {
+        overlay.ready_for(&*ctx.cluster, instance).await?;
+    }
+    Ok(())
+}
+
+/// Starts a guest that is down. It stays down until then, as only its instance's own task starts it: nobody has to look
+/// again. `found` is what there was of it when this was planned.
+async fn start(
+    agent: &Arc<Agent>,
+    (view, instance): (&StateView, &Instance),
+    wanted: &Desired,
+    found: Option<&GuestStatus>,
+) -> Result<(), StepError> {
+    let (ctx, begun) = (&agent.ctx, Instant::now());
+    let driver = driver(ctx, instance)?;
+    requirements::check(view, instance)?;
+    let spec = spec::build(agent, view, instance, wanted, Purpose::Start).await?;
+    device::check_interfaces(view, instance, &spec)?;
+    if !has_size(instance, wanted, found)
+        && let Err(why) = resize(ctx, view, instance).await
+    {
+        // It holds more than that already. Earlier releases ignored the size, and the container must still start.
+        tracing::warn!(instance = %instance.name, %why, "starting it with its old size");
+    }
+    driver.prepare(&spec).await?;
+    // What follows needs the values that may just have been drawn, such as MAC addresses for leases.
+    let view = &ctx.cluster.view();
+    let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
+    connect(ctx, view, instance).await?;
+    if ctx.host_network {
+        rule(ctx, wanted.id).await?;
+        translate(ctx, wanted.id).await?;
+    }
+    templates::render(ctx, view, instance, &spec).await?;
+    // While this lock is held, no move of the instance can begin: see `volume`.
+    let held = tokio::time::timeout(LENT, ctx.pools.lock(wanted.id).read()).await;
+    let _held = held.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
+    let _volumes = device::volume::hold(ctx, wanted.id, LENT).await?;
+    let now = ctx.cluster.view();
+    if now.instances.get(&wanted.id).is_some_and(|i| !i.placement.is_tended()) {
+        return Err(StepError::Overtaken);
+    }
+    grow(ctx, view, instance).await?;
+    if let Err(why) = snapshot::of_start(ctx, view, instance).await {
+        tracing::warn!(instance = %instance.name, %why, "starting it without the snapshot that its schedule wants");
+    }
+    // All of this may have taken longer than this member was the home.
+    let now = ctx.cluster.view();
+    let home = now.instances.get(&wanted.id).and_then(|instance| instance.placement.home());
+    if home != Some((ctx.me, wanted.epoch)) {
+        return Err(StepError::Overtaken);
+    }
+    if !fencing::may_start(&agent.migration, &now, instance) {
+        return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
+    }
+    let has_memory = match (&spec.guest, driver.stateful()) {
+        (Guest::Machine(machine), Some(engine)) => {
+            memory::choose(engine, (instance, wanted), found, &machine.state).await?
+        }
+        (Guest::Machine(_) | Guest::Container(_), _) => false,
+    };
+    driver.start(&spec).await?;
+    ctx.samples.started(wanted.id);
+    agent.migration.downtimes.end(&agent.migration, instance, Some(begun));
+    if instance.spec.kind == Kind::VirtualMachine
+        && !has_memory
+        && let Err(why) = templates::delivered(ctx, instance).await
+    {
+        tracing::warn!(instance = %instance.name, why, "the guest may receive the files of its first start again");
+    }
+    if let Err(why) = spec::tell_machine_type(ctx, wanted, instance, &spec).await {
+        tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU the machine needs");
+    }
+    if let Some(overlay) = &ctx.overlay {
+        overlay.up(&now, instance).await;
+    }
+    Ok(())
+}
+
+/// Whether the volume of a container got its size with the configuration that the guest has. That of a virtual machine
+/// only grows: see [`grow`].
+fn has_size(instance: &Instance, wanted: &Desired, found: Option<&GuestStatus>) -> bool {
+    instance.spec.kind == Kind::VirtualMachine || found.is_some_and(|guest| guest.generation == wanted.configuration)
+}
+
+/// Gives a volume the current size of its root device. That of a container can also get smaller.
+async fn resize(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    let Root { pool, size } = layout::root(view, instance)?;
+    let volumes = ctx.pools.get(&pool)?.volumes;
+    let resized = volumes.resize(instance.id.into(), size, accounting(view, &pool)).await;
+    resized.map_err(|error| not_resized(view, instance, error))
+}
+
+/// Adds the name of the root device if its size is refused. The error names the key.
+fn not_resized(view: &StateView, instance: &Instance, error: basalt_storage::Error) -> StepError {
+    let is_refused = error.kind() == basalt_storage::ErrorKind::Invalid;
+    match view.root_device(&instance.project, &instance.spec).filter(|_| is_refused) {
+        Some((name, _)) => StepError::from(error).of_device(&name),
+        None => error.into(),
+    }
+}
+
+/// Grows a virtual machine's disk to the current size of its root device. A smaller size is refused: it would cut off
+/// files.
+async fn grow(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
+    match instance.spec.kind == Kind::Container || layout::root(view, instance)?.size.is_none() {
+        true => Ok(()),
+        false => resize(ctx, view, instance).await,
+    }
+}
+
+/// Applies the rules of the instance's interfaces, from the latest view: MAC addresses may just have been drawn.
+async fn rule(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+    let now = ctx.cluster.view();
+    let Some(instance) = now.instances.get(&id) else { return Ok(()) };
+    ctx.networks.hold(&now, instance).await?;
+    Ok(ctx.networks.guard(ctx, &now, instance).await?)
+}
+
+/// Applies the proxies of an instance that are rules of the host's firewall.
+async fn translate(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+    let now = ctx.cluster.view();
+    let Some(instance) = now.instances.get(&id) else { return Ok(()) };
+    ctx.networks.proxies.follow(&now, instance).await
+}
+
+fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
+    let kind = instance.spec.kind;
+    let driver = ctx.drivers.get(&kind);
+    driver.ok_or_else(|| StepError::Missing(format!("this member cannot run instances of type {}", kind.as_str())))
+}
+
+async fn ensure_volume(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    wanted: &Desired,
+) -> Result<(), StepError> {
+    let root = layout::root(view, instance)?;
+    let store = ctx.pools.get(&root.pool)?;
+    let origin = match &instance.spec.origin {
+        Origin::Empty => basalt_storage::Origin::Empty,
+        Origin::Image(fingerprint) => ctx.images.origin(&*ctx.cluster, view, (&root.pool, &store), fingerprint).await?,
+        Origin::Copy(copy) => return copy::make(ctx, view, instance, wanted, copy).await,
+        Origin::External => {
+            let _held = ctx.pools.lock(wanted.id).write().await;
+            let volume = new_volume(&store, view, instance, wanted, &root).await?;
+            return ctx.arrivals.accept(&store, &volume).await;
+        }
+    };
+    let _held = ctx.pools.lock(wanted.id).write().await;
+    let volume = new_volume(&store, view, instance, wanted, &root).await?;
+    store.volumes.ensure(&volume, origin).await?;
+    Ok(())
+}
+
+/// Removes one kind of leftover from this host: of an `instance` whose home is here, or of any other.
+pub(crate) async fn destroy(
+    ctx: &Context,
+    id: InstanceId,
+    instance: Option<&Instance>,
+    leftover: Leftover,
+) -> Result<(), StepError> {
+    let view = ctx.cluster.view();
+    let own = instance.and_then(|instance| view.root_pool(&instance.project, &instance.spec));
+    let mut pools = observe::pools(ctx, instance);
+    match leftover {
+        Leftover::Guest => destroy_guest(ctx, id).await,
+        Leftover::Volume => destroy_volumes(ctx, id, own, pools).await,
+        Leftover::Strays => {
+            let own = own.ok_or("the instance has no root disk")?;
+            pools.retain(|(name, _)| *name != own);
+            destroy_volumes(ctx, id, None, pools).await
+        }
+    }
+}
+
+async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
+    if ctx.host_network {
+        // First: once the guest is gone, nobody looks for its rules.
+        ctx.networks.proxies.release(id).await?;
+    }
+    // One that fails keeps no other from ending the guest.
+    let mut destroyed = Ok(());
+    for driver in ctx.drivers.values() {
+        destroyed = destroyed.and(driver.destroy(id).await);
+    }
+    destroyed?;
+    if let Some(overlay) = &ctx.overlay {
+        overlay.follow(&ctx.cluster.view(), None, id, false).await?;
+    }
+    if ctx.host_network {
+        ctx.networks.release(id).await?;
+    }
+    ctx.samples.forget(id);
+    downtime::remove(&ctx.pools, id);
+    Ok(())
+}
+
+/// Removes what these pools have of an instance. One that fails keeps no other from it. One that cannot even tell what it
+/// has is left out, unless it is the instance's `own`: if it has anything, a later pass finds that.
+async fn destroy_volumes(
+    ctx: &Context,
+    id: InstanceId,
+    own: Option<PoolName>,
+    pools: Vec<(PoolName, Store)>,
+) -> Result<(), StepError> {
+    let _held = ctx.pools.lock(id).write().await;
+    let mut destroyed = Ok(());
+    for (pool, store) in pools {
+        let done = match store.volumes.find(id.into()).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => store.volumes.destroy(id.into()).await,
+            Err(error) if own.as_ref() == Some(&pool) => Err(error),
+            Err(error) => {
+                tracing::warn!(instance = %id, %pool, %error, "cannot look for volumes to remove");
+                Ok(())
+            }
+        };
+        destroyed = destroyed.and(done);
+    }
+    Ok(destroyed?)
+}

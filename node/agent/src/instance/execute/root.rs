@@ -1,0 +1,53 @@
+//! New root volumes of instances, and the volumes that they replace.
+
+use basalt_model::ClusterState;
+use basalt_model::device::Root;
+use basalt_model::instance::Instance;
+use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_pools::layout::root_volume;
+use basalt_step::StepError;
+use basalt_storage::{NewVolume, Store};
+
+use crate::instance::plan::Desired;
+
+/// Returns the root volume that an instance must get. One of an earlier epoch that it replaces stays until it is
+/// complete. While the member may still go back to an earlier release, that one is removed first: such a release does
+/// not find the snapshots of a volume that has replaced another. The caller holds the lock on the volume.
+pub(crate) async fn new_volume(
+    store: &Store,
+    view: &ClusterState,
+    instance: &Instance,
+    wanted: &Desired,
+    root: &Root,
+) -> Result<NewVolume, StepError> {
+    let replaces = wanted.rebuild && view.feature_level >= LAST_COPY_LEVEL;
+    if wanted.rebuild && !replaces {
+        let found = store.volumes.find(wanted.id.into()).await?;
+        if found.is_some_and(|found| found.epoch < wanted.epoch) {
+            store.volumes.destroy(wanted.id.into()).await?;
+        }
+    }
+    Ok(NewVolume { replaces, ..root_volume(view, instance, wanted.epoch, root) })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::pool::Pool;
+    use basalt_model::testing::{self, map};
+    use basalt_pools::layout::accounting;
+    use basalt_storage::Accounting;
+
+    use super::*;
+
+    #[test]
+    fn root_volumes_follow_the_defaults_of_their_pool() {
+        let accounting = |config: &[(&str, &str)]| {
+            let (mut state, pool) = (ClusterState::default(), Pool { config: map(config), ..testing::pool("p") });
+            state.pools.insert(pool.name.clone(), pool.clone());
+            accounting(&state, &pool.name)
+        };
+        assert_eq!(accounting(&[]), Accounting::default());
+        let given = [("volume.zfs.use_refquota", "false"), ("volume.zfs.reserve_space", "true")];
+        assert_eq!(accounting(&given), Accounting { counts_snapshots: true, reserves: true });
+    }
+}

@@ -1,0 +1,158 @@
+//! Saved memory of virtual machines. It lies beside the disk that it belongs to, and goes wherever that goes.
+//!
+//! ```text
+//!   stop, shutdown of the host   save, then end the machine       its name is that of the disk's history
+//!   snapshot                     save, take it, then go on        its name is that of the snapshot
+//!   start                        the engine goes on with it, if its name is known; any other is deleted
+//! ```
+//! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come from
+//! other servers. These cannot know the names, which are in the instance's configuration.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use basalt_driver::{Error, GuestStatus, InstanceDriver, State, Stateful};
+use basalt_model::instance::{Instance, Intent, Kind, Memory, StopMode};
+use basalt_model::keys::disk::SIZE_STATE;
+use basalt_model::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION};
+use basalt_model::{ClusterState, SnapshotId, StateView};
+use basalt_step::StepError;
+use uuid::Uuid;
+
+use super::plan::Desired;
+use super::spec;
+use crate::{Agent, Context};
+
+/// Whether the machine's memory is to be saved when it stops.
+pub(super) fn is_to_be_saved(wanted: &Desired) -> bool {
+    wanted.run.memory == Memory::Save && wanted.run.intent == Intent::Stopped
+}
+
+/// Returns the name of the memory that a snapshot is to have, if its user wants it. Any snapshot of a machine that is down has
+/// what was saved before.
+pub(super) fn of_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
+    let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory()?;
+    (name == snapshot.0).then_some(name)
+}
+
+/// Saves the memory of a machine, and ends it. If that fails, the machine runs on.
+pub(super) async fn suspend(
+    driver: &dyn InstanceDriver,
+    view: &ClusterState,
+    instance: &Instance,
+) -> Result<(), StepError> {
+    let id = instance.id;
+    match driver.inspect(id).await?.map(|guest| guest.state) {
+        None | Some(State::Stopped) => return Ok(()),
+        // It cannot release devices that keep its memory from being saved.
+        Some(State::Frozen) => driver.resume(id).await?,
+        Some(State::Running) => {}
+    }
+    let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
+    save(driver, view, instance, name.ok_or("an earlier release has started it: restart it first")?).await?;
+    Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
+}
+
+async fn save(
+    driver: &dyn InstanceDriver,
+    view: &ClusterState,
+    instance: &Instance,
+    name: Uuid,
+) -> Result<(), StepError> {
+    let engine = driver.stateful().ok_or("the memory of containers cannot be saved")?;
+    let root = view.root_device(&instance.project, &instance.spec);
+    let limit = root.and_then(|(_, properties)| SIZE_STATE.of(&properties));
+    let Err(error) = engine.save(instance.id, name, limit).await else { return Ok(()) };
+    match view.root_pool(&instance.project, &instance.spec).filter(|_| is_full(&error)) {
+        Some(pool) => Err(StepError::NoSpace(format!("its memory cannot be saved: storage pool {pool} is full"))),
+        None => Err(error.into()),
+    }
+}
+
+/// Whether an engine has found no room on the disk.
+fn is_full(error: &Error) -> bool {
+    let Error::Step { source: Some(source), .. } = error else { return false };
+    let source = source.downcast_ref::<std::io::Error>();
+    source.is_some_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
+}
+
+/// Does the `work` while the memory of a running machine is saved beside its disk. The machine is paused meanwhile.
+pub(super) async fn while_saved<T>(
+    agent: &Arc<Agent>,
+    (view, instance): (&ClusterState, &Instance),
+    name: Uuid,
+    work: impl Future<Output = Result<T, StepError>>,
+) -> Result<T, StepError> {
+    let driver = agent.ctx.drivers.get(&instance.spec.kind).ok_or("this member cannot run it any more")?;
+    // Nobody else resumes it.
+    let turn = agent.migration.paused.turn(instance.id).await;
+    let done = match save(&**driver, view, instance, name).await {
+        Ok(()) => work.await,
+        Err(why) => Err(why),
+    };
+    // If this agent is killed before that, the next one does it: see `departure`.
+    if let Err(error) = driver.resume(instance.id).await
+        && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
+    {
+        tracing::error!(instance = %instance.name, %error, "cannot resume the machine after a snapshot: start it");
+    }
+    drop(turn);
+    agent.wake(instance.id);
+    done
+}
+
+/// Whether memory of this name was saved with the present disk of an instance.
+fn belongs(instance: &Instance, name: Uuid) -> bool {
+    let config = &instance.spec.config;
+    [VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION].iter().any(|key| key.of(config) == Some(name))
+}
+
+/// Decides whether a machine that is about to start goes on with the memory in its engine's `folder`. If not, deletes that.
+/// `found` is what there is of its last start.
+pub(super) async fn choose(
+    engine: &dyn Stateful,
+    (instance, wanted): (&Instance, &Desired),
+    found: Option<&GuestStatus>,
+    folder: &Path,
+) -> Result<bool, StepError> {
+    // It may have been saved since its user did not want it: when the host shut down.
+    let is_first = found.is_none_or(|guest| guest.start != wanted.run.start);
+    if !(is_first && wanted.run.memory == Memory::Forget) {
+        match engine.saved(folder).await {
+            Ok(Some(name)) if belongs(instance, name) => return Ok(true),
+            Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    // Also if there is only a part, which an agent left that was killed.
+    engine.forget(folder).await?;
+    Ok(false)
+}
+
+/// Records whether an instance has saved memory, before the cluster is told that it `runs`, or is down. If that fails, it is
+/// only shown wrongly until the next report.
+pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, runs: bool) {
+    let machine = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+    let Some(instance) = machine else { return };
+    let found = if runs { Ok(None) } else { look(ctx, view, instance).await };
+    let recorded = match found {
+        Ok(found) if found == instance.spec.saved_memory() => return,
+        Ok(found) => {
+            let name = found.map(|name| name.to_string());
+            spec::record(ctx, wanted, BTreeMap::from([(VOLATILE_LAST_STATE_MEMORY.to_string(), name)])).await
+        }
+        Err(why) => Err(why),
+    };
+    if let Err(why) = recorded {
+        tracing::debug!(instance = %wanted.id, %why, "cannot record whether it has saved memory");
+    }
+}
+
+async fn look(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
+    let driver = ctx.drivers.get(&instance.spec.kind);
+    let Some(engine) = driver.and_then(|driver| driver.stateful()) else { return Ok(None) };
+    let folder = spec::machine_disk(ctx, view, instance).await?.state;
+    Ok(engine.saved(&folder).await?.filter(|name| belongs(instance, *name)))
+}

@@ -1,0 +1,105 @@
+//! Actual state of instances on this host, read from the host each time.
+
+use std::collections::BTreeSet;
+
+use basalt_driver::GuestStatus;
+use basalt_model::instance::{Instance, Intent};
+use basalt_model::{Epoch, InstanceId, PoolName, VolumeId};
+use basalt_step::StepError;
+use basalt_storage::{Owner, Store};
+
+use super::plan::{Actual, FoundVolume};
+use crate::Context;
+
+/// What there is on this host.
+#[derive(Debug, Default)]
+pub(crate) struct Traces {
+    pub(crate) instances: BTreeSet<InstanceId>,
+    /// Volumes of users and standby copies, with their pools.
+    pub(crate) volumes: BTreeSet<(VolumeId, PoolName)>,
+}
+
+/// Returns every instance and volume that has any trace here. If a driver or pool cannot be listed now, the next pass
+/// covers it.
+pub(crate) async fn everything_here(ctx: &Context) -> Traces {
+    let mut traces = Traces::default();
+    for driver in ctx.drivers.values() {
+        match driver.list().await {
+            Ok(found) => traces.instances.extend(found.into_iter().map(|guest| guest.id)),
+            Err(error) => tracing::warn!(%error, "guests of this host cannot be listed"),
+        }
+    }
+    for (name, store) in ctx.pools.open() {
+        match store.volumes.list().await {
+            Ok(found) => {
+                let view = ctx.cluster.view();
+                for volume in found {
+                    match volume.owner {
+                        // What a move has left of a volume may have no stamp, and look like a root volume.
+                        Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => traces.instances.extend([id]),
+                        Owner::Instance(_) | Owner::Custom => traces.volumes.extend([(volume.id, name.clone())]),
+                    }
+                }
+            }
+            Err(error) => tracing::warn!(pool = %name, %error, "volumes cannot be listed"),
+        }
+    }
+    traces
+}
+
+/// Returns the actual state of one instance: its guest in its own driver and its volume in its own pool, or in any of them
+/// if `instance` is `None`.
+///
+/// # Errors
+/// A driver or the instance's own pool does not say. Another pool keeps nobody waiting: a later pass finds what it has.
+pub(super) async fn actual(ctx: &Context, id: InstanceId, instance: Option<&Instance>) -> Result<Actual, StepError> {
+    let mut actual = Actual { guest: guest(ctx, id, instance).await?, ..Actual::default() };
+    let view = ctx.cluster.view();
+    let own_pool = instance.and_then(|i| view.root_pool(&i.project, &i.spec));
+    // A volume whose pool is unavailable is not gone: return the error.
+    let made = instance.filter(|i| i.run.intent != Intent::Deleted && i.report.as_ref().is_some_and(|r| r.made));
+    if let Some(own) = own_pool.as_ref().filter(|_| made.is_some()) {
+        ctx.pools.get(own)?;
+    }
+    for (name, store) in pools(ctx, instance) {
+        let is_other = own_pool.as_ref().is_some_and(|own| *own != name);
+        match store.volumes.find(id.into()).await {
+            Ok(Some(found)) if is_other => actual.strays |= view.may_remove(id.into(), found.epoch),
+            // Without an instance, several pools may have one.
+            Ok(Some(found)) if actual.volume.is_none_or(|other| other.epoch < found.epoch) => {
+                actual.volume = Some(FoundVolume { epoch: found.epoch, complete: found.complete });
+            }
+            Ok(_) => {}
+            Err(error) if own_pool.is_none() || is_other => {
+                tracing::debug!(instance = %id, pool = %name, %error, "cannot look for its volume here");
+            }
+            Err(error) => return Err(StepError::Host(format!("its volume cannot be inspected: {error}"))),
+        }
+    }
+    Ok(actual)
+}
+
+/// Returns the guest of one instance: in its own driver, or in any of them if `instance` is `None`.
+pub(super) async fn guest(
+    ctx: &Context,
+    id: InstanceId,
+    instance: Option<&Instance>,
+) -> Result<Option<GuestStatus>, StepError> {
+    let mut guest = None;
+    let own = instance.map(|instance| instance.spec.kind);
+    for (_, driver) in ctx.drivers.iter().filter(|(kind, _)| own.is_none_or(|own| own == **kind)) {
+        let found = driver.inspect(id).await;
+        guest = found.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
+    }
+    Ok(guest)
+}
+
+/// Returns the open pools that may hold a volume of an instance: its own one, or all if it has ever moved, or is `None`.
+pub(super) fn pools(ctx: &Context, instance: Option<&Instance>) -> Vec<(PoolName, Store)> {
+    // Only moves leave volumes in other pools.
+    let stayed = instance.filter(|instance| instance.pending.highest_epoch == Epoch(0));
+    let own = stayed.and_then(|instance| ctx.cluster.view().root_pool(&instance.project, &instance.spec));
+    let mut open = ctx.pools.open();
+    open.retain(|(name, _)| own.as_ref().is_none_or(|own| own == name));
+    open
+}

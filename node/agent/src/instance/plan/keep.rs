@@ -1,0 +1,85 @@
+//! Plans for an instance whose latest request is settled: what it does by itself, and what its host's boot did to it.
+//!
+//! ```text
+//!   the guest has ended  --> boot.autorestart: start, else report
+//!   the host has booted  --> boot.autostart, else the last state: start, else report
+//!   its system crashes   --> report, until it reboots
+//!   that start failed    --> reported as stopped with the reason: start again, until its user makes another request
+//! ```
+
+use basalt_driver::guest::CRASHED;
+use basalt_driver::{GuestStatus, State};
+use basalt_model::instance::{Intent, Phase, Report};
+
+use super::{Actual, Desired, HostStep, Message, Step, report, start, stopped};
+
+/// Follows state changes that the guest makes by itself.
+pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    let Some(held) = &desired.report else { return Vec::new() };
+    let mut steps = Vec::new();
+    match (held.phase, actual.state()) {
+        (Phase::Running | Phase::Frozen, State::Stopped) => return ended(desired, actual),
+        (Phase::Stopped, State::Stopped) => {
+            return match starts_after_boot(desired, held, actual) {
+                true => start(),
+                false => Vec::new(),
+            };
+        }
+        (Phase::Failed, State::Stopped) => return Vec::new(),
+        (Phase::Running, State::Running) => {
+            let crash = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
+            if crash.is_some() != held.reason.as_ref().is_some_and(|reason| reason.starts_with(CRASHED)) {
+                steps.push(Message::Report { phase: Phase::Running, made: true, reason: crash }.into());
+            }
+        }
+        (Phase::Frozen, State::Frozen) => {}
+        (Phase::Stopped | Phase::Failed | Phase::Frozen, State::Running) => steps.push(report(Phase::Running)),
+        (Phase::Stopped | Phase::Failed | Phase::Running, State::Frozen) => {
+            let reason = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
+            steps.push(Message::Report { phase: Phase::Frozen, made: true, reason }.into());
+        }
+    }
+    if actual.guest.as_ref().is_some_and(|g| g.generation != desired.configuration) {
+        // Limits and devices apply to a running guest at once; other changes wait for its next start.
+        steps.insert(0, HostStep::Prepare.into());
+        if steps.len() == 1 && (held.reason.is_some() || held.generation < desired.generation) {
+            // If this succeeds, a reported problem is solved, and the user's change is in force.
+            steps.push(report(held.phase));
+        }
+    }
+    steps
+}
+
+/// Whether a guest that is reported as stopped has to start because the host has booted.
+fn starts_after_boot(desired: &Desired, held: &Report, actual: &Actual) -> bool {
+    let wanted = match held.starts_by_itself() {
+        // It was started for that before, and something was missing that may have come since.
+        true => desired.autostart.unwrap_or(desired.run.intent == Intent::Running),
+        false => desired.boot_is_due && desired.autostart == Some(true),
+    };
+    wanted && actual.guest.as_ref().is_some_and(ended_before_boot)
+}
+
+/// Whether the guest has not run since the host has booted, but did before.
+pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
+    guest.state == State::Stopped && !guest.same_boot && guest.start > 0
+}
+
+/// Plans for a guest that has ended without a request to stop.
+fn ended(desired: &Desired, actual: &Actual) -> Vec<Step> {
+    let wanted = desired.run.intent == Intent::Running;
+    let again = match actual.ended_with_host() {
+        true => desired.autostart.unwrap_or(wanted),
+        false => wanted && desired.autorestart,
+    };
+    let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
+    match (again, failure) {
+        (true, _) => start(),
+        (false, Some(why)) if !desired.ephemeral => {
+            // Reported as stopped, it starts after the host's next boot: see `starts_after_boot`.
+            let phase = if desired.autostart == Some(true) { Phase::Stopped } else { Phase::Failed };
+            vec![Message::Report { phase, made: true, reason: Some(why) }.into()]
+        }
+        (false, _) => stopped(desired),
+    }
+}

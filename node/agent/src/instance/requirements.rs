@@ -1,0 +1,123 @@
+//! What an instance needs to start. Without what its image needs, as the image's server says, an old system hangs in its
+//! init without a word.
+
+use std::path::Path;
+
+use basalt_model::instance::{Config, Engine, Instance, Kind};
+use basalt_model::keys::instance::{
+    HARDWARE_NESTED, IMAGE, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_NESTING,
+    SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
+};
+use basalt_model::keys::parse::{is_false, is_true};
+use basalt_model::member::Offer;
+use basalt_model::{ClusterState, micro};
+use basalt_step::StepError;
+
+/// Exists if the host has control groups of version 1 for systemd.
+const SYSTEMD_GROUPS: &str = "/sys/fs/cgroup/systemd";
+
+/// What the instance's member has.
+#[derive(Debug, Clone, Copy)]
+struct Host {
+    old_groups: bool,
+    offer: Option<Offer>,
+    runs_microvms: bool,
+}
+
+/// Refuses to start an instance that lacks something.
+pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+    let config = view.expanded_config(&instance.project, &instance.spec);
+    let devices = view.expanded_devices(&instance.project, &instance.spec);
+    if let Some((field, why)) = micro::faults(&instance.spec, &config, &devices).into_iter().next() {
+        return Err(StepError::Refused(format!("{field}: {why}")));
+    }
+    let announced = instance.placement.home().and_then(|(home, _)| Some(&view.members.get(&home)?.announced));
+    let host = Host {
+        old_groups: Path::new(SYSTEMD_GROUPS).exists(),
+        offer: announced.and_then(|announced| announced.offer),
+        runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
+    };
+    lack(instance.spec.kind, &config, host).map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
+}
+
+fn lack(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: Host) -> Option<String> {
+    let needs = |name: &str, wanted: fn(&str) -> bool| {
+        config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
+    };
+    match kind {
+        // It has no firmware, so the rest does not apply.
+        Kind::VirtualMachine if micro::is_chosen(config) => (!runs_microvms).then(|| {
+            format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", micro::REMEDY)
+        }),
+        Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
+            Some(format!("its image does not start with secure boot: set {SECURITY_SECUREBOOT}=false"))
+        }
+        Kind::VirtualMachine if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) => {
+            Some(format!("a machine with {SECURITY_CSM}=true has no secure boot: set {SECURITY_SECUREBOOT}=false"))
+        }
+        Kind::VirtualMachine if LIMITS_MEMORY_MERGE.of(config) && LIMITS_MEMORY_HUGEPAGES.of(config) => {
+            Some(format!("a member cannot merge huge pages: unset {LIMITS_MEMORY_MERGE} or {LIMITS_MEMORY_HUGEPAGES}"))
+        }
+        Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
+            Some(format!(
+                "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with nested=1, or \
+             move the machine"
+            ))
+        }
+        Kind::Container if needs("cgroup", |version| version == "v1") && !old_groups => Some(
+            "its image needs control groups of version 1, which this member does not have: use a newer release of the \
+             system, or boot the member with systemd.unified_cgroup_hierarchy=0"
+                .to_owned(),
+        ),
+        Kind::Container if needs("nesting", is_true) && !SECURITY_NESTING.of(config) => {
+            Some(format!("its image needs nesting: set {SECURITY_NESTING}=true"))
+        }
+        Kind::Container if needs("privileged", is_false) && SECURITY_PRIVILEGED.of(config) => {
+            Some(format!("its image does not run as a privileged container: unset {SECURITY_PRIVILEGED}"))
+        }
+        Kind::VirtualMachine | Kind::Container => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn what_the_image_needs_is_there_or_named() {
+        let (container, machine) = (Kind::Container, Kind::VirtualMachine);
+        for (kind, needs, given, told) in [
+            (container, ("image.requirements.cgroup", "v1"), ("user.x", ""), "systemd.unified_cgroup_hierarchy=0"),
+            (container, ("image.requirements.nesting", "true"), ("user.x", ""), "set security.nesting=true"),
+            (container, ("image.requirements.nesting", "true"), ("security.nesting", "true"), ""),
+            (
+                container,
+                ("image.requirements.privileged", "false"),
+                ("security.privileged", "true"),
+                "unset security.privileged",
+            ),
+            (container, ("image.requirements.privileged", "false"), ("user.x", ""), ""),
+            (machine, ("image.requirements.secureboot", "false"), ("user.x", ""), "set security.secureboot=false"),
+            (machine, ("image.requirements.secureboot", "false"), ("security.secureboot", "false"), ""),
+            (machine, ("image.requirements.cgroup", "v1"), ("user.x", ""), ""),
+            (machine, ("vm.engine", "micro"), ("user.x", ""), "use vm.engine=qemu"),
+            (machine, ("hardware.nested", "true"), ("user.x", ""), "nested=1"),
+            (machine, ("security.csm", "true"), ("user.x", ""), "set security.secureboot=false"),
+            (machine, ("security.csm", "true"), ("security.secureboot", "false"), ""),
+            (machine, ("limits.memory.merge", "true"), ("limits.memory.hugepages", "true"), "cannot merge huge pages"),
+            (machine, ("limits.memory.merge", "true"), ("user.x", ""), ""),
+            (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
+        ] {
+            let host = Host { old_groups: false, offer: Some(Offer::default()), runs_microvms: false };
+            let lack = lack(kind, &map(&[needs, given]), host);
+            assert_eq!(lack.is_none(), told.is_empty(), "{needs:?} {given:?}");
+            assert!(lack.unwrap_or_default().contains(told), "{needs:?} {given:?}");
+        }
+        let host = Host { old_groups: true, offer: None, runs_microvms: true };
+        assert_eq!(lack(machine, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
+        assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
+        assert_eq!(lack(machine, &map(&[("hardware.nested", "true")]), host), None);
+    }
+}

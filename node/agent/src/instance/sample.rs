@@ -1,0 +1,307 @@
+//! Resource usage of running guests, kept in memory: sampled at a fixed interval, more often just after a start.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use basalt_driver::{DiskUsage, FileSystemUsage, GuestStatus, InstanceDriver, Link, Links, Measured, State};
+use basalt_migration::downtime;
+use basalt_model::device::Device;
+use basalt_model::instance::Kind;
+use basalt_model::{InstanceId, Mac, Timestamp};
+use basalt_pools::layout;
+use basalt_port::{LiveCpuTime, LiveDisk, LiveFileSystem, LiveInterface, LiveState};
+use futures_util::{FutureExt, StreamExt};
+
+use crate::Agent;
+use crate::device::nic;
+
+/// Sampling interval of a guest, and the shorter interval for its first seconds, while it still gets its addresses.
+const PERIOD: Duration = Duration::from_secs(10);
+const EARLY: Duration = Duration::from_millis(500);
+const EARLY_FOR: Duration = Duration::from_secs(15);
+/// Sampling interval of a guest that has not reported its interfaces yet, and how long this interval applies. It is also the
+/// shortest one of a virtual machine, which spends its own CPU time on each answer.
+const BOOTING: Duration = Duration::from_secs(2);
+const BOOTING_FOR: Duration = Duration::from_secs(180);
+/// How often disk usage of volumes is measured, at most. Some pools have to look at each file for that, so it is rarer for
+/// large volumes: this many times as long as it has taken.
+const DISK_PERIOD: Duration = Duration::from_secs(60);
+const DISK_REST: u32 = 100;
+
+/// Number of guests measured concurrently.
+const AT_ONCE: usize = 16;
+
+#[derive(Debug, Clone)]
+struct Sample {
+    pid: u32,
+    started_at: Timestamp,
+    first_seen: Instant,
+    /// When it was last measured, and the shortest interval for its kind.
+    taken: Option<(Instant, Duration)>,
+    /// When disk usage was last measured, and how long that took.
+    disk_taken: Option<(Instant, Duration)>,
+    live: LiveState,
+}
+
+/// Samples of this node's running guests.
+#[derive(Debug, Default)]
+pub struct Samples(Mutex<BTreeMap<InstanceId, Sample>>);
+
+impl Samples {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<InstanceId, Sample>> {
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Records the agent's latest look at a guest; drops the sample if the guest does not run.
+    pub(crate) fn guest(&self, id: InstanceId, found: Option<&GuestStatus>) {
+        let running = found.filter(|g| g.state != State::Stopped);
+        match running.and_then(|g| g.pid.map(|pid| (pid, g.started_at.unwrap_or_default()))) {
+            None => {
+                self.lock().remove(&id);
+            }
+            Some((pid, started_at)) => {
+                let mut samples = self.lock();
+                if samples.get(&id).is_none_or(|s| s.pid != pid) {
+                    let live = LiveState { pid, started_at, ..LiveState::default() };
+                    let first_seen = Instant::now();
+                    samples.insert(id, Sample { pid, started_at, first_seen, taken: None, disk_taken: None, live });
+                }
+            }
+        }
+    }
+
+    /// Drops the figures of a guest that was just started: they are from its previous run.
+    pub(crate) fn started(&self, id: InstanceId) {
+        self.lock().remove(&id);
+    }
+
+    fn pid(&self, id: InstanceId) -> Option<u32> {
+        self.lock().get(&id).map(|sample| sample.pid)
+    }
+
+    /// Drops the sample of a guest.
+    pub(super) fn forget(&self, id: InstanceId) {
+        self.lock().remove(&id);
+    }
+
+    /// Returns all samples, from memory.
+    pub fn all(&self) -> BTreeMap<InstanceId, LiveState> {
+        self.lock().iter().map(|(id, sample)| (*id, sample.live.clone())).collect()
+    }
+
+    fn due(&self) -> Vec<(InstanceId, bool)> {
+        let now = Instant::now();
+        let due = |sample: &Sample| {
+            let age = now.duration_since(sample.first_seen);
+            // Of a virtual machine without an answer from its agent, the host only sees some interfaces without addresses.
+            let is_told = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
+            let period = match !sample.live.interfaces.iter().any(is_told) {
+                _ if age < EARLY_FOR => EARLY,
+                // A virtual machine reports its addresses once its agent runs.
+                true if age < BOOTING_FOR => BOOTING,
+                true | false => PERIOD,
+            };
+            sample.taken.is_none_or(|(taken, shortest)| now.duration_since(taken) >= period.max(shortest))
+        };
+        let disk = |sample: &Sample| {
+            let period = |took: Duration| DISK_PERIOD.max(took.saturating_mul(DISK_REST));
+            sample.disk_taken.is_none_or(|(taken, took)| now.duration_since(taken) >= period(took))
+        };
+        self.lock().iter().filter(|(_, s)| due(s)).map(|(id, s)| (*id, disk(s))).collect()
+    }
+
+    /// Keeps what was measured. `disk` is how long its disk took; `None` if that was left out.
+    fn keep(&self, id: InstanceId, kind: Kind, measured: LiveState, disk: Option<Duration>) -> Option<LiveState> {
+        let mut samples = self.lock();
+        let sample = samples.get_mut(&id)?;
+        let (disk_used, disk_total) = match disk {
+            Some(_) => (measured.disk_used, measured.disk_total),
+            None => (sample.live.disk_used, sample.live.disk_total),
+        };
+        sample.live = LiveState { pid: sample.pid, started_at: sample.started_at, disk_used, disk_total, ..measured };
+        let now = Instant::now();
+        sample.taken = Some((now, if kind == Kind::VirtualMachine { BOOTING } else { EARLY }));
+        sample.disk_taken = disk.map(|took| (now, took)).or(sample.disk_taken);
+        Some(sample.live.clone())
+    }
+}
+
+/// Samples guests until shutdown.
+pub async fn run(agent: Arc<Agent>) {
+    let shutdown = agent.ctx.supervisor.shutdown().clone();
+    let mut tick = tokio::time::interval(EARLY);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            _ = tick.tick() => {}
+        }
+        // A guest that does not answer must not delay the others for long.
+        let due = futures_util::stream::iter(agent.ctx.samples.due());
+        due.for_each_concurrent(AT_ONCE, |(id, with_disk)| agent.measure(id, with_disk).map(drop)).await;
+    }
+}
+
+impl Agent {
+    /// Measures one running guest now; `None` if it does not run or cannot be measured.
+    pub async fn measure(&self, id: InstanceId, with_disk: bool) -> Option<LiveState> {
+        let ctx = &self.ctx;
+        let view = ctx.cluster.view();
+        let instance = view.instances.get(&id)?;
+        let driver = ctx.drivers.get(&instance.spec.kind)?;
+        if ctx.samples.pid(id).is_none() {
+            // The guest started a moment ago, and the agent has not looked at it since.
+            ctx.samples.guest(id, driver.inspect(id).await.ok()?.as_ref());
+        }
+        let pid = ctx.samples.pid(id)?;
+        let usage = match driver.usage(id).await {
+            Ok(usage) => usage,
+            Err(error) => {
+                tracing::debug!(instance = %id, %error, "cannot read the guest's resource usage");
+                self.ctx.samples.forget(id);
+                return None;
+            }
+        };
+        let begun = Instant::now();
+        let (disk_used, disk_total) = match with_disk {
+            true => self.disk(&view, instance).await,
+            false => (0, 0),
+        };
+        let disk_took = with_disk.then(|| begun.elapsed());
+        let inside = inside(&**driver, id, &view).await;
+        let measured = inside.measured;
+        let disks = if measured.disks.is_empty() { usage.disks } else { measured.disks };
+        let cpu_time = |((cpu, mode), ns): ((u32, &str), u64)| LiveCpuTime { cpu, mode: mode.to_owned(), ns };
+        let live = LiveState {
+            pid,
+            cpu_ns: usage.cpu_ns,
+            cpu_user_ns: usage.cpu_user_ns,
+            cpu_system_ns: usage.cpu_system_ns,
+            memory: usage.memory,
+            memory_peak: usage.memory_peak,
+            memory_total: usage.memory_total,
+            swap: usage.swap,
+            memory_parts: if measured.memory_parts.is_empty() { usage.memory_parts } else { measured.memory_parts },
+            memory_free: measured.memory_free,
+            steal_ns: usage.steal_ns,
+            cpu_times: measured.cpu_ns.into_iter().map(cpu_time).collect(),
+            file_systems: measured.file_systems.into_iter().map(file_system).collect(),
+            processes: inside.processes.unwrap_or(usage.processes),
+            oom_kills: usage.oom_kills,
+            cpus: usage.cpus,
+            disk_used,
+            disk_total,
+            disks: disks.into_iter().map(|(name, used)| (name, disk(used))).collect(),
+            interfaces: inside.interfaces,
+            downtime: downtime::known(&ctx.pools, id),
+            ..LiveState::default()
+        };
+        ctx.samples.keep(id, instance.spec.kind, live, disk_took)
+    }
+
+    async fn disk(&self, view: &basalt_model::StateView, instance: &basalt_model::instance::Instance) -> (u64, u64) {
+        let Ok(root) = layout::root(view, instance) else { return (0, 0) };
+        let Ok(store) = self.ctx.pools.get(&root.pool) else { return (0, 0) };
+        (store.volumes.usage(instance.id.into()).await.unwrap_or(0), root.size.unwrap_or(0))
+    }
+}
+
+/// State seen from inside a guest.
+#[derive(Default)]
+struct Inside {
+    /// Interfaces, each with the name of its host end.
+    interfaces: Vec<LiveInterface>,
+    /// `None` if the host counts the processes.
+    processes: Option<u64>,
+    /// Empty if the host measures everything.
+    measured: Measured,
+}
+
+async fn inside(driver: &dyn InstanceDriver, id: InstanceId, view: &basalt_model::StateView) -> Inside {
+    let (links, processes, measured) = match driver.links(id).await {
+        Ok(Links::Reported { links, processes, measured }) => {
+            (links.into_iter().map(reported).collect(), Some(processes), measured.unwrap_or_default())
+        }
+        Ok(Links::Namespace(pid)) => (in_namespace(pid).await, None, Measured::default()),
+        Err(error) => {
+            tracing::debug!(instance = %id, %error, "cannot list the guest's interfaces");
+            return Inside::default();
+        }
+    };
+    let host_names: BTreeMap<Mac, String> = host_names(id, view);
+    let named = |link: LiveInterface| {
+        let host_name = link.mac.and_then(|mac| host_names.get(&mac).cloned()).unwrap_or_default();
+        LiveInterface { host_name, ..link }
+    };
+    Inside { interfaces: links.into_iter().map(named).collect(), processes, measured }
+}
+
+async fn in_namespace(pid: u32) -> Vec<LiveInterface> {
+    match basalt_net::netns_addresses(pid).await {
+        Ok(links) => links.into_iter().map(seen).collect(),
+        Err(error) => {
+            tracing::debug!(pid, %error, "the guest's interfaces cannot be read");
+            Vec::new()
+        }
+    }
+}
+
+fn seen(link: basalt_net::Link) -> LiveInterface {
+    LiveInterface {
+        name: link.name.to_string(),
+        host_name: String::new(),
+        mac: link.mac.map(|m| Mac(m.0)),
+        mtu: link.mtu,
+        up: link.up,
+        addresses: link.addresses.iter().map(|a| (a.ip, a.prefix)).collect(),
+        bytes_received: link.counters.rx_bytes,
+        bytes_sent: link.counters.tx_bytes,
+        packets_received: link.counters.rx_packets,
+        packets_sent: link.counters.tx_packets,
+        errors_received: link.counters.rx_errors,
+        errors_sent: link.counters.tx_errors,
+        dropped_received: link.counters.rx_dropped,
+        dropped_sent: link.counters.tx_dropped,
+    }
+}
+
+fn reported(link: Link) -> LiveInterface {
+    let Link { name, mac, mtu, up, addresses, received, sent } = link;
+    LiveInterface {
+        name,
+        host_name: String::new(),
+        mac,
+        mtu,
+        up,
+        addresses,
+        bytes_received: received.bytes,
+        bytes_sent: sent.bytes,
+        packets_received: received.packets,
+        packets_sent: sent.packets,
+        errors_received: received.errors,
+        errors_sent: sent.errors,
+        dropped_received: received.dropped,
+        dropped_sent: sent.dropped,
+    }
+}
+
+fn file_system(used: FileSystemUsage) -> LiveFileSystem {
+    let FileSystemUsage { device, kind, path, size, free, available } = used;
+    LiveFileSystem { device, kind, path, size, free, available }
+}
+
+fn disk(used: DiskUsage) -> LiveDisk {
+    let DiskUsage { read_bytes, reads, written_bytes, writes } = used;
+    LiveDisk { read_bytes, reads, written_bytes, writes }
+}
+
+/// Maps the MAC address of each interface to the name of its host end.
+fn host_names(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
+    let Some(instance) = view.instances.get(&id) else { return BTreeMap::new() };
+    let pair = |(device, parsed): (String, Device)| {
+        let mac = parsed.nic().filter(|nic| nic.parent.has_other_end())?.mac;
+        Some((instance.spec.mac(&device, mac)?, nic::host_interface(id, &device)))
+    };
+    view.parsed_devices(&instance.project, &instance.spec).into_iter().filter_map(pair).collect()
+}

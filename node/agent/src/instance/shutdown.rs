@@ -1,0 +1,172 @@
+//! Shutdown of the host: guests stop cleanly before the system ends their processes.
+//!
+//! The cluster is not told of that, only that no other member is to take over. What ran still counts as running, so the
+//! agent starts it again after the boot. Call [`stop_guests`] only after all tasks of the agent have ended: they would start
+//! the guests again, or report them as stopped.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_driver::{Drivers, InstanceDriver, State};
+use basalt_migration::lease::guard;
+use basalt_model::command::FailoverCommand;
+use basalt_model::instance::{Config, Instance, StopMode};
+use basalt_model::keys::instance;
+use basalt_model::{Cluster, ClusterState, Command, InstanceId, ProposeError};
+use basalt_runtime::{CommandRunner, Invocation, Shutdown};
+use futures_util::future::join_all;
+
+use super::memory;
+
+/// How long the service manager may take to answer.
+const ANSWER: Duration = Duration::from_secs(5);
+/// How long a guest that did not shut down in time may take to end.
+const END: Duration = Duration::from_secs(20);
+/// How long it may take to save the memory of a guest.
+const SAVE: Duration = Duration::from_secs(15 * 60);
+/// Name of the task that tells the cluster which guests others may take over.
+pub const TELLS: &str = "guests under a lease";
+
+/// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
+/// reboot counts, too: systemd would kill the guests without waiting for them.
+pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
+    // Unlike `is-system-running`, this succeeds in every state.
+    let ask = Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(ANSWER);
+    match runner.run(ask).await {
+        Ok(output) => output.text().trim() == "stopping",
+        Err(error) => {
+            tracing::info!(%error, "cannot tell whether the host is shutting down: leaving its guests alone");
+            false
+        }
+    }
+}
+
+/// Keeps instances at home while the host reboots: no other member takes over, and their guests have all the time that they
+/// need to shut down. Call this once the agent's tasks are told to end. Without a majority, everything stays as it is.
+pub async fn keep_at_home(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
+    let released = async {
+        // What the agent says last would otherwise count after the guard has ended.
+        shutdown.gate().without(TELLS).await;
+        release(cluster).await
+    };
+    match tokio::time::timeout(ANSWER, released).await {
+        Ok(true) => guard::end(state_dir),
+        Ok(false) | Err(_) => tracing::warn!("cannot tell the cluster that this host shuts down: others may take over"),
+    }
+}
+
+/// Tells the cluster that this host does not guard any guests any more. Returns whether it knows.
+async fn release(cluster: &dyn Cluster) -> bool {
+    let (me, mut is_first) = (cluster.standing().me, true);
+    while let Ok(view) = cluster.linearizable().await {
+        // If nobody has answered the agent, its last word may still be on its way. So this takes back what it may have said, and
+        // then looks again.
+        let is_guarded = |instance: &&Instance| instance.is_guarded() || is_first && view.wants_failover(instance);
+        let homes = view.assigned_to(me).filter(is_guarded);
+        let homes = homes.filter_map(|instance| Some((instance.id, instance.placement.home()?.1)));
+        let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
+        let released = join_all(homes.map(release)).await;
+        if released.is_empty() {
+            return true;
+        }
+        // One that is refused has another home by now, for example.
+        let is_unknown = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
+        if released.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
+            break;
+        }
+        is_first = false;
+    }
+    false
+}
+
+/// Whether a guest runs on this host, or may do so because its engine does not say.
+pub async fn any_guest_runs(drivers: &Drivers) -> bool {
+    let lists = join_all(drivers.values().map(|driver| driver.list())).await;
+    !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
+}
+
+/// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; among equals, those that start
+/// last. Each has its `boot.host_shutdown_timeout`, and is ended after that, or at once if it is so configured. One whose memory
+/// is saved instead goes on with it after the boot.
+pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
+    let mut waves: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
+    for driver in drivers.values() {
+        let guests = driver.list().await.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot list the guests to stop");
+            Vec::new()
+        });
+        for guest in guests.into_iter().filter(|guest| guest.state != State::Stopped) {
+            let known = state.instances.get(&guest.id);
+            let config = known.map(|found| state.expanded_config(&found.project, &found.spec)).unwrap_or_default();
+            let turn =
+                (Reverse(instance::BOOT_STOP_PRIORITY.of(&config)), instance::BOOT_AUTOSTART_PRIORITY.of(&config));
+            let saved = known.filter(|_| is_saved(&config));
+            waves.entry(turn).or_default().push(async move {
+                if !suspend(&**driver, state, saved).await {
+                    stop(&**driver, guest.id, timeout(&config)).await;
+                }
+            });
+        }
+    }
+    for wave in waves.into_values() {
+        join_all(wave).await;
+    }
+}
+
+/// Returns how many seconds a guest has to shut down; `None` if it is ended at once.
+fn timeout(config: &Config) -> Option<u32> {
+    let seconds = instance::BOOT_HOST_SHUTDOWN_TIMEOUT.of(config).max(1);
+    let asked = instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) != "force-stop";
+    asked.then(|| u32::try_from(seconds).unwrap_or(u32::MAX))
+}
+
+fn is_saved(config: &Config) -> bool {
+    instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) == "stateful-stop" && instance::MIGRATION_STATEFUL.of(config)
+}
+
+/// Ends a guest whose memory is to be saved. Returns whether that was possible.
+async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Option<&Instance>) -> bool {
+    let Some(instance) = saved else { return false };
+    match tokio::time::timeout(SAVE, memory::suspend(driver, state, instance)).await {
+        Ok(Ok(())) => {
+            tracing::info!(instance = %instance.name, "saved with its host");
+            return true;
+        }
+        Ok(Err(why)) => tracing::warn!(instance = %instance.name, %why, "shutting it down without its memory"),
+        Err(_) => tracing::warn!(instance = %instance.name, "its memory was not saved in time: shutting it down"),
+    }
+    false
+}
+
+async fn stop(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>) {
+    let stopping = async {
+        if timeout.is_some() {
+            let Err(error) = driver.stop(id, StopMode { force: false, timeout_secs: timeout }).await else {
+                return Ok(());
+            };
+            tracing::warn!(instance = %id, %error, "does not shut down with its host: ending it");
+        }
+        driver.stop(id, StopMode { force: true, timeout_secs: None }).await
+    };
+    match tokio::time::timeout(Duration::from_secs(timeout.unwrap_or_default().into()) + END, stopping).await {
+        Ok(Ok(())) => tracing::info!(instance = %id, "stopped with its host"),
+        Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot be stopped with its host"),
+        Err(_) => tracing::error!(instance = %id, "did not end in time"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn a_guest_is_ended_at_once_only_if_it_is_so_configured() {
+        let of = |pairs: &[(&str, &str)]| timeout(&map(pairs));
+        assert_eq!((of(&[]), of(&[("boot.host_shutdown_timeout", "0")])), (Some(30), Some(1)));
+        assert_eq!(of(&[("boot.host_shutdown_action", "force-stop"), ("boot.host_shutdown_timeout", "60")]), None);
+    }
+}

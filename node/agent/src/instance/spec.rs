@@ -1,0 +1,332 @@
+//! Builds the driver's guest specification from the instance's configuration. Values that must be drawn (MAC addresses,
+//! ID range) are drawn once, and recorded as `volatile.*` before they are used.
+
+mod cloud_init;
+mod container;
+mod disk_limits;
+mod machine;
+mod owners;
+mod shift;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basalt_driver::{Guest, GuestSpec, GuestStatus, Limits};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Config, Instance, Kind, Memory};
+use basalt_model::keys::{Family, instance as keys};
+use basalt_model::limit::{Allowance, Cpu};
+use basalt_model::{Command, InstanceId, StateView};
+use basalt_pools::layout;
+use basalt_step::StepError;
+use basalt_storage::Attached;
+use rand::Rng;
+use uuid::Uuid;
+
+use super::plan::Desired;
+use crate::device::{self, GuestDevices};
+use crate::volatile::Drawn;
+use crate::{Agent, Context};
+
+/// Stays the same as long as the disk's history continues; copies and restores get a new value.
+const GENERATION: &str = keys::VOLATILE_UUID_GENERATION.name();
+
+/// What a specification is for. This decides what happens if the host cannot provide one of the guest's devices.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    /// A start of a guest that is down: it fails.
+    Start,
+    /// A restart of this guest, which runs: it is refused before the guest is stopped.
+    Restart(&'a GuestStatus),
+    /// A change of this guest, which runs: it keeps what it has of the device, and follows all other changes. Virtual
+    /// machines do not know this.
+    Change(&'a GuestStatus),
+}
+
+impl<'a> Purpose<'a> {
+    fn running(self) -> Option<&'a GuestStatus> {
+        match self {
+            Purpose::Start => None,
+            Purpose::Restart(guest) | Purpose::Change(guest) => Some(guest),
+        }
+    }
+}
+
+/// Builds the guest specification for the driver.
+pub(crate) async fn build(
+    agent: &Arc<Agent>,
+    view: &StateView,
+    instance: &Instance,
+    wanted: &Desired,
+    purpose: Purpose<'_>,
+) -> Result<GuestSpec, StepError> {
+    let ctx = &agent.ctx;
+    let config = view.expanded_config(&instance.project, &instance.spec);
+    let mut drawn = Drawn::new(instance);
+    let stays = matches!(purpose, Purpose::Change(_)) && instance.spec.kind == Kind::Container;
+    let GuestDevices { nics, mut disks, files, proxies, volumes, mut lacking } =
+        device::build(ctx, view, instance, &mut drawn, stays).await?;
+    fail_for(&lacking, stays)?;
+    let cloud_init_id = identify(view, &config, (wanted, purpose), &mut drawn);
+    let mut limits = limits(&config, ctx, instance.id)?;
+    let own = match instance.spec.kind {
+        Kind::Container => {
+            Own::Container(container::choose(agent, view, &config, &mut drawn, purpose.running()).await?)
+        }
+        Kind::VirtualMachine => {
+            // For a virtual machine, a count is its number of processors, not a set of host CPUs to run on.
+            let count = keys::LIMITS_CPU.of(&config);
+            let processors = machine::processors(count.as_ref(), ctx.cpus)?;
+            if !matches!(count, Some(Cpu::Set(_))) {
+                limits.cpu_set = None;
+            }
+            let generation_id = drawn.draw(GENERATION, || Uuid::new_v4().to_string());
+            let generation_id = generation_id.parse().map_err(|_| format!("{GENERATION}: is not a UUID"))?;
+            Own::Machine(machine::Chosen { processors, vsock_id: vsock_id(view, &mut drawn)?, generation_id })
+        }
+    };
+    record(ctx, wanted, drawn.into_changes()).await?;
+    let guest = match own {
+        Own::Container(chosen) => {
+            let container = container::build(ctx, instance, &config, chosen).await?;
+            limits.disks = disk_limits::by_disk(view, instance, &container.root.path, &disks)?;
+            if !container.privileged {
+                lacking.extend(shift::take_refused(&mut disks));
+            }
+            let refused = owners::own(ctx, view, instance, container.id_map, volumes).await;
+            disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
+            lacking.extend(refused);
+            fail_for(&lacking, stays)?;
+            Guest::Container(container)
+        }
+        Own::Machine(chosen) => {
+            let disk = machine_disk(ctx, view, instance).await?;
+            fail_for(&owners::own(ctx, view, instance, None, volumes).await, stays)?;
+            let keeps_cd = matches!(purpose, Purpose::Start) && goes_on(view, instance, wanted);
+            let seed = (&config, cloud_init_id.as_str(), keeps_cd);
+            disks.extend(cloud_init::disks(ctx, view, instance, seed, &disk.state).await?);
+            Guest::Machine(machine::build(view, instance, &config, chosen, disk))
+        }
+    };
+    Ok(GuestSpec {
+        id: instance.id,
+        epoch: wanted.epoch,
+        generation: wanted.configuration,
+        start: wanted.run.start,
+        hostname: instance.name.to_string(),
+        project: instance.project.to_string(),
+        architecture: instance.spec.architecture.clone(),
+        has_api: keys::has_guest_api(&config),
+        limits,
+        nics,
+        disks,
+        device_files: files,
+        proxies,
+        lacking: lacking.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
+        guest,
+    })
+}
+
+/// Whether a machine is still to come from another member. Nothing can be recorded for it yet.
+fn arrives(view: &StateView, wanted: &Desired) -> bool {
+    let home = view.instances.get(&wanted.id).and_then(|present| present.placement.home());
+    home.is_none_or(|(_, epoch)| epoch != wanted.epoch)
+}
+
+/// Whether a guest that begins here goes on with what it had in memory, instead of booting.
+fn goes_on(view: &StateView, instance: &Instance, wanted: &Desired) -> bool {
+    arrives(view, wanted) || instance.spec.saved_memory().is_some() && wanted.run.memory != Memory::Forget
+}
+
+/// Returns the ID for cloud-init, after drawing what is new with this start or change.
+fn identify(
+    view: &StateView,
+    config: &Config,
+    (wanted, purpose): (&Desired, Purpose<'_>),
+    drawn: &mut Drawn<'_>,
+) -> String {
+    let instance = drawn.instance;
+    if arrives(view, wanted) {
+        return keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.text(&instance.spec.config).unwrap_or_default().to_owned();
+    }
+    let boots = matches!(purpose, Purpose::Start) && !goes_on(view, instance, wanted);
+    if boots && keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config) {
+        drawn.set(keys::VOLATILE_LAST_STATE_READY.name(), "false".to_owned());
+    }
+    cloud_init::identify(view, config, drawn)
+}
+
+/// Fails with the first reason, unless the guest stays as it is.
+fn fail_for(lacking: &[(String, StepError)], stays: bool) -> Result<(), StepError> {
+    match lacking.first() {
+        Some((_, error)) if !stays => Err(error.clone()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Values for one kind of guest only.
+enum Own {
+    Container(container::Chosen),
+    Machine(machine::Chosen),
+}
+
+/// Returns the vsock(7) address of a virtual machine. It is unique in the cluster, because moves keep it.
+fn vsock_id(view: &StateView, drawn: &mut Drawn<'_>) -> Result<u32, StepError> {
+    const KEY: &str = keys::VOLATILE_VSOCK_ID.name();
+    let me = drawn.instance.id;
+    let taken = |id: u32| {
+        let text = id.to_string();
+        view.instances.values().any(|other| other.id != me && other.spec.config.get(KEY) == Some(&text))
+    };
+    // IDs below 3 are the host and the loopback; the highest ID means any.
+    let free = || std::iter::repeat_with(|| rand::rng().random_range(3..u32::MAX)).find(|id| !taken(*id));
+    let id = drawn.draw(KEY, || free().unwrap_or(3).to_string());
+    id.parse().map_err(|_| StepError::Refused(format!("{KEY}: {id:?} is not a number")))
+}
+
+/// Disk of a virtual machine, and the folder for the rest of its state.
+pub(crate) struct MachineDisk {
+    disk: PathBuf,
+    pub(crate) state: PathBuf,
+}
+
+pub(crate) async fn machine_disk(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+) -> Result<MachineDisk, StepError> {
+    let pool = layout::root(view, instance)?.pool;
+    match ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await? {
+        Some(Attached::Device { disk, state, .. }) => Ok(MachineDisk { disk, state }),
+        Some(Attached::Folder { .. }) | None => Err("its root disk is missing".into()),
+    }
+}
+
+/// Gives an instance whose disk was replaced a new generation ID. A virtual machine then notices that its disk does not
+/// match what it remembers, and other members that their standby copies are of another disk. The request for a rebuild
+/// brings its own.
+pub(super) async fn went_back(ctx: &Context, wanted: &Desired) -> Result<(), StepError> {
+    record(ctx, wanted, BTreeMap::from([(GENERATION.to_owned(), Some(Uuid::new_v4().to_string()))])).await
+}
+
+/// Records the machine type of a virtual machine that was just started, for the scheduler.
+pub(super) async fn tell_machine_type(
+    ctx: &Context,
+    wanted: &Desired,
+    instance: &Instance,
+    spec: &GuestSpec,
+) -> Result<(), StepError> {
+    const KEY: &str = keys::VOLATILE_VM_DEFINITION.name();
+    let Guest::Machine(machine) = &spec.guest else { return Ok(()) };
+    let engine = ctx.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
+    let Some(engine) = engine else { return Ok(()) };
+    let version = machine.hardware_version.as_deref();
+    let Some(kept) = engine.machine_type(&machine.state, version).await? else { return Ok(()) };
+    let kept = keys::vm_definition(&kept, version);
+    match instance.spec.config.get(KEY) == Some(&kept) {
+        true => Ok(()),
+        false => record(ctx, wanted, BTreeMap::from([(KEY.to_owned(), Some(kept))])).await,
+    }
+}
+
+/// Records the names of a running container's interfaces, which earlier releases did not. Otherwise its next change of
+/// devices could rename them, and so replace them. The container must have been built from the current configuration.
+pub(super) async fn keep_names(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    wanted: &Desired,
+) -> Result<(), StepError> {
+    let mut drawn = Drawn::new(instance);
+    device::nic::names(&view.parsed_devices(&instance.project, &instance.spec), &mut drawn);
+    record(ctx, wanted, drawn.into_changes()).await
+}
+
+/// Records drawn values with the instance, before anything is built from them.
+pub(super) async fn record(
+    ctx: &Context,
+    wanted: &Desired,
+    set: BTreeMap<String, Option<String>>,
+) -> Result<(), StepError> {
+    if set.is_empty() {
+        return Ok(());
+    }
+    let command = InstanceCommand::SetVolatile { id: wanted.id, epoch: wanted.epoch, set };
+    Ok(ctx.cluster.propose(Command::Instance(command)).await.map(|_| ())?)
+}
+
+/// Returns the keys of a family that are set, without their common prefix.
+fn family(config: &Config, family: &Family) -> BTreeMap<String, String> {
+    let set = family.of(config).filter(|(_, value)| !value.is_empty());
+    set.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn sysctls(config: &Config) -> Result<BTreeMap<String, String>, StepError> {
+    let all = family(config, &keys::LINUX_SYSCTL);
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+    match all.keys().find(|name| !name.chars().all(plain) || name.contains("..")) {
+        None => Ok(all),
+        Some(bad) => Err(StepError::Refused(format!("{}: is not a valid sysctl name", keys::LINUX_SYSCTL.with(bad)))),
+    }
+}
+
+fn limits(config: &Config, ctx: &Context, id: InstanceId) -> Result<Limits, StepError> {
+    let cpu_set = match keys::LIMITS_CPU.of(config) {
+        None => None,
+        Some(Cpu::Set(set)) => match set.iter().find(|cpu| **cpu >= ctx.cpus) {
+            Some(cpu) => {
+                let why = format!("limits.cpu: this host has no CPU {cpu}, only 0-{}", ctx.cpus - 1);
+                return Err(StepError::Refused(why));
+            }
+            None => Some(set),
+        },
+        Some(Cpu::Count(count)) if count >= ctx.cpus => None,
+        Some(Cpu::Count(count)) => Some(spread(id, count, ctx.cpus)),
+    };
+    let (cpu_share_percent, cpu_quota) = match keys::LIMITS_CPU_ALLOWANCE.of(config) {
+        None => (None, None),
+        Some(Allowance::Percent(percent)) => (Some(percent), None),
+        Some(Allowance::Quota(run, each)) => (None, Some((run, each))),
+    };
+    Ok(Limits {
+        cpu_set,
+        cpu_quota,
+        cpu_share_percent,
+        cpu_priority: keys::LIMITS_CPU_PRIORITY.text(config).and_then(|text| text.parse().ok()),
+        disk_priority: keys::LIMITS_DISK_PRIORITY.text(config).and_then(|text| text.parse().ok()),
+        memory_soft: keys::LIMITS_MEMORY_ENFORCE.of(config) == "soft",
+        no_swap: !keys::LIMITS_MEMORY_SWAP.of(config),
+        rlimits: family(config, &keys::LIMITS_KERNEL),
+        sysctls: sysctls(config)?,
+        memory: keys::LIMITS_MEMORY.of(config).map(|memory| memory.on_host(ctx.memory)),
+        processes: keys::LIMITS_PROCESSES.of(config),
+        hugepages: keys::LIMITS_HUGEPAGES.iter().filter_map(|key| Some((key.name(), key.of(config)?))).collect(),
+        // Those depend on where the disks are.
+        disks: BTreeMap::new(),
+    })
+}
+
+/// Returns the CPUs for a count: consecutive ones, starting at a position derived from the instance's ID, so that
+/// instances spread.
+fn spread(id: InstanceId, count: u32, cpus: u32) -> Vec<u32> {
+    let first = id.0.as_u128() as u32 % cpus;
+    let mut set: Vec<u32> = (0..count).map(|n| (first + n) % cpus).collect();
+    set.sort_unstable();
+    set
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_is_a_set_of_that_size() {
+        let id = "11111111-1111-4111-8111-1111111111ff".parse().unwrap();
+        for count in 1..8 {
+            let set = spread(id, count, 8);
+            assert_eq!(set.len(), count as usize);
+            assert!(set.iter().all(|cpu| *cpu < 8) && set.windows(2).all(|w| w[0] < w[1]));
+        }
+    }
+}

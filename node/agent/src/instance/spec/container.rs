@@ -1,0 +1,167 @@
+//! The container parts of a guest's specification: its root, and the numbers of the host that its users are.
+//!
+//! ```text
+//!   files on disk have the guest's ids    if the file system can translate them when it is mounted
+//!                 those of its range      else: changed by `shift` at the next start after the range has changed
+//! ```
+//! A running guest keeps its range or its privilege, and its files keep their owners, whatever the configuration now says.
+
+use std::collections::BTreeMap;
+
+use basalt_driver::{Container, GuestStatus, IdMap, LowLevel, RootFs, Syscalls};
+use basalt_model::StateView;
+use basalt_model::instance::{Config, Instance};
+use basalt_model::keys::instance as keys;
+use basalt_pools::layout;
+use basalt_step::StepError;
+use basalt_storage::{Root, shift};
+
+use crate::instance::id_map::{self, Wish};
+use crate::volatile::Drawn;
+use crate::{Agent, Context};
+
+/// The root of a container, and the ids for it.
+pub(super) struct Chosen {
+    root: Root,
+    /// `None` for a privileged container.
+    ids: Option<IdMap>,
+    runs: bool,
+}
+
+/// Chooses the container's ids. They must be recorded before anything is built with them. `running` is its guest, if that
+/// runs.
+pub(super) async fn choose(
+    agent: &Agent,
+    view: &StateView,
+    config: &Config,
+    drawn: &mut Drawn<'_>,
+    running: Option<&GuestStatus>,
+) -> Result<Chosen, StepError> {
+    let (ctx, instance) = (&agent.ctx, drawn.instance);
+    let pool = layout::root(view, instance)?.pool;
+    let root = ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await?.ok_or("its root volume is missing")?;
+    let root = root.root().ok_or("its root volume holds no file system")?;
+    let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
+    let (runs, has_privilege) = (running.is_some(), running.and_then(is_privileged));
+    if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
+        may_change_owners(config)?;
+    }
+    // A running guest stays as it is, and so do the devices that it has by its privilege.
+    if has_privilege.unwrap_or(wants_privilege) {
+        return Ok(Chosen { root, ids: None, runs });
+    }
+    if keys::RAW_IDMAP.of(config).is_some() && !root.idmap_mounts {
+        let why = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
+        return Err(StepError::Refused(why));
+    }
+    let wish = Wish::of(config, view.feature_level, !root.idmap_mounts);
+    let mut ids = agent.id_maps.choose(view, ctx.me, instance, &wish)?;
+    if runs && let Some(held) = id_map::recorded(instance).filter(|held| *held != ids) {
+        ids = agent.id_maps.keep(instance.id, held);
+        if !root.idmap_mounts {
+            may_change_owners(config)?;
+        }
+    }
+    drawn.set(keys::VOLATILE_IDMAP_BASE.name(), ids.base.to_string());
+    drawn.set(keys::VOLATILE_IDMAP_SIZE.name(), ids.size.to_string());
+    Ok(Chosen { root, ids: Some(ids), runs })
+}
+
+/// Builds the container parts, after giving the files of its root their owners.
+pub(super) async fn build(
+    ctx: &Context,
+    instance: &Instance,
+    config: &Config,
+    chosen: Chosen,
+) -> Result<Container, StepError> {
+    let syscalls = syscalls(config)?;
+    let (root, id_map) = own_files(ctx, instance, config, chosen).await?;
+    let mut host_ids = keys::RAW_IDMAP.of(config).unwrap_or_default();
+    // A running guest keeps its range, even if it now asks for some of these numbers as the host's: the kernel would refuse
+    // both together when the guest reboots by itself.
+    host_ids.retain(|ids| id_map.is_none_or(|own| !id_map::has(own, ids)));
+    let low_level = LowLevel {
+        host_ids,
+        syscalls,
+        // Without effect on other architectures, as in LXD and Incus.
+        deny_compat: keys::SECURITY_SYSCALLS_DENY_COMPAT.of(config) && instance.spec.architecture == "x86_64",
+        apparmor: keys::RAW_APPARMOR.of(config),
+        kernel_modules: keys::LINUX_KERNEL_MODULES.of(config).unwrap_or_default(),
+    };
+    Ok(Container {
+        root,
+        id_map,
+        privileged: id_map.is_none(),
+        nesting: keys::SECURITY_NESTING.of(config),
+        environment: environment(config),
+        low_level,
+        raw: keys::RAW_LXC.of(config),
+    })
+}
+
+fn environment(config: &Config) -> BTreeMap<String, String> {
+    keys::ENVIRONMENT.of(config).map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn syscalls(config: &Config) -> Result<Syscalls, StepError> {
+    let (raw, allow, deny) = (keys::RAW_SECCOMP, keys::SECURITY_SYSCALLS_ALLOW, keys::SECURITY_SYSCALLS_DENY);
+    let set: Vec<&str> =
+        [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
+    if let [one, other, ..] = set[..] {
+        return Err(StepError::Refused(format!("{one}: does not go together with {other}: unset one of them")));
+    }
+    Ok(match (raw.of(config), allow.of(config)) {
+        (Some(profile), _) => Syscalls::Profile(profile),
+        (None, Some(rules)) => Syscalls::Allow(rules),
+        (None, None) => Syscalls::Deny {
+            default: keys::SECURITY_SYSCALLS_DENY_DEFAULT.of(config),
+            more: deny.of(config).unwrap_or_default(),
+        },
+    })
+}
+
+/// Gives the files of the root the owners that the container's ids need, and returns the ids in force.
+async fn own_files(
+    ctx: &Context,
+    instance: &Instance,
+    config: &Config,
+    Chosen { root, ids, runs }: Chosen,
+) -> Result<(RootFs, Option<IdMap>), StepError> {
+    let path = root.path;
+    // A pool may have got id-mapped mounts after the files were changed, with a new release of its file system.
+    let shifted = ids.filter(|_| !root.idmap_mounts);
+    let held =
+        shift::current(&path).await?.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size }));
+    if held == Some(shifted) {
+        return Ok((RootFs { path, shifted }, ids));
+    }
+    may_change_owners(config)?;
+    if runs && let Some(held) = held {
+        return Ok((RootFs { path, shifted: held }, held));
+    }
+    let _held = ctx.pools.lock(instance.id).write().await;
+    match shifted {
+        Some(map) => shift::shift(&path, map.base, map.size).await?,
+        None => shift::unshift(&path).await?,
+    }
+    Ok((RootFs { path, shifted }, ids))
+}
+
+/// Whether the next start may give the files other owners on disk. Also asked while the guest runs: a restart must not stop
+/// one that could not start again.
+fn may_change_owners(config: &Config) -> Result<(), StepError> {
+    match keys::SECURITY_PROTECTION_SHIFT.of(config) {
+        true => Err(StepError::Refused(format!(
+            "{}: its files would get other owners on disk",
+            keys::SECURITY_PROTECTION_SHIFT
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Whether the root of a running guest is that of the host; `None` if the guest has just ended.
+fn is_privileged(guest: &GuestStatus) -> Option<bool> {
+    let users = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user")).ok();
+    let own = users(&guest.pid?.to_string())?;
+    Some(users("self") == Some(own))
+}

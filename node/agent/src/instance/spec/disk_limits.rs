@@ -1,0 +1,128 @@
+//! Limits on the disks of a container. It uses folders of the host, and the kernel limits its use of the whole disks
+//! that these lie on.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use basalt_driver::Disk;
+use basalt_driver::host::block::disk_of;
+use basalt_model::device::{self, Device, DiskLimits};
+use basalt_model::instance::Instance;
+use basalt_model::keys::OptionalKey;
+use basalt_model::keys::disk::{LIMITS_MAX, LIMITS_READ, LIMITS_WRITE};
+use basalt_model::pool::PoolKind;
+use basalt_model::{ClusterState, PoolName};
+use basalt_step::StepError;
+
+/// Returns the limits by disk of the host. `root` is its root folder, and `disks` are those it gets.
+///
+/// # Errors
+/// Names a device that does not lie on one disk.
+pub(super) fn by_disk(
+    view: &ClusterState,
+    instance: &Instance,
+    root: &Path,
+    disks: &[Disk],
+) -> Result<BTreeMap<(u32, u32), DiskLimits>, StepError> {
+    let mut found: BTreeMap<_, Vec<DiskLimits>> = BTreeMap::new();
+    for (name, properties) in view.expanded_devices(&instance.project, &instance.spec) {
+        let limits = DiskLimits::of(&properties);
+        if limits.is_none() {
+            continue;
+        }
+        let parsed = device::parse(&properties).ok();
+        let pool = parsed.as_ref().and_then(|device| view.pools.get(pool(device)?));
+        // The kernel does not know for whom ZFS reads and writes. Users are warned when they set the limit.
+        if pool.is_some_and(|pool| pool.kind != PoolKind::Dir) {
+            continue;
+        }
+        let is_root = parsed.is_some_and(|device| device.root().is_some());
+        let folder = match disks.iter().find(|disk| disk.device == name) {
+            Some(disk) => disk.source.as_path(),
+            None if is_root => root,
+            None => continue,
+        };
+        match disk_of(folder) {
+            Ok(disk) => found.entry(disk).or_default().push(limits),
+            // The engine names the source.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => {
+                let keys = [LIMITS_MAX, LIMITS_READ, LIMITS_WRITE];
+                let key = keys.iter().find(|key| key.of(&properties).is_some()).map_or("", OptionalKey::name);
+                return Err(StepError::Refused(format!("device {name}: {key}: {error}")));
+            }
+        }
+    }
+    Ok(found.into_iter().map(|(disk, limits)| (disk, mean(&limits))).collect())
+}
+
+/// Returns the storage pool that a disk lies in.
+fn pool(device: &Device) -> Option<&PoolName> {
+    let of_root = device.root().map(|root| &root.pool);
+    of_root.or_else(|| device.volume().map(|disk| &disk.pool))
+}
+
+/// Returns the mean of several limits, as Incus does. One that is not set does not count.
+fn mean(all: &[DiskLimits]) -> DiskLimits {
+    let of = |limit: fn(&DiskLimits) -> Option<u64>| {
+        let set: Vec<u64> = all.iter().filter_map(limit).collect();
+        set.iter().sum::<u64>().checked_div(set.len() as u64)
+    };
+    DiskLimits {
+        read_bytes: of(|limits| limits.read_bytes),
+        reads: of(|limits| limits.reads),
+        written_bytes: of(|limits| limits.written_bytes),
+        writes: of(|limits| limits.writes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::pool::Pool;
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    fn limited(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+        map(&[&[("type", "disk"), ("limits.read", "30MB")][..], pairs].concat())
+    }
+
+    /// An instance with a limited root disk and a limited folder, in a pool of this kind.
+    fn state(kind: PoolKind, source: &str) -> (ClusterState, Instance) {
+        let (mut state, mut instance) = (ClusterState::default(), testing::instance("c1"));
+        let pool = Pool { kind, ..testing::pool("p") };
+        state.pools.insert(pool.name.clone(), pool);
+        let root = limited(&[("path", "/"), ("pool", "p")]);
+        let data = limited(&[("path", "/data"), ("source", source), ("limits.write", "9iops")]);
+        instance.spec.devices = [("disk".to_owned(), root), ("data".to_owned(), data)].into();
+        (state, instance)
+    }
+
+    #[test]
+    fn a_limit_that_cannot_hold_is_refused() {
+        let disk = |source: &str| Disk {
+            device: "data".into(),
+            source: source.into(),
+            path: Some("/data".into()),
+            ..Disk::default()
+        };
+        let asked = |kind, source: &str| {
+            let (state, instance) = state(kind, source);
+            by_disk(&state, &instance, Path::new("/proc"), &[disk(source)])
+        };
+        let refused = |device: &str| {
+            let why = "limits.read: its file system (proc) is not on a disk of its own";
+            Err(StepError::Refused(format!("device {device}: {why}")))
+        };
+        assert_eq!(asked(PoolKind::Zfs, "/proc"), refused("data"));
+        assert_eq!(asked(PoolKind::Dir, "/no/such"), refused("disk"));
+        assert_eq!(asked(PoolKind::Zfs, "/no/such"), Ok(BTreeMap::new()));
+    }
+
+    #[test]
+    fn disks_on_one_of_the_host_share_the_mean() {
+        let limits = |read_bytes, reads| DiskLimits { read_bytes, reads, ..DiskLimits::default() };
+        assert_eq!(mean(&[limits(Some(10), None), limits(Some(20), Some(7))]), limits(Some(15), Some(7)));
+    }
+}

@@ -1,0 +1,137 @@
+//! Owners of files in storage volumes. Where the file system has no id-mapped mounts, as with zfs-fuse, they are changed on
+//! disk, for the guest that uses the volume. Several guests can share such a volume only with the same ids. If the file
+//! system gets id-mapped mounts later, with an update, the files get back the owners that guests see.
+
+use basalt_driver::IdMap;
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::keys::instance::{SECURITY_IDMAP_ISOLATED, SECURITY_PRIVILEGED};
+use basalt_model::{ClusterState, StateView, VolumeId};
+use basalt_step::StepError;
+use basalt_storage::{Root, shift};
+
+use crate::Context;
+use crate::device::Lacking;
+use crate::device::volume::Files;
+use crate::instance::id_map;
+
+/// Gives the files of these volumes to a guest with `ids`; `None` for one with the host's ids, or a machine. Returns the
+/// devices for which that fails.
+pub(super) async fn own(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    ids: Option<IdMap>,
+    all: Vec<Files>,
+) -> Lacking {
+    let mut lacking = Lacking::new();
+    for Files { device, volume, root } in all {
+        let ids = ids.filter(|_| !root.idmap_mounts);
+        if let Err(error) = give(ctx, view, instance, ids, (volume, &root)).await {
+            lacking.push((device.clone(), error.of_device(&device)));
+        }
+    }
+    lacking
+}
+
+async fn give(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    ids: Option<IdMap>,
+    (volume, root): (VolumeId, &Root),
+) -> Result<(), StepError> {
+    if current(root).await? == Some(ids) {
+        return Ok(());
+    }
+    let _held = ctx.pools.lock(volume).write().await;
+    // Somebody else may have been faster.
+    match current(root).await? {
+        Some(held) if held == ids => return Ok(()),
+        Some(held) if !root.idmap_mounts => check(view, instance, volume, held)?,
+        // No guest that runs needs them, as the host has booted since. What was interrupted has to be finished.
+        Some(_) | None => {}
+    }
+    match ids {
+        Some(ids) => shift::shift(&root.path, ids.base, ids.size).await?,
+        None => shift::unshift(&root.path).await?,
+    }
+    Ok(())
+}
+
+/// Returns the guest's ids that the files have on disk, where `None` stands for the host's; or nothing if they have partly
+/// others.
+async fn current(root: &Root) -> Result<Option<Option<IdMap>>, StepError> {
+    let map = shift::current(&root.path).await?;
+    Ok(map.map(|map| (map.base != 0).then_some(IdMap { base: map.base, size: map.size })))
+}
+
+/// Refuses to take the files from another instance that runs, or is about to.
+fn check(state: &ClusterState, instance: &Instance, volume: VolumeId, held: Option<IdMap>) -> Result<(), StepError> {
+    let volume = state.volumes.get(&volume).ok_or("the storage volume no longer exists")?;
+    let owns = |user: &&Instance| user.id != instance.id && user.may_run() && needs(state, user, held);
+    match state.instances_with(volume).find(owns) {
+        Some(owner) => Err(StepError::Refused(format!(
+            "the files of storage volume {} belong to the IDs of instance {}, and storage pool {} cannot translate them: \
+             stop that instance, or give both {SECURITY_IDMAP_ISOLATED}=false",
+            volume.name, owner.name, volume.pool
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Whether the guest of an instance needs these ids on disk. One that was never started has no ids yet.
+fn needs(state: &ClusterState, user: &Instance, ids: Option<IdMap>) -> bool {
+    let config = state.expanded_config(&user.project, &user.spec);
+    let has_those_of_host = user.spec.kind == Kind::VirtualMachine || SECURITY_PRIVILEGED.of(&config);
+    match ids {
+        None => has_those_of_host,
+        Some(_) => !has_those_of_host && id_map::recorded(user) == ids,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Intent, Phase, Placement, Report, Run};
+    use basalt_model::testing::{self, map};
+    use basalt_model::{Epoch, Generation, NodeId, Timestamp};
+
+    use super::*;
+
+    fn user(name: &str, config: &[(&str, &str)], runs: bool) -> Instance {
+        let (phase, made, epoch) = (if runs { Phase::Running } else { Phase::Stopped }, true, Epoch(1));
+        let mut instance = testing::instance(name);
+        let disk = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
+        instance.spec.devices = [("data".to_owned(), map(&disk))].into();
+        instance.spec.config = map(config);
+        instance.run = Run { intent: if runs { Intent::Running } else { Intent::Stopped }, ..Run::stopped() };
+        instance.placement = Placement::On { node: NodeId(1), epoch };
+        instance.report =
+            Some(Report { epoch, generation: Generation(1), phase, made, request: 1, reason: None, at: Timestamp(1) });
+        instance
+    }
+
+    #[test]
+    fn files_stay_with_a_guest_that_runs() {
+        let ids = [("volatile.idmap.base", "2000000"), ("volatile.idmap.size", "65536")];
+        let range = Some(IdMap { base: 2_000_000, size: 65_536 });
+        let (mut state, volume, new) =
+            (ClusterState::default(), testing::volume("default", "data"), user("new", &[], true));
+        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+        state.volume_names.insert(key, volume.id);
+        let id = volume.id;
+        state.volumes.insert(id, volume);
+        for (owner, held, is_free) in [
+            (user("c1", &ids, true), range, false),
+            (user("c1", &ids, true), None, true),
+            (user("c1", &ids, false), range, true),
+            (user("c1", &[], true), None, true),
+            (user("c1", &[("security.privileged", "true")], true), None, false),
+        ] {
+            state.instances.insert(owner.id, owner.clone());
+            let checked = check(&state, &new, id, held);
+            assert_eq!(checked.is_ok(), is_free, "{owner:?}: {checked:?}");
+        }
+        let why = check(&state, &new, id, None).unwrap_err().to_string();
+        assert!(why.contains("the IDs of instance c1"), "{why}");
+    }
+}

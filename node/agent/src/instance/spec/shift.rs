@@ -1,0 +1,93 @@
+//! Disks with `shift=true`: the kernel translates the owners of their files, if all file systems there support that.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use basalt_driver::Disk;
+use basalt_model::keys::disk::{RECURSIVE, SHIFT};
+use basalt_step::StepError;
+use basalt_storage::idmap_mounts;
+
+use crate::device::Lacking;
+
+/// Takes those out of `disks` that an unprivileged container cannot have. The reasons name the folder whose file system is
+/// in the way.
+pub(super) fn take_refused(disks: &mut Vec<Disk>) -> Lacking {
+    let refused: Lacking = disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
+    disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
+    refused
+}
+
+fn check(disk: &Disk) -> Result<(), StepError> {
+    if !disk.options.shift {
+        return Ok(());
+    }
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let device = &disk.device;
+    let hint = match obstacle(disk, &mounts) {
+        Ok(None) => return Ok(()),
+        Ok(Some(folder)) if folder == disk.source => "use raw.idmap instead".to_owned(),
+        Ok(Some(folder)) => format!("leave out {} with {RECURSIVE}=false", folder.display()),
+        // The engine names the source.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(StepError::Host(format!("device {device}: {}: {error}", disk.source.display()))),
+    };
+    let why = "a file system there has no id-mapped mounts on this member";
+    Err(StepError::Refused(format!("device {device}: {SHIFT}: {why}: {hint}")))
+}
+
+/// Finds a folder of the disk whose file system cannot translate owners.
+fn obstacle(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
+    if !idmap_mounts(&disk.source)? {
+        return Ok(Some(disk.source.clone()));
+    }
+    if disk.options.is_single {
+        return Ok(None);
+    }
+    let source = disk.source.canonicalize()?;
+    let below = below(mounts, &source);
+    Ok(below.into_iter().find(|folder| !idmap_mounts(folder).unwrap_or(false)))
+}
+
+/// Returns the mount points below a folder.
+fn below(mounts: &str, folder: &Path) -> Vec<PathBuf> {
+    let places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
+    let places = places.map(|place| {
+        PathBuf::from(place.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\"))
+    });
+    places.filter(|place| place != folder && place.starts_with(folder)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_driver::MountOptions;
+
+    use super::*;
+
+    #[test]
+    fn mounts_below_a_folder_are_found() {
+        let mounts = "30 1 8:1 / / rw - ext4 /dev/sda1 rw\n31 30 8:2 / /srv rw - ext4 /dev/sda2 rw\n\
+                      32 31 0:50 / /srv/my\\040data rw - nfs4 server:/ rw\n33 30 0:51 / /srv2 rw - tmpfs tmpfs rw\n";
+        assert_eq!(below(mounts, Path::new("/srv")), [Path::new("/srv/my data")]);
+        assert_eq!(below(mounts, Path::new("/")).len(), 3);
+    }
+
+    #[test]
+    fn a_disk_that_cannot_be_shifted_is_named() {
+        let disk = |source: &str, shift| Disk {
+            device: "data".into(),
+            source: source.into(),
+            path: Some("/data".into()),
+            options: MountOptions { shift, ..MountOptions::default() },
+            ..Disk::default()
+        };
+        let good = [disk("/proc", false), disk("/no/such", true)];
+        let mut disks = good.to_vec();
+        assert_eq!((take_refused(&mut disks), &disks[..]), (Lacking::new(), &good[..]));
+        disks = vec![disk("/proc", true)];
+        let refused = take_refused(&mut disks);
+        assert_eq!((disks.len(), refused.len(), refused[0].0.as_str()), (0, 1, "data"));
+        let refused = refused[0].1.to_string();
+        assert!(refused.starts_with("device data: shift: ") && refused.ends_with("use raw.idmap instead"), "{refused}");
+    }
+}

@@ -1,0 +1,286 @@
+//! Task of one instance: observe, plan, execute. Repeats until there is nothing to do, then waits to be woken.
+
+use std::sync::Arc;
+
+use basalt_driver::{GuestStatus, State};
+use basalt_migration::failover::fencing::{self, Verdict};
+use basalt_migration::failover::preserve_root;
+use basalt_migration::{source, target};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Intent};
+use basalt_model::pool::Pool;
+use basalt_model::{ClusterState, Command, Epoch, Generation, InstanceId, NodeId, ProposeError, StateView, VolumeId};
+use basalt_step::{Pass, StepError};
+use basalt_transfer::external::comes_from_outside;
+use tokio::sync::{Notify, Semaphore};
+
+use super::plan::{self, Actual, Desired, HostStep, Leftover, Step, settled};
+use super::revive::revive;
+use super::{desired, execute, observe, snapshot, spec};
+use crate::{Agent, Context, tasks};
+
+/// Looks after one instance until shutdown, or until nothing is left of it here.
+pub(crate) async fn run(agent: Arc<Agent>, id: InstanceId, notify: Arc<Notify>) {
+    tasks::run(
+        agent,
+        |agent| &agent.tasks,
+        (id, notify),
+        |agent, id, patient| async move {
+            if agent.migration.paused.contains(id) {
+                // It is woken after that. Until then, its guest may not follow.
+                return Pass::Done;
+            }
+            let seen = agent.ctx.cluster.view().version;
+            let ended = pass(&agent, id, patient).await;
+            if matches!(ended, Pass::Done | Pass::Gone) {
+                agent.guests.done(id, seen);
+            }
+            ended
+        },
+    )
+    .await;
+}
+
+async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
+    let ctx = &agent.ctx;
+    if agent.pending_starts.contains(id) {
+        return Pass::Done;
+    }
+    if let Some(pool) = pool(&ctx.cluster.view(), id, ctx.me) {
+        agent.background.pool_is_open(ctx, &pool).await;
+    }
+    let view = ctx.cluster.view();
+    let instance = view.instances.get(&id);
+    if let Some(instance) = instance
+        && let Some(ended) = moving(agent, &view, instance).await
+    {
+        return ended;
+    }
+    let wanted = instance.and_then(|i| desired::desired(&view, i, ctx.me, agent.restart_budget(id)));
+    let Some(mut wanted) = wanted.map(|wanted| agent.pending_starts.unless_over(wanted)) else {
+        return orphan(agent, id).await;
+    };
+    snapshot::spare(ctx, &view, &mut wanted);
+    if let Some(instance) = instance
+        && let Some(ended) = under_lease(agent, &view, instance, &wanted).await
+    {
+        return ended;
+    }
+    let settled = settled(&wanted);
+    let mut actual = match observed(ctx, &wanted, instance, patient).await {
+        Ok(actual) => actual,
+        Err(ended) => return ended,
+    };
+    ctx.samples.guest(id, actual.guest.as_ref());
+    if let Some(instance) = instance.filter(|_| ctx.host_network) {
+        follow_network(ctx, &view, instance, actual.guest.as_mut()).await;
+    }
+    let runs = actual.guest.as_ref().is_some_and(|guest| guest.state != State::Stopped);
+    let has_current = |guest: &GuestStatus| guest.generation == wanted.configuration;
+    let is_current = runs && actual.guest.as_ref().is_some_and(has_current);
+    if let Some(instance) = instance.filter(|_| is_current)
+        && let Err(why) = spec::keep_names(ctx, &view, instance, &wanted).await
+    {
+        tracing::debug!(instance = %id, %why, "cannot record the names of its interfaces yet");
+    }
+    if let Some(overlay) = &ctx.overlay {
+        // The rest of the pass does not depend on the switch.
+        if let Err(why) = overlay.follow(&view, instance, id, runs).await {
+            tracing::warn!(instance = %id, why, "cannot update its switch ports; trying again");
+        }
+    }
+    if is_current {
+        // What is left to do, such as the removal of a snapshot, may take long or fail again and again.
+        agent.guests.done(id, view.version);
+    }
+    let steps = plan::plan(&wanted, &actual);
+    if steps.is_empty() {
+        return Pass::Done;
+    }
+    if settled && steps.contains(&Step::Host(HostStep::Start)) {
+        agent.note_restart(id);
+    }
+    tracing::debug!(instance = %id, ?steps, "working");
+    // A guest may take any time to stop, or never stop. A clean stop needs no permit, because a few slow ones would
+    // block all other instances.
+    let asks_first = matches!(steps.first(), Some(Step::Host(HostStep::Stop(mode))) if !mode.force);
+    let (ask, rest) = steps.split_at(usize::from(asks_first));
+    if let Err(stopped) = execute::all(agent, (&wanted, &actual), ask, patient).await {
+        return ended(stopped);
+    }
+    let _permit = match turns(agent, instance, &steps) {
+        Some(turns) => turns.acquire().await.ok(),
+        None => None,
+    };
+    if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != wanted.run) {
+        // A newer request has arrived: the old plan might start or delete an instance that must stay as it is.
+        return Pass::Again;
+    }
+    match execute::all(agent, (&wanted, &actual), rest, patient).await {
+        Ok(()) => Pass::Again,
+        Err(stopped) => ended(stopped),
+    }
+}
+
+/// Returns what limits how many instances take such steps at once.
+fn turns<'a>(agent: &'a Agent, instance: Option<&Instance>, steps: &[Step]) -> Option<&'a Semaphore> {
+    let fills = |step: &Step| matches!(step, Step::Host(HostStep::EnsureVolume | HostStep::Refresh(_)));
+    match steps.iter().any(fills) {
+        // A sender outside takes any time, and must not keep others waiting.
+        true if instance.is_some_and(comes_from_outside) => None,
+        true => Some(&agent.making),
+        false => Some(&agent.working),
+    }
+}
+
+/// Applies this member's lease to a guest. Returns `None` if its pass continues as usual.
+async fn under_lease(agent: &Agent, view: &StateView, instance: &Instance, wanted: &Desired) -> Option<Pass> {
+    match fencing::hold(&agent.migration, view, instance).await {
+        Verdict::Unbound => None,
+        Verdict::Leased => revive(&agent.ctx, instance, wanted).await,
+        Verdict::Held(pass) => Some(pass),
+    }
+}
+
+/// Runs a pass for an instance that is being moved. Returns `None` if its guest still runs here, or if it is not moved.
+async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Option<Pass> {
+    let (ctx, on_its_way) = (&agent.ctx, instance.placement.moving()?);
+    match on_its_way.to == Some(ctx.me) {
+        true => Some(target::pass(&agent.for_migration(), view, instance, on_its_way).await),
+        false if on_its_way.from == ctx.me && instance.placement.is_tended() => None,
+        false if on_its_way.from == ctx.me => Some(source::pass(&agent.migration, view, instance, on_its_way).await),
+        // Any other member removes what is left of an earlier stay.
+        false => Some(orphan(agent, instance.id).await),
+    }
+}
+
+/// Observes an instance whose home is here. The error is the end of the pass.
+async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, patient: bool) -> Result<Actual, Pass> {
+    let why = match observe::actual(ctx, wanted.id, instance).await {
+        Ok(actual) => return Ok(actual),
+        Err(why) if patient => return Err(Pass::Later(why)),
+        Err(why) => why,
+    };
+    match instance {
+        _ if wanted.run.intent == Intent::Deleted => {
+            let guest = observe::guest(ctx, wanted.id, instance).await.map_err(Pass::Later)?;
+            // If its pool comes back, a later pass removes the volume, as after a deletion while this member was away.
+            tracing::warn!(instance = %wanted.id, %why, "deleting it without its volume");
+            Ok(Actual { guest, ..Actual::default() })
+        }
+        Some(instance) if !settled(wanted) => Err(ended(execute::give_up(ctx, wanted, instance, why).await)),
+        Some(instance) => {
+            execute::report_down_since_boot(ctx, wanted, instance, &why).await.map_err(Pass::Later)?;
+            Err(Pass::Later(why))
+        }
+        None => Err(Pass::Later(why)),
+    }
+}
+
+/// Repairs what the host's network does for an instance. A `guest` that runs without its proxies in the firewall lacks
+/// a part of its configuration: the step that completes it also tells whether that is possible.
+async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
+    let held = ctx.networks.hold(view, instance).await;
+    if let Err(why) = held.and(ctx.networks.guard(ctx, view, instance).await) {
+        tracing::warn!(instance = %instance.id, why, "cannot apply limits and filters of its interfaces; trying again");
+    }
+    let proxies = &ctx.networks.proxies;
+    let Some(guest) = guest.filter(|guest| guest.state != State::Stopped) else {
+        if let Err(why) = proxies.release(instance.id).await {
+            tracing::warn!(instance = %instance.id, %why, "cannot remove its proxies from the firewall; trying again");
+        }
+        return;
+    };
+    if !proxies.in_force(view, instance).await {
+        guest.generation = Generation::default();
+    }
+}
+
+/// Returns the pool that holds the instance's volume, or will hold it here after a move.
+fn pool(view: &StateView, id: InstanceId, me: NodeId) -> Option<Pool> {
+    let instance = view.instances.get(&id)?;
+    let name = match instance.placement.moving() {
+        Some(on_its_way) if on_its_way.to == Some(me) => {
+            view.root_pool(&on_its_way.plan.project, &on_its_way.plan.spec)
+        }
+        Some(_) | None => view.root_pool(&instance.project, &instance.spec),
+    };
+    view.pools.get(&name?).cloned()
+}
+
+fn ended(stopped: execute::Stopped) -> Pass {
+    match stopped {
+        execute::Stopped::Reported | execute::Stopped::Overtaken => Pass::Again,
+        execute::Stopped::Later(why) => Pass::Later(why),
+        execute::Stopped::Unchanged => Pass::Done,
+    }
+}
+
+/// Removes traces of an instance that has no home here. The local view may be old, so the quorum is asked first. What the
+/// cluster has neither deleted nor placed elsewhere stays: its state was lost, and `basalt recover` may bring it back. So
+/// does a copy that is newer than the one that the cluster knows, and a volume of a user whose stamp is damaged: it looks
+/// like the root volume of an instance.
+async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
+    let ctx = &agent.ctx;
+    let actual = match observe::actual(ctx, id, None).await {
+        Ok(actual) => actual,
+        Err(why) => return Pass::Later(why),
+    };
+    let leftovers = plan::plan_orphan(&actual);
+    let stays = |state: &ClusterState| {
+        state.volumes.contains_key(&VolumeId::from(id)) || !state.may_remove(id.into(), actual.epoch())
+    };
+    let view = ctx.cluster.view();
+    if leftovers.is_empty() && is_gone(ctx, &view, id).await {
+        return forget(ctx, id, actual.epoch()).await;
+    }
+    if leftovers.is_empty() || stays(&view) {
+        ctx.samples.forget(id);
+        return Pass::Gone;
+    }
+    let fresh = match ctx.cluster.linearizable().await {
+        Ok(fresh) => fresh,
+        Err(error) => return Pass::Later(StepError::NoQuorum(error.to_string())),
+    };
+    if fresh.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
+        return Pass::Again;
+    }
+    // Its home was removed by force meanwhile, for example: then this may be the last copy.
+    if stays(&fresh) {
+        ctx.samples.forget(id);
+        return Pass::Gone;
+    }
+    tracing::warn!(instance = %id, "no longer placed on this member; removing its leftovers");
+    ctx.metrics.orphans.inc();
+    for leftover in leftovers {
+        if leftover == Leftover::Volume
+            && let Some(instance) = fresh.instances.get(&id)
+            && let Err(why) = preserve_root::set(&agent.migration, &fresh, instance).await
+        {
+            return Pass::Later(why);
+        }
+        if let Err(why) = execute::destroy(ctx, id, None, leftover).await {
+            return Pass::Later(why);
+        }
+    }
+    Pass::Again
+}
+
+/// Whether an instance was deleted while this member was off, and its disk is not here any more. An open pool may be unable to
+/// tell, because its file system is not mounted any more, for example.
+async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
+    let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
+    match ctx.pools.get(pool) {
+        Ok(store) => matches!(store.volumes.find(id.into()).await, Ok(None)),
+        // It was deleted, too.
+        Err(_) => !view.pools.contains_key(pool),
+    }
+}
+
+/// Tells the cluster that nothing is left of an instance that was deleted while this member was off.
+async fn forget(ctx: &Context, id: InstanceId, epoch: Epoch) -> Pass {
+    match ctx.cluster.propose(Command::Instance(InstanceCommand::Forget { id, epoch })).await {
+        Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Gone,
+        Err(error) => Pass::Later(error.into()),
+    }
+}

@@ -1,0 +1,250 @@
+//! Files in the guest that are rendered from its image's templates before it starts.
+//!
+//! ```text
+//!   metadata.yaml: path -> template, when      first start: create, start     first start of a copy: copy, start
+//!        |                                      later: start; after a rename: rename, start
+//!        '--> template + instance --render--> file in the guest, written as its root user
+//! ```
+//! With `volatile.apply_template`, a client asks once for those of another event, too.
+//!
+//! A file in the volume's own folder tells which start it is: it holds the ID of the instance that last completed its
+//! first start on this volume. It is written last, so that interrupted rendering is repeated.
+//!
+//! For a virtual machine, the agent in the guest writes the files: it finds them, and the image's metadata, in the
+//! folder `rendered`.
+//!
+//! Templates come with images, which are not trusted. A template sees only the instance's own configuration, its steps
+//! and output size are limited, and its output is written with the rights of the guest's own root user.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use basalt_driver::{Guest, GuestSpec};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::{Command, InstanceId, StateView, cloud_init, keys};
+use basalt_port::PortError;
+use basalt_port::files::{FileError, Files, OpenOptions, Tree};
+use basalt_port::parts::{ImageParts, MAX_TEMPLATE};
+use basalt_types::image_metadata::ImageTemplate;
+use bytes::Bytes;
+use minijinja::{Environment, Value, context};
+
+use crate::Context;
+use crate::guest::files::NodeFiles;
+use crate::guest::metadata::{NodeMetadata, RENDERED};
+
+/// Maximum number of steps of one template.
+const FUEL: u64 = 200_000;
+
+/// Renders the files that are due at this start of `guest`, whose root volume is open.
+///
+/// # Errors
+/// Names the template and says what is wrong with it.
+pub(super) async fn render(
+    ctx: &Context,
+    view: &StateView,
+    instance: &Instance,
+    guest: &GuestSpec,
+) -> Result<(), String> {
+    let opened = match &guest.guest {
+        Guest::Container(container) => container.root.path.parent(),
+        Guest::Machine(machine) => machine.state.parent(),
+    };
+    let opened = opened.map(Path::to_owned);
+    let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened };
+    let metadata = image.metadata(instance.id).await.map_err(|e| e.to_string())?;
+    if metadata.templates.is_empty() {
+        forget_request(ctx, instance).await;
+        return Ok(());
+    }
+    let first_of = image.first_start(instance.id).await.map_err(|e| e.to_string())?;
+    let name = instance.name.to_string();
+    let named = image.note(instance.id, NAMED).await.map_err(|e| e.to_string())?;
+    let event = match first_of {
+        None => "create",
+        Some(id) if id != instance.id => "copy",
+        // Volumes of earlier releases have no recorded name.
+        Some(_) if named.as_ref().is_some_and(|named| *named != name.as_bytes()) => "rename",
+        Some(_) => "start",
+    };
+    let asked = keys::instance::VOLATILE_APPLY_TEMPLATE.of(&instance.spec.config);
+    let due = [asked.unwrap_or(event), event, "start"];
+    let files = NodeFiles { cluster: ctx.cluster.clone(), drivers: ctx.drivers.clone(), pools: ctx.pools.clone() };
+    let (guest, mut offered) = (Tree::Instance(instance.id), BTreeMap::new());
+    for (path, template) in &metadata.templates {
+        let Some(trigger) = due.iter().find(|trigger| template.when.iter().any(|w| w == *trigger)) else { continue };
+        let failed = |why: String| format!("template {:?} for {path}: {why}", template.template);
+        // The host cannot look into a virtual machine; the agent there checks.
+        let visible = instance.spec.kind == Kind::Container;
+        if visible && template.create_only && exists(&files, guest, Path::new(path)).await.map_err(failed)? {
+            continue;
+        }
+        let source = image.template(instance.id, &template.template).await.map_err(|e| failed(e.to_string()))?;
+        let source = String::from_utf8(source).map_err(|_| failed("is not UTF-8".into()))?;
+        let subject = Subject { view, instance, template, path, trigger };
+        let made = subject.rendered(&source).map_err(failed)?;
+        match instance.spec.kind {
+            Kind::Container => write(&files, guest, Path::new(path), made).await.map_err(failed)?,
+            Kind::VirtualMachine => drop(offered.insert(template.template.clone(), made)),
+        }
+    }
+    if instance.spec.kind == Kind::VirtualMachine {
+        image.offer(instance.id, offered).await.map_err(|e| e.to_string())?;
+    }
+    let is_noted = first_of == Some(instance.id) && named.as_deref() == Some(name.as_bytes());
+    match instance.spec.kind {
+        // As for most starts.
+        Kind::Container if is_noted => {
+            forget_request(ctx, instance).await;
+            Ok(())
+        }
+        Kind::Container => delivered(ctx, instance).await,
+        // The agent in the guest takes the files once it has started.
+        Kind::VirtualMachine => Ok(()),
+    }
+}
+
+/// Records that the files of this start are in the guest: other files are due at the next start.
+///
+/// # Errors
+/// Fails if the notes cannot be read or written.
+pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), String> {
+    let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: None };
+    let (id, name) = (instance.id, instance.name.to_string().into_bytes());
+    if image.note(id, NAMED).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
+        image.set_note(id, NAMED, name).await.map_err(|e| e.to_string())?;
+    }
+    if image.first_start(id).await.map_err(|e| e.to_string())? != Some(id) {
+        image.set_first_start(id).await.map_err(|e| e.to_string())?;
+    }
+    forget_request(ctx, instance).await;
+    Ok(())
+}
+
+/// Removes the request of a client for this start.
+async fn forget_request(ctx: &Context, instance: &Instance) {
+    let key = keys::instance::VOLATILE_APPLY_TEMPLATE.name();
+    let asked = instance.spec.config.contains_key(key);
+    let Some((_, epoch)) = instance.placement.home().filter(|_| asked) else { return };
+    let set = BTreeMap::from([(key.to_owned(), None)]);
+    let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set };
+    if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {
+        tracing::warn!(instance = %instance.name, %error, "the guest may receive the files of this start again");
+    }
+}
+
+/// Input of one template.
+struct Subject<'a> {
+    view: &'a StateView,
+    instance: &'a Instance,
+    template: &'a ImageTemplate,
+    path: &'a str,
+    trigger: &'a str,
+}
+
+impl Subject<'_> {
+    fn rendered(&self, source: &str) -> Result<Vec<u8>, String> {
+        let (instance, view) = (self.instance, self.view);
+        let config = cloud_init::for_templates(view.expanded_config(&instance.project, &instance.spec));
+        let devices = view.expanded_devices(&instance.project, &instance.spec);
+        let about = context! {
+            name => instance.name.to_string(),
+            type => instance.spec.kind.as_str(),
+            architecture => instance.spec.architecture,
+            project => instance.project.to_string(),
+            ephemeral => instance.spec.ephemeral.to_string(),
+            privileged => keys::instance::SECURITY_PRIVILEGED.of(&config).to_string(),
+        };
+        let mut environment = Environment::new();
+        environment.set_fuel(Some(FUEL));
+        environment.set_keep_trailing_newline(true);
+        // The files are not HTML.
+        environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
+        let known = config.clone();
+        environment.add_function("config_get", move |key: String, default: Option<Value>| match known.get(&key) {
+            Some(value) => Value::from(value.clone()),
+            None => default.unwrap_or_else(|| Value::from("")),
+        });
+        let context = context! {
+            trigger => self.trigger,
+            path => self.path,
+            container => about,
+            instance => about,
+            config => config,
+            devices => devices,
+            properties => self.template.properties,
+        };
+        let template = environment.template_from_str(source).map_err(|error| chain(&error))?;
+        let mut made = Bounded(Vec::new());
+        template.render_captured_to(context, &mut made).map_err(|error| chain(&error))?;
+        Ok(made.0)
+    }
+}
+
+fn chain(error: &minijinja::Error) -> String {
+    basalt_runtime::chain(error)
+}
+
+/// Buffer that accepts no more than the maximum size of a template.
+struct Bounded(Vec<u8>);
+
+impl Write for Bounded {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self.0.len() + bytes.len() <= MAX_TEMPLATE {
+            true => {
+                self.0.extend_from_slice(bytes);
+                Ok(bytes.len())
+            }
+            false => Err(io::Error::other(format!("makes more than {MAX_TEMPLATE} bytes"))),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, String> {
+    match files.stat(guest, path, false).await {
+        Ok(_) => Ok(true),
+        Err(FileError::NotFound | FileError::NotDir) => Ok(false),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) -> Result<(), String> {
+    let parents: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_owned).collect();
+    for folder in parents.iter().rev().filter(|f| *f != Path::new("/")) {
+        match files.mkdir(guest, folder, 0o755).await {
+            Ok(()) | Err(FileError::Exists) => {}
+            Err(error) => return Err(format!("{}: {error}", folder.display())),
+        }
+    }
+    let how = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
+    let file = files.open(guest, path, how).await.map_err(|error| error.to_string())?;
+    file.write_at(0, Bytes::from(content)).await.map_err(|error| error.to_string())
+}
+
+/// Notes in the volume's folder that [`render`] needs in addition to the API's own port.
+impl NodeMetadata {
+    /// Returns the instance that last completed its first start on this volume.
+    async fn first_start(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
+        let text = self.note(id, FIRST_START).await?;
+        Ok(text.and_then(|text| String::from_utf8(text).ok()?.trim().parse().ok()))
+    }
+
+    async fn set_first_start(&self, id: InstanceId) -> Result<(), PortError> {
+        self.set_note(id, FIRST_START, format!("{id}\n").into_bytes()).await
+    }
+}
+
+const FIRST_START: &str = "templated";
+/// Name of the instance at its last start.
+const NAMED: &str = "named";
+
+/// Returns the folder with the files for a virtual machine's agent, next to its `state` folder.
+pub(super) fn folder(state: &Path) -> PathBuf {
+    state.parent().unwrap_or(state).join(RENDERED)
+}

@@ -1,0 +1,372 @@
+//! Agent: drives this host toward its share of the replicated state, and reports only changes.
+//!
+//! ```text
+//!  Cluster --view--> loop --wakes--> one task per instance (serial)  --plan--> steps --> drivers, pools, networks
+//!     ^                ^    |         and per storage volume (`custom`)
+//!     |                |    |                 |
+//!     |                |    +-------> one task each for pools, networks, images, full pass (timer): see `background`
+//!     |                +-- driver events      |
+//!     +------------------- reports -----------+
+//! ```
+//!
+//! **Invariants.** The loop only wakes tasks: it never waits for a disk, a program or another member. A wake-up carries
+//! no data: the task reads the view and the host each time. Each instance has one task, so its steps never overlap; a
+//! semaphore limits how many instances are worked on at once. Instances that the local view does not know are destroyed
+//! only after a linearizable read agrees. Shutting down the agent touches no guest.
+//!
+//! **Failure.** A failed step ends the pass and is reported, which settles the user's request. If the report fails (no
+//! quorum), the task retries with backoff. The agent may be killed at any instruction: its next start works from the
+//! state it finds.
+
+mod background;
+mod custom;
+mod device;
+mod digest;
+pub mod guest;
+pub mod image;
+mod in_force;
+pub mod instance;
+pub mod metrics;
+mod migration;
+pub mod network;
+mod pause;
+mod tasks;
+mod volatile;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use basalt_driver::{Drivers, InstanceDriver};
+use basalt_migration::failover::fencing;
+use basalt_model::network::Network;
+use basalt_model::pool::Pool;
+use basalt_model::{Cluster, InstanceId, NodeId, StateView, Version};
+use basalt_pools::image_cache::ImageCache;
+use basalt_runtime::{Backoff, OnExit, Supervisor};
+use basalt_transfer::external::Arrivals;
+use basalt_transfer::volume;
+pub use instance::boot::HostBoot;
+pub use instance::sample::Samples;
+pub use network::bridges::Networks;
+pub use network::ovn::Overlay;
+use tokio::sync::{Semaphore, mpsc};
+
+use basalt_migration::lease::Leases;
+use basalt_migration::lease::guard::Guard;
+use basalt_migration::source::vm;
+use basalt_migration::vm_transport::MachineTransport;
+use basalt_pools::Pools;
+use basalt_runtime::clock::Clock;
+
+use crate::metrics::AgentMetrics;
+use digest::Digests;
+use instance::{autostart, id_map, observe, task};
+use tasks::Tasks;
+
+/// Configuration and services that the agent works with.
+#[derive(Debug)]
+pub struct Context {
+    pub me: NodeId,
+    pub cluster: Arc<dyn Cluster>,
+    pub drivers: Drivers,
+    pub pools: Arc<Pools>,
+    pub networks: Arc<Networks>,
+    /// `None` if this host has no switch for logical networks.
+    pub overlay: Option<Arc<Overlay>>,
+    pub images: Arc<ImageCache>,
+    pub volume_sender: Arc<volume::VolumeSender>,
+    pub transport: Arc<dyn volume::VolumeTransport>,
+    pub machines: Arc<dyn MachineTransport>,
+    pub arrivals: Arc<Arrivals>,
+    pub samples: Arc<Samples>,
+    /// When guests that other members may take over have to end, and who sees to it.
+    pub leases: Arc<Leases>,
+    pub guard: Arc<Guard>,
+    pub supervisor: Supervisor,
+    pub clock: Clock,
+    pub boot: HostBoot,
+    pub metrics: AgentMetrics,
+    /// The host's CPUs, for `limits.cpu` counts.
+    pub cpus: u32,
+    /// The host's memory, for `limits.memory` shares.
+    pub memory: u64,
+    /// Whether instance tasks may touch the network (false with the fake driver).
+    pub host_network: bool,
+}
+
+/// Agent of one node.
+#[derive(Debug)]
+pub struct Agent {
+    ctx: Context,
+    migration: basalt_migration::Context,
+    tasks: Tasks<InstanceId>,
+    volumes: custom::Volumes,
+    id_maps: id_map::IdMaps,
+    pending_starts: autostart::PendingStarts,
+    restarts: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
+    guests: in_force::Guests,
+    /// Limits how many instances are worked on at once.
+    working: Semaphore,
+    /// Limits how many root volumes are made at once. Separate from `working`, because a slow image must not keep other
+    /// instances from stopping.
+    making: Semaphore,
+    background: background::BackgroundTasks,
+}
+
+impl Agent {
+    /// Creates an agent that does nothing until [`Agent::run`].
+    pub fn new(ctx: Context) -> Arc<Self> {
+        let at_once = (ctx.cpus as usize * 4).clamp(4, 32);
+        Arc::new(Agent {
+            migration: migration::context(&ctx),
+            ctx,
+            tasks: Tasks::default(),
+            volumes: custom::Volumes::default(),
+            id_maps: id_map::IdMaps::default(),
+            pending_starts: autostart::PendingStarts::default(),
+            restarts: Mutex::default(),
+            guests: in_force::Guests::default(),
+            working: Semaphore::new(at_once),
+            making: Semaphore::new(at_once),
+            background: background::BackgroundTasks::new(),
+        })
+    }
+
+    /// Runs until shutdown.
+    pub async fn run(self: Arc<Self>) {
+        let (wakes, mut woken) = mpsc::channel(1024);
+        for driver in self.ctx.drivers.values() {
+            self.pump(driver, wakes.clone());
+        }
+        let shutdown = self.ctx.supervisor.shutdown().clone();
+        if let Some(overlay) = self.ctx.overlay.clone().filter(|_| self.ctx.host_network) {
+            let (wakes, shutdown) = (wakes.clone(), shutdown.clone());
+            let watching = async move { overlay.watch(wakes, shutdown).await };
+            self.ctx.supervisor.spawn("ports of the switch", OnExit::Log, watching);
+        }
+        self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
+        let Some(mut view) = self.catch_up().await else { return };
+        pause::resume_all(&self.ctx).await;
+        vm::resume_all(&self.migration, &view).await;
+        // Guests need open pools and existing networks to start.
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = self.pools_pass(&view, background::first_patience()) => {}
+        }
+        volume::clean_up(&self.migration.transfers);
+        self.networks_pass(&view).await;
+        let queue = autostart::queue(&self, &view).await;
+        self.ctx.supervisor.spawn("start after boot", OnExit::Log, autostart::run(Arc::clone(&self), queue));
+        self.migration.guarded.begin();
+        self.ctx.supervisor.spawn(instance::shutdown::TELLS, OnExit::Log, fencing::tell(self.for_migration()));
+        // Their configuration may have changed while this program was down.
+        let all: Vec<InstanceId> = view.concerning(self.ctx.me).map(|instance| instance.id).collect();
+        self.guests.changed(&StateView::default(), &view, &all);
+        self.full_pass(&view).await;
+        background::start(&self);
+        let mut digests = Digests::of(&view, self.ctx.me);
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                changed = self.ctx.cluster.changed_since(view.version) => {
+                    if host_objects_changed(&view, &changed) || self.ctx.pools.replaced(&changed, self.ctx.me) {
+                        self.background.host_changed();
+                    }
+                    self.ctx.images.known(&changed);
+                    let removed = view.images.keys().any(|image| !changed.images.contains_key(image));
+                    let instances = digests.follow(&view, &changed);
+                    self.guests.changed(&view, &changed, &instances);
+                    for id in instances {
+                        self.wake(id);
+                    }
+                    self.volumes_changed(&view, &changed);
+                    view = changed;
+                    if removed {
+                        self.background.images_changed();
+                    }
+                }
+                Some(id) = woken.recv() => self.wake(id),
+            }
+        }
+    }
+
+    /// Returns a state at least as new as the last one this agent acted on before it restarted. Acting on an older
+    /// state would start instances that were stopped since, or recreate deleted ones. `None` at shutdown.
+    async fn catch_up(&self) -> Option<StateView> {
+        let shutdown = self.ctx.supervisor.shutdown();
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+        loop {
+            match self.ctx.cluster.linearizable().await {
+                Ok(view) => return Some(view),
+                Err(error) => tracing::warn!(%error, "waiting for a quorum before touching any guest"),
+            }
+            tokio::select! {
+                () = shutdown.cancelled() => return None,
+                () = tokio::time::sleep(backoff.next_delay()) => {}
+            }
+        }
+    }
+
+    /// Forwards a driver's events as wake-ups.
+    fn pump(&self, driver: &Arc<dyn InstanceDriver>, wakes: mpsc::Sender<InstanceId>) {
+        let Some(mut events) = driver.events() else { return };
+        let shutdown = self.ctx.supervisor.shutdown().clone();
+        self.ctx.supervisor.spawn("driver events", OnExit::Log, async move {
+            loop {
+                tokio::select! {
+                    () = shutdown.cancelled() => return,
+                    event = events.recv() => match event {
+                        Some(event) => { let _ = wakes.send(event.id).await; }
+                        None => return,
+                    },
+                }
+            }
+        });
+    }
+
+    /// Wakes the task of `id`; starts the task if there is none.
+    pub(crate) fn wake(self: &Arc<Self>, id: InstanceId) {
+        if let Some(notify) = self.tasks.wake(id) {
+            self.ctx.supervisor.spawn("instance", OnExit::Log, task::run(Arc::clone(self), id, notify));
+        }
+    }
+
+    /// Waits until the running guests here that `version` of the state has changed follow it. The reports on their
+    /// instances have the reasons of those that cannot.
+    pub async fn guests_follow(&self, version: Version) {
+        self.guests.follow(version).await;
+    }
+
+    async fn networks_pass(&self, view: &StateView) {
+        let mut errors = BTreeMap::new();
+        if self.ctx.host_network {
+            errors = self.ctx.networks.pass(&self.ctx, view).await;
+            if let Some(overlay) = &self.ctx.overlay {
+                overlay.pass(&self.ctx, view).await;
+            }
+        }
+        self.ctx.networks.in_force.networks_passed(view.version, errors);
+    }
+
+    /// Returns free bytes and size of each pool, as measured when the pool was last checked.
+    pub fn pool_space(&self) -> BTreeMap<String, (u64, u64)> {
+        self.ctx.pools.space()
+    }
+
+    /// Wakes every instance that is assigned to this host or has left traces on it, and every volume with work to do.
+    async fn full_pass(self: &Arc<Self>, view: &StateView) {
+        let started = Instant::now();
+        let mut ids: std::collections::BTreeSet<InstanceId> =
+            view.concerning(self.ctx.me).map(|instance| instance.id).collect();
+        let found = observe::everything_here(&self.ctx).await;
+        ids.extend(found.instances);
+        ids.extend(view.leftovers.iter().filter(|(_, (node, _))| *node == self.ctx.me).map(|(id, _)| *id));
+        for id in ids {
+            self.wake(id);
+        }
+        self.volumes_pass(found.volumes);
+        self.ctx.metrics.passes.inc();
+        self.ctx.metrics.pass_seconds.observe(started.elapsed().as_secs_f64());
+    }
+
+    /// Whether `boot.autorestart` may start the guest again: at most 10 times per minute.
+    fn restart_budget(&self, id: InstanceId) -> bool {
+        let restarts = self.restarts.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let recent = |at: &&Instant| at.elapsed() < Duration::from_secs(60);
+        restarts.get(&id).is_none_or(|times| times.iter().filter(recent).count() < 10)
+    }
+
+    fn note_restart(&self, id: InstanceId) {
+        let mut restarts = self.restarts.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let times = restarts.entry(id).or_default();
+        times.retain(|at| at.elapsed() < Duration::from_secs(60));
+        times.push(Instant::now());
+    }
+}
+
+/// Whether pools, networks or objects that belong to networks differ, so that the host's side must be checked. The
+/// generation alone is not enough: an object that replaces another one of the same name starts with the same generation.
+fn host_objects_changed(old: &StateView, new: &StateView) -> bool {
+    let same_pool = |held: &Pool, pool: &Pool| {
+        held.name == pool.name
+            && (held.generation, held.kind) == (pool.generation, pool.kind)
+            && held.config == pool.config
+            && held.member_config == pool.member_config
+    };
+    let same_network = |held: &Network, network: &Network| {
+        held.is(network)
+            && (held.number, held.generation) == (network.number, network.generation)
+            && held.forwards == network.forwards
+    };
+    !(same(old.pools.values(), new.pools.values(), same_pool)
+        && same(old.networks.values(), new.networks.values(), same_network)
+        && same(old.acls.values(), new.acls.values(), |a, b| (a.number, a.generation) == (b.number, b.generation))
+        && same(old.address_sets.values(), new.address_sets.values(), |a, b| {
+            (a.number, a.generation) == (b.number, b.generation)
+        }))
+}
+
+/// Whether both have the same number of objects, and `alike` accepts each pair.
+fn same<'a, T: 'a>(
+    mut old: impl Iterator<Item = &'a T>,
+    mut new: impl Iterator<Item = &'a T>,
+    alike: impl Fn(&T, &T) -> bool,
+) -> bool {
+    old.all(|held| new.next().is_some_and(|now| alike(held, now))) && new.next().is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::acl::Acl;
+    use basalt_model::command::{AclCommand, ClusterCommand, Expect, NetworkCommand, PoolCommand};
+    use basalt_model::network::NetworkKind;
+    use basalt_model::pool::PoolStatus;
+    use basalt_model::{AclName, ClusterState, Command, NetworkName, testing};
+
+    use super::*;
+
+    fn applied(state: &ClusterState, commands: &[Command]) -> ClusterState {
+        let mut state = state.clone();
+        for command in commands {
+            state.apply(command).unwrap();
+        }
+        state
+    }
+
+    #[test]
+    fn a_replaced_object_is_noticed() {
+        let name = NetworkName::new("lab").unwrap();
+        let network = Network::new(name, NetworkKind::Bridge);
+        let pool = testing::pool("fast");
+        let other = Pool { config: testing::map(&[("source", "/srv")]), ..pool.clone() };
+        let acl = Acl::new(AclName::new("web").unwrap());
+        let put = |acl: &Acl| Command::Acl(AclCommand::Put { acl: Box::new(acl.clone()), expect: Expect::Absent });
+        let created = [
+            Command::Network(NetworkCommand::Add(network.clone())),
+            Command::Pool(PoolCommand::Add(pool.clone())),
+            put(&acl),
+        ];
+        let removed = [
+            Command::Network(NetworkCommand::Remove(network.id())),
+            Command::Pool(PoolCommand::Remove(pool.name.clone())),
+            Command::Acl(AclCommand::Remove(acl.id())),
+        ];
+        let init = Command::Cluster(ClusterCommand::Init(Box::new(testing::init())));
+        let before = applied(&applied(&ClusterState::default(), &[init]), &created);
+        let changed = |after: ClusterState| {
+            let view = |state: &ClusterState| StateView::new(Version(1), Arc::new(state.clone()));
+            host_objects_changed(&view(&before), &view(&after))
+        };
+        let status =
+            PoolCommand::Status { name: pool.name.clone(), node: NodeId(1), status: PoolStatus::Ready { total: 7 } };
+        assert!(!changed(applied(&before, &[Command::Pool(status)])), "a report needs no new pass");
+        let [network, _, acl] = created;
+        // A pool with the same definition loses its status, which `Pools::replaced` notices.
+        let new = [network, Command::Pool(PoolCommand::Add(other)), acl];
+        for (gone, new) in removed.into_iter().zip(new) {
+            assert!(changed(applied(&before, &[gone.clone(), new.clone()])), "{new:?}");
+            assert!(changed(applied(&before, &[gone])), "{new:?}");
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Metrics of the agent.
+
+use basalt_runtime::metrics::{counter, seconds};
+use prometheus::{Histogram, IntCounter, Registry};
+
+/// Counters of the agent.
+#[derive(Debug, Clone)]
+pub struct AgentMetrics {
+    pub passes: IntCounter,
+    pub pass_seconds: Histogram,
+    pub steps: IntCounter,
+    pub failures: IntCounter,
+    pub deferred: IntCounter,
+    pub orphans: IntCounter,
+    pub migration: basalt_migration::metrics::Metrics,
+}
+
+impl AgentMetrics {
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// A name is already registered: two agents share one registry.
+    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+        let counter = |name, help| counter(registry, name, help);
+        let failures = counter("basalt_agent_step_failures_total", "Steps that failed and were reported.")?;
+        Ok(AgentMetrics {
+            passes: counter("basalt_agent_passes_total", "Full passes over this host.")?,
+            pass_seconds: seconds(registry, "basalt_agent_pass_seconds", "Duration of a full pass over this host.")?,
+            steps: counter("basalt_agent_steps_total", "Steps carried out on this host.")?,
+            deferred: counter("basalt_agent_deferred_total", "Passes deferred to a later retry.")?,
+            orphans: counter("basalt_agent_orphans_total", "Instances removed because they are not placed here.")?,
+            migration: basalt_migration::metrics::Metrics::register(registry, failures.clone())?,
+            failures,
+        })
+    }
+}

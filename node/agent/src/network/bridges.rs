@@ -1,0 +1,308 @@
+//! Managed bridges on this host, built from the replicated definition, with static leases for the instances here.
+
+mod blocked;
+mod reconnect;
+mod spec;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use basalt_driver::{GuestStatus, State};
+use basalt_model::device::{Ipvlan, Parent};
+use basalt_model::instance::Instance;
+use basalt_model::network::{Network, NetworkKind};
+use basalt_model::{ClusterState, InstanceId, Mac, NetworkName, StateView};
+use basalt_net::{BridgeSpec, Host, IfName, NicAcl, PortRules};
+
+use super::filter;
+use super::proxies::Translations;
+use crate::Context;
+use crate::device::nic;
+use crate::in_force::InForce;
+use spec::wanted;
+
+/// Managed bridges of this host.
+#[derive(Debug)]
+pub struct Networks {
+    host: Arc<Host>,
+    /// Spec that each bridge was last built from, and the error if guests cannot use it.
+    made: Mutex<BTreeMap<NetworkName, (BridgeSpec, Option<String>)>>,
+    /// Locked from reading the state until a bridge matches it: an older state would end the leases of newer guests.
+    turn: tokio::sync::Mutex<()>,
+    /// Locked while the rules are applied, so that the latest ones win.
+    held: tokio::sync::Mutex<InterfaceRules>,
+    /// Interfaces with ACLs of their own, by instance, as last applied to their bridges.
+    guards: Mutex<BTreeMap<InstanceId, Vec<(NetworkName, NicAcl)>>>,
+    pub(crate) proxies: Translations,
+    pub in_force: InForce,
+}
+
+/// Rate limits and filters of the interfaces of each instance here.
+#[derive(Debug, Default)]
+struct InterfaceRules {
+    rules: BTreeMap<InstanceId, Vec<PortRules>>,
+    /// Whether the host has applied all rules.
+    in_force: bool,
+}
+
+impl Networks {
+    /// Creates the value; no bridge is made yet.
+    pub fn new(host: Arc<Host>) -> Self {
+        let (made, turn, held, guards) = Default::default();
+        let proxies = Translations::new(Arc::clone(&host));
+        Networks { host, made, turn, held, guards, proxies, in_force: InForce::default() }
+    }
+
+    /// Returns the DHCP leases of this host: MAC address, IP address, host name.
+    pub async fn leases(&self, network: &NetworkName) -> Vec<(Mac, IpAddr, String)> {
+        let Ok(name) = IfName::new(network.as_str()) else { return Vec::new() };
+        match self.host.leases(&name).await {
+            Ok(leases) => leases
+                .into_iter()
+                .filter_map(|l| Some((Mac(l.mac?.0), l.address, l.hostname.unwrap_or_default())))
+                .collect(),
+            Err(error) => {
+                tracing::warn!(%network, %error, "leases cannot be read");
+                Vec::new()
+            }
+        }
+    }
+
+    fn made(&self) -> std::sync::MutexGuard<'_, BTreeMap<NetworkName, (BridgeSpec, Option<String>)>> {
+        self.made.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Creates or updates the defined bridges, and removes those that are no longer defined. Returns the networks that
+    /// cannot be set up, each with the reason.
+    pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) -> BTreeMap<NetworkName, String> {
+        // First, as a renamed or replaced bridge may have the same addresses.
+        self.remove_strays(ctx, view).await;
+        let mut errors = BTreeMap::new();
+        for network in defined_bridges(view) {
+            let done = self.ensure(ctx, network).await;
+            errors.extend(done.err().map(|why| (network.name.clone(), why)));
+        }
+        self.reconnect(ctx, view).await;
+        self.hold_all(ctx, view).await;
+        self.proxies.pass(view, ctx.me).await;
+        self.remove_leaked_ports(ctx).await;
+        errors
+    }
+
+    /// Makes sure, before an instance starts, that its networks are up to date, including its static leases.
+    pub(crate) async fn ready_for(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+        for (_, device) in view.parsed_devices(&instance.project, &instance.spec) {
+            let Some(nic) = device.nic() else { continue };
+            if let Parent::Ipvlan(Ipvlan { link, vlan: Some((parent, vlan)), .. }) = &nic.parent {
+                self.vlan(link, parent, *vlan).await?;
+            }
+            let Some(network) = view.network_on(&instance.project, nic) else {
+                match nic.network() {
+                    Some(name) => return Err(format!("network {name} does not exist")),
+                    None => continue,
+                }
+            };
+            if network.kind != NetworkKind::Bridge {
+                continue;
+            }
+            let name = &network.name;
+            let wanted = wanted(network, view, ctx.me)?;
+            let done = self.made().get(name).is_some_and(|(made, error)| *made == wanted && error.is_none());
+            if !done
+                && let Err(error) = self.update(ctx, view, network).await
+                && !self.works(name)
+            {
+                return Err(format!("network {name} is not available on this member: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes sure that an interface of this host for a VLAN exists.
+    async fn vlan(&self, name: &str, parent: &str, vlan: u16) -> Result<(), String> {
+        let [name, parent] = [name, parent].map(|name| IfName::new(name).map_err(|e| basalt_runtime::chain(&e)));
+        self.host.ensure_vlan(&name?, &parent?, vlan).await.map_err(|e| basalt_runtime::chain(&e))
+    }
+
+    /// Whether guests can use a bridge, even if it is not quite as configured.
+    fn works(&self, network: &NetworkName) -> bool {
+        self.made().get(network).is_some_and(|(_, error)| error.is_none())
+    }
+
+    /// Brings all of a bridge to the latest state.
+    async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
+        let _turn = self.turn.lock().await;
+        let wanted = latest(ctx, network)?;
+        let done = self.host.ensure_bridge(&wanted).await;
+        self.note(network, wanted, done)
+    }
+
+    /// Brings a bridge to the latest state. Every new instance adds a lease, and must not wait for the rest to be
+    /// checked: that is done only if something else differs.
+    async fn update(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
+        let turn = self.turn.lock().await;
+        let wanted = latest(ctx, network)?;
+        let made = self.made().get(&network.name).filter(|(_, error)| error.is_none()).map(|(made, _)| made.clone());
+        if made.is_some_and(|made| with_leases_of(&made, &wanted) == wanted) {
+            match self.host.ensure_leases(&wanted).await {
+                // Another program has removed the bridge.
+                Err(basalt_net::Error::NotFound { .. }) => {}
+                done => return self.note(network, wanted, done),
+            }
+        }
+        drop(turn);
+        let done = self.ensure(ctx, network).await;
+        self.reconnect(ctx, view).await;
+        done
+    }
+
+    fn note(&self, network: &Network, wanted: BridgeSpec, done: Result<(), basalt_net::Error>) -> Result<(), String> {
+        let works = matches!(done, Ok(()) | Err(basalt_net::Error::Partial { .. }));
+        let done = done.map_err(|e| basalt_runtime::chain(&e));
+        if let Err(error) = &done {
+            tracing::warn!(network = %network.name, %error, "cannot create or update the network; trying again");
+        }
+        self.made().insert(network.name.clone(), (wanted, done.clone().err().filter(|_| !works)));
+        done
+    }
+
+    /// Applies the rate limits and filters of all interfaces of the instances here.
+    async fn hold_all(&self, ctx: &Context, view: &StateView) {
+        let mut held = self.held.lock().await;
+        let all = view.living_on(ctx.me).map(|instance| (instance.id, filter::of(view, instance)));
+        held.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
+        if let Err(why) = self.put_in_force(&mut held).await {
+            tracing::warn!(why, "cannot apply limits and filters of interfaces; trying again");
+        }
+    }
+
+    /// Applies the rate limits and filters of one instance whose home is here, unless they are already in force.
+    pub(crate) async fn hold(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
+        let rules = filter::of(view, instance);
+        let mut held = self.held.lock().await;
+        let same = held.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
+        if held.in_force && same {
+            return Ok(());
+        }
+        match rules.is_empty() {
+            true => held.rules.remove(&instance.id),
+            false => held.rules.insert(instance.id, rules),
+        };
+        self.put_in_force(&mut held).await
+    }
+
+    /// Updates the bridges if the ACLs of an instance's interfaces have changed.
+    pub(crate) async fn guard(&self, ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), String> {
+        let now = filter::guards(view, instance);
+        let lock = || self.guards.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let before = lock().get(&instance.id).cloned().unwrap_or_default();
+        if now == before {
+            return Ok(());
+        }
+        let named: BTreeSet<&NetworkName> = before.iter().chain(&now).map(|(name, _)| name).collect();
+        let bridges = defined_bridges(view).filter(|network| named.contains(&network.name));
+        for network in bridges {
+            if let Err(error) = self.ensure(ctx, network).await
+                && !self.works(&network.name)
+            {
+                return Err(format!("network {}: {error}", network.name));
+            }
+        }
+        match now.is_empty() {
+            true => lock().remove(&instance.id),
+            false => lock().insert(instance.id, now),
+        };
+        Ok(())
+    }
+
+    /// Removes the rules of an instance that is gone from here.
+    pub(crate) async fn release(&self, id: InstanceId) -> Result<(), String> {
+        self.guards.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&id);
+        let mut held = self.held.lock().await;
+        match held.rules.remove(&id) {
+            Some(_) => self.put_in_force(&mut held).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn put_in_force(&self, held: &mut InterfaceRules) -> Result<(), String> {
+        let all: Vec<PortRules> = held.rules.values().flatten().cloned().collect();
+        let done = self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e));
+        held.in_force = done.is_ok();
+        done
+    }
+
+    /// Removes our bridges that the cluster does not define; the quorum must confirm this first.
+    async fn remove_strays(&self, ctx: &Context, view: &StateView) {
+        let Ok(bridges) = self.host.list_bridges().await else { return };
+        let defined = |view: &StateView, name: &IfName| defined_bridges(view).any(|n| n.name.as_str() == name.as_str());
+        let strays: Vec<IfName> = bridges.into_iter().filter(|name| !defined(view, name)).collect();
+        if strays.is_empty() {
+            return;
+        }
+        let Ok(fresh) = ctx.cluster.linearizable().await else { return };
+        for name in strays.into_iter().filter(|name| !defined(&fresh, name)) {
+            match self.host.remove_bridge(&name).await {
+                Ok(()) => self.made().retain(|network, _| network.as_str() != name.as_str()),
+                Err(error) => tracing::warn!(bridge = %name, %error, "the bridge could not be removed; trying again"),
+            }
+        }
+    }
+
+    /// Removes host ends of veth pairs whose instance no longer has such a device here.
+    async fn remove_leaked_ports(&self, ctx: &Context) {
+        let Ok(links) = self.host.list_links().await else { return };
+        // Read after the links: a device may have been plugged in since the pass began.
+        let view = ctx.cluster.view();
+        // One that is being moved here may have its interfaces before it is at home.
+        let wanted: Vec<String> = view
+            .concerning(ctx.me)
+            .flat_map(|i| view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface(i.id, &d)))
+            .collect();
+        let ours = |name: &str| name.starts_with(nic::HOST_PREFIX) && name.len() == nic::HOST_PREFIX.len() + 10;
+        let names = links.iter().map(|link| link.name.as_str());
+        let leaked: Vec<&str> = names.filter(|name| ours(name) && !wanted.iter().any(|w| w == name)).collect();
+        if leaked.is_empty() || may_have_unknown_guests(ctx, &view).await {
+            return;
+        }
+        for name in leaked {
+            let Ok(interface) = IfName::new(name) else { continue };
+            tracing::warn!(interface = name, "removing a leaked interface");
+            if let Err(error) = self.host.remove_port(&interface).await {
+                tracing::warn!(%error, "the leaked interface could not be removed");
+            }
+        }
+    }
+}
+
+/// Whether guests may run here that wait for `basalt recover`. The name of an interface does not tell whose it is.
+async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
+    let is_unknown = |guest: &GuestStatus| {
+        let is_known = view.instances.contains_key(&guest.id) || view.may_remove(guest.id.into(), guest.epoch);
+        guest.state != State::Stopped && !is_known
+    };
+    for driver in ctx.drivers.values() {
+        if !driver.list().await.is_ok_and(|guests| !guests.iter().any(is_unknown)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns `spec` with the static leases of `other`.
+fn with_leases_of(spec: &BridgeSpec, other: &BridgeSpec) -> BridgeSpec {
+    BridgeSpec { static_leases: other.static_leases.clone(), ..spec.clone() }
+}
+
+/// Returns the networks that are bridges on each host.
+fn defined_bridges(view: &StateView) -> impl Iterator<Item = &Network> {
+    view.networks.values().filter(|n| n.kind == NetworkKind::Bridge)
+}
+
+/// Returns the complete spec of a network's bridge on this node, from the latest state.
+fn latest(ctx: &Context, network: &Network) -> Result<BridgeSpec, String> {
+    let view = ctx.cluster.view();
+    let spec = wanted(view.networks.get(&network.id()).unwrap_or(network), &view, ctx.me);
+    spec.inspect_err(|why| tracing::error!(network = %network.name, %why, "cannot configure the network"))
+}

@@ -1,0 +1,32 @@
+//! Firewalls of other programs that keep guests from their network.
+
+use std::collections::BTreeMap;
+
+use basalt_model::{NetworkName, Version};
+use basalt_net::BridgeSpec;
+use futures_util::FutureExt;
+
+use super::Networks;
+
+impl Networks {
+    /// Returns the networks that other firewalls on this host block, each with the reason and the remedy; `None` if that
+    /// is unknown at the moment.
+    pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, String>> {
+        // Bridges are known after the first pass.
+        self.in_force.networks(Version(1)).now_or_never()?;
+        let bridges: Vec<BridgeSpec> = self.made().values().map(|(spec, _)| spec.clone()).collect();
+        if bridges.is_empty() {
+            return Some(BTreeMap::new());
+        }
+        match self.host.blocked(bridges).await {
+            Ok(found) => {
+                let named = found.into_iter().map(|(bridge, why)| Some((NetworkName::new(bridge.as_str()).ok()?, why)));
+                Some(named.flatten().collect())
+            }
+            Err(error) => {
+                tracing::debug!(error = basalt_runtime::chain(&error), "cannot list the host's firewall rules");
+                None
+            }
+        }
+    }
+}

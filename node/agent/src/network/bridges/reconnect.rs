@@ -1,0 +1,126 @@
+//! Guests whose bridge another program deleted: it comes back without them.
+
+use std::collections::BTreeSet;
+
+use basalt_model::device::{Nic, Parent, Vlans};
+use basalt_model::network::NetworkKind;
+use basalt_model::{NodeId, ProjectName, StateView};
+use basalt_net::IfName;
+
+use super::Networks;
+use crate::Context;
+use crate::device::nic;
+
+/// An interface that belongs on a bridge.
+#[derive(Debug, PartialEq, Eq)]
+struct Unplugged {
+    /// Its end on the host.
+    port: IfName,
+    bridge: IfName,
+    vlans: Vlans,
+}
+
+impl Networks {
+    /// Connects running guests to their bridges again.
+    pub(super) async fn reconnect(&self, ctx: &Context, view: &StateView) {
+        let Ok(links) = self.host.list_links().await else { return };
+        // The engine attaches a new interface before it brings it up, and must be the one that does it.
+        let loose = links.iter().filter(|link| link.up && link.master.is_none());
+        let lost = unplugged(view, ctx.me, &loose.map(|link| link.name.as_str()).collect());
+        // Those of the host come back when its administrator wants.
+        let exists = |bridge: &IfName| {
+            links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
+        };
+        for Unplugged { port, bridge, vlans } in lost.into_iter().filter(|lost| exists(&lost.bridge)) {
+            let done = match vlans.is_default() {
+                true => self.host.ensure_port(&bridge, &port, None).await,
+                false => self.host.attach_with_vlans(&bridge, &port, &vlans).await,
+            };
+            match done {
+                Ok(()) => tracing::warn!(%bridge, interface = %port, "connected a guest to its bridge again"),
+                Err(error) => {
+                    let error = basalt_runtime::chain(&error);
+                    tracing::warn!(%bridge, interface = %port, error, "cannot connect a guest to its bridge");
+                }
+            }
+        }
+    }
+}
+
+/// Returns the interfaces of guests here that are in `loose` but belong on a bridge.
+fn unplugged(view: &StateView, me: NodeId, loose: &BTreeSet<&str>) -> Vec<Unplugged> {
+    if !loose.iter().any(|name| name.starts_with(nic::HOST_PREFIX)) {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for instance in view.living_on(me) {
+        for (device, parsed) in view.parsed_devices(&instance.project, &instance.spec) {
+            let port = nic::host_interface(instance.id, &device);
+            let Some(nic) = parsed.nic().filter(|_| loose.contains(port.as_str())) else { continue };
+            let bridge = bridge(view, &instance.project, nic).and_then(|bridge| IfName::new(bridge).ok());
+            if let Some((port, bridge)) = IfName::new(port).ok().zip(bridge) {
+                found.push(Unplugged { port, bridge, vlans: nic.vlans.clone() });
+            }
+        }
+    }
+    found
+}
+
+/// Returns the bridge that an interface belongs on: that of a managed network, or one of the host.
+fn bridge<'a>(view: &'a StateView, project: &ProjectName, nic: &'a Nic) -> Option<&'a str> {
+    match &nic.parent {
+        Parent::Network(name) => {
+            let network = view.network_of(project, name).filter(|network| network.kind == NetworkKind::Bridge);
+            network.map(|network| network.name.as_str())
+        }
+        Parent::Bridge(bridge) => Some(bridge),
+        Parent::PointToPoint | Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::instance::Placement;
+    use basalt_model::network::Network;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{ClusterState, Epoch, NetworkName, Version};
+
+    use super::*;
+
+    #[test]
+    fn guests_without_their_bridge_are_found() {
+        let mut state = ClusterState::default();
+        let lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
+        state.networks.insert(lab.id(), lab);
+        let mut guest = testing::instance("c1");
+        guest.placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
+        let bridged = [("type", "nic"), ("nictype", "bridged"), ("parent", "br1")];
+        let tagged = [&bridged[..], &[("vlan", "5"), ("vlan.tagged", "10")]].concat();
+        let devices: [(&str, &[(&str, &str)]); 4] = [
+            ("eth0", &[("type", "nic"), ("network", "lab")]),
+            ("eth1", &bridged),
+            ("eth2", &tagged),
+            ("eth3", &[("type", "nic"), ("nictype", "p2p")]),
+        ];
+        for (device, properties) in devices {
+            guest.spec.devices.insert(device.into(), map(properties));
+        }
+        let ports = ["eth0", "eth1", "eth2", "eth3"].map(|device| nic::host_interface(guest.id, device));
+        let [first, second, third, alone] = ports.each_ref().map(String::as_str);
+        state.instances.insert(guest.id, guest.clone());
+        let view = StateView::new(Version(1), Arc::new(state));
+        let found = |me, loose: &[&str]| unplugged(&view, NodeId(me), &loose.iter().copied().collect());
+        let lost = |port: &str, bridge: &str, vlans: Vlans| {
+            let [port, bridge] = [port, bridge].map(|name| IfName::new(name).unwrap());
+            Unplugged { port, bridge, vlans }
+        };
+        assert_eq!(found(1, &["lo", "bst0000000000", first]), [lost(first, "lab", Vlans::default())]);
+        let vlans = Vlans { untagged: Some(5), tagged: [10].into() };
+        let of_the_host = [lost(second, "br1", Vlans::default()), lost(third, "br1", vlans)];
+        assert_eq!(found(1, &[second, third, alone]), of_the_host);
+        assert_eq!(found(1, &["lo"]), []);
+        assert_eq!(found(2, &[first, second]), [], "they are guests of another member");
+    }
+}

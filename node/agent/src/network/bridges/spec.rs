@@ -1,0 +1,215 @@
+//! Specs of managed bridges: each follows from the definition of its network and from the instances here.
+
+mod names;
+
+use std::time::Duration;
+
+use basalt_model::keys::bridge;
+use basalt_model::network::check::values::{self, ExternalInterface};
+use basalt_model::network::{Network, tunnel};
+use basalt_model::{NetworkName, NodeId, StateView};
+use basalt_net::{BridgeSpec, DnsName, ExternalPort, HwAddr, IfName, NatOrder, StaticLease};
+use ipnet::IpNet;
+use sha2::{Digest, Sha256};
+
+use crate::network::{acl, filter};
+
+/// MTU of a bridge without `bridge.mtu`.
+const MTU: u32 = 1500;
+/// The same with tunnels, which add headers of their own: the value of LXD and Incus.
+const MTU_WITH_TUNNELS: u32 = 1400;
+
+/// Shortest lease in seconds that dnsmasq(8) grants.
+const SHORTEST_LEASE: u64 = 120;
+
+/// Returns the complete spec of a network's bridge on this node.
+pub(super) fn wanted(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
+    let mut spec = spec(network, view, me)?;
+    // Always set: a bridge would otherwise keep the MTU that was configured before.
+    spec.mtu.get_or_insert(if spec.tunnels.is_empty() { MTU } else { MTU_WITH_TUNNELS });
+    Ok(spec)
+}
+
+/// Returns the spec of a network's bridge on this node.
+fn spec(network: &Network, view: &StateView, me: NodeId) -> Result<BridgeSpec, String> {
+    let config = &network.config;
+    let name = IfName::new(network.name.as_str()).map_err(|e| basalt_runtime::chain(&e))?;
+    let mut spec = BridgeSpec::new(name);
+    spec.mac = bridge::BRIDGE_HWADDR.of(config).map(|mac| HwAddr(mac.0)).or_else(|| uplink_mac(network, view));
+    spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
+    spec.ipv4 = network.subnet4();
+    spec.ipv6 = network.subnet6();
+    spec.ipv4_nat = network.nat(true);
+    spec.ipv6_nat = network.nat(false);
+    spec.ipv4_routing = bridge::IPV4_ROUTING.of(config);
+    spec.ipv6_routing = bridge::IPV6_ROUTING.of(config);
+    spec.ipv4_firewall = bridge::IPV4_FIREWALL.of(config);
+    spec.ipv6_firewall = bridge::IPV6_FIREWALL.of(config);
+    spec.ipv4_dhcp = network.dhcp();
+    spec.ipv4_dhcp_gateway = bridge::IPV4_DHCP_GATEWAY.of(config);
+    let routes = bridge::IPV4_DHCP_ROUTES.text(config).and_then(|text| values::routes4(text).ok());
+    spec.ipv4_dhcp_routes = routes.unwrap_or_default();
+    spec.ipv4_nat_address = bridge::IPV4_NAT_ADDRESS.of(config);
+    spec.ipv6_nat_address = bridge::IPV6_NAT_ADDRESS.of(config);
+    spec.ipv4_nat_order = nat_order(bridge::IPV4_NAT_ORDER.of(config));
+    spec.ipv6_nat_order = nat_order(bridge::IPV6_NAT_ORDER.of(config));
+    spec.ipv6_dhcp_ranges = network.ranges(&bridge::IPV6_DHCP_RANGES);
+    spec.ipv6_dhcp = bridge::IPV6_DHCP.of(config);
+    spec.ipv6_dhcp_stateful = bridge::IPV6_DHCP_STATEFUL.of(config);
+    let reached = |net: &IpNet| if net.addr().is_ipv4() { spec.ipv4.is_some() } else { spec.ipv6.is_some() };
+    spec.routes = network.routes().iter().filter(|net| reached(net)).map(IpNet::trunc).collect();
+    let external = bridge::BRIDGE_EXTERNAL_INTERFACES.text(config).and_then(|text| values::external(text).ok());
+    spec.external = external.unwrap_or_default().iter().filter_map(external_port).collect();
+    let tunnels = tunnel::of(network).into_iter();
+    spec.tunnels = tunnels.filter_map(|(name, tunnel)| Some((IfName::new(name).ok()?, tunnel))).collect();
+    spec.dnsmasq = bridge::RAW_DNSMASQ.of(config).unwrap_or_default();
+    spec.ipv4_dhcp_ranges = network.ranges(&bridge::IPV4_DHCP_RANGES);
+    let expiry = bridge::IPV4_DHCP_EXPIRY.of(config);
+    spec.ipv4_dhcp_expiry = Duration::from_secs(expiry.max(SHORTEST_LEASE));
+    let expiry = bridge::IPV6_DHCP_EXPIRY.of(config).unwrap_or(expiry);
+    spec.ipv6_dhcp_expiry = Duration::from_secs(expiry.max(SHORTEST_LEASE));
+    spec.dns_domain = Some(DnsName::new(bridge::DNS_DOMAIN.of(config)).map_err(|e| basalt_runtime::chain(&e))?);
+    spec.dns_servers = bridge::DNS_NAMESERVERS.of(config).unwrap_or_default();
+    let search = bridge::DNS_SEARCH.of(config).unwrap_or_default();
+    spec.dns_search = search.split(',').filter_map(|domain| DnsName::new(domain.trim()).ok()).collect();
+    spec.static_leases = static_leases(network, view, me);
+    let mode = bridge::DNS_MODE.of(config);
+    spec.dns_client_names = mode == "dynamic";
+    if mode != "managed" {
+        spec.static_leases.iter_mut().for_each(|lease| lease.hostname = None);
+    }
+    spec.acl = acl::guard(view, network);
+    let guards = view.living_on(me).flat_map(|instance| filter::guards(view, instance));
+    spec.nic_acls = guards.filter(|(on, _)| *on == network.name).map(|(_, guard)| guard).collect();
+    spec.forwards = acl::forwards(network);
+    Ok(spec)
+}
+
+/// Returns one MAC address for all members if the bridge is an uplink: a logical router keeps that of its next hop when
+/// another member becomes its gateway.
+fn uplink_mac(network: &Network, view: &StateView) -> Option<HwAddr> {
+    view.networks.values().filter_map(Network::uplink).find(|uplink| uplink.name == network.name)?;
+    let digest = Sha256::new().chain_update(view.cluster_id).chain_update(network.name.as_str()).finalize();
+    // Locally administered, and unlike those of routers.
+    Some(HwAddr([0x06, digest[0], digest[1], digest[2], digest[3], digest[4]]))
+}
+
+fn nat_order(word: Option<&str>) -> NatOrder {
+    match word {
+        None => NatOrder::Loaded,
+        Some("before") => NatOrder::Before,
+        Some(_) => NatOrder::After,
+    }
+}
+
+fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
+    let name = |name: &NetworkName| IfName::new(name.as_str()).ok();
+    let vlan = match &interface.vlan {
+        Some((parent, vlan)) => Some((name(parent)?, *vlan)),
+        None => None,
+    };
+    Some(ExternalPort { name: name(&interface.name)?, vlan })
+}
+
+/// Returns the fixed addresses and the names of all interfaces here on this network. An interface belongs to it until
+/// its instance is gone, so that a guest on its way out gets no new lease.
+fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticLease> {
+    let mut names = names::Names::default();
+    let mut leases = Vec::new();
+    for instance in names::by_age(view, me) {
+        for (name, device) in view.parsed_devices(&instance.project, &instance.spec) {
+            // What it sends in a VLAN of its own does not reach the bridge's DHCP server.
+            let Some(nic) = device.nic().filter(|nic| nic.vlans.untagged.is_none()) else { continue };
+            let here = view.network_on(&instance.project, nic).is_some_and(|on| on.is(network));
+            let Some(mac) = instance.spec.mac(&name, nic.mac).filter(|_| here) else { continue };
+            let hostname = names.take(instance);
+            leases.push(StaticLease { mac: HwAddr(mac.0), ipv4: nic.ipv4, ipv6: nic.ipv6, hostname });
+        }
+    }
+    leases.sort();
+    leases
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::keys::Entry;
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::network::NetworkKind;
+    use basalt_model::testing::map;
+    use basalt_model::{ClusterState, Version};
+
+    use super::*;
+
+    const ADDRESSES: [(&str, &str); 2] = [("ipv4.address", "10.9.0.1/24"), ("ipv6.address", "fd42:9::1/64")];
+
+    /// A value of each key that makes the bridge another one.
+    const VALUES: &[(&str, &str)] = &[
+        ("bridge.external_interfaces", "eth1"),
+        ("bridge.hwaddr", "00:16:3e:00:00:05"),
+        ("bridge.mtu", "1400"),
+        ("dns.domain", "lab.example"),
+        ("dns.mode", "dynamic"),
+        ("dns.nameservers", "192.0.2.53"),
+        ("dns.search", "lab.example"),
+        ("ipv4.address", "10.8.0.1/24"),
+        ("ipv4.dhcp", "false"),
+        ("ipv4.dhcp.expiry", "7200"),
+        ("ipv4.dhcp.gateway", "10.9.0.2"),
+        ("ipv4.dhcp.ranges", "10.9.0.10-10.9.0.20"),
+        ("ipv4.dhcp.routes", "10.1.0.0/16,10.9.0.2"),
+        ("ipv4.firewall", "false"),
+        ("ipv4.nat", "true"),
+        ("ipv4.nat.address", "192.0.2.1"),
+        ("ipv4.nat.order", "before"),
+        ("ipv4.routes", "10.20.0.0/16"),
+        ("ipv4.routing", "false"),
+        ("ipv6.address", "fd42:8::1/64"),
+        ("ipv6.dhcp", "false"),
+        ("ipv6.dhcp.expiry", "7200"),
+        ("ipv6.dhcp.ranges", "fd42:9::10-fd42:9::20"),
+        ("ipv6.dhcp.stateful", "true"),
+        ("ipv6.firewall", "false"),
+        ("ipv6.nat", "true"),
+        ("ipv6.nat.address", "2001:db8::1"),
+        ("ipv6.nat.order", "after"),
+        ("ipv6.routes", "fd42:20::/64"),
+        ("ipv6.routing", "false"),
+        ("raw.dnsmasq", "log-queries"),
+    ];
+
+    /// Families of keys for users, zones, logical networks on the bridge, access lists and tunnels, which other code
+    /// reads.
+    const OTHERS: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.acls", "tunnel."];
+
+    fn bridge_with(config: &[(&str, &str)]) -> BridgeSpec {
+        let lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
+        let lab = Network { config: map(config), ..lab };
+        let view = StateView::new(Version(1), Arc::new(ClusterState::default()));
+        wanted(&lab, &view, NodeId(1)).unwrap()
+    }
+
+    #[test]
+    fn tunnels_leave_room_for_their_headers() {
+        let mtu = |config: &[(&str, &str)]| {
+            let bridge = bridge_with(&[&ADDRESSES[..], config].concat());
+            (bridge.tunnels.into_keys().map(|name| name.to_string()).collect::<Vec<_>>().join(","), bridge.mtu)
+        };
+        assert_eq!(mtu(&[]), (String::new(), Some(1500)));
+        assert_eq!(mtu(&[("tunnel.a.protocol", "vxlan")]), ("lab-a".into(), Some(1400)));
+        assert_eq!(mtu(&[("tunnel.a.protocol", "vxlan"), ("bridge.mtu", "1450")]), ("lab-a".into(), Some(1450)));
+    }
+
+    #[test]
+    fn every_key_reaches_the_bridge() {
+        let plain = bridge_with(&ADDRESSES);
+        let read_here = |entry: &&Entry| !OTHERS.iter().any(|family| entry.name.starts_with(family));
+        for entry in bridge::TABLE.iter().filter(read_here) {
+            let found = VALUES.iter().find(|(name, _)| *name == entry.name);
+            let (name, value) = *found.unwrap_or_else(|| panic!("there is no value for {}", entry.name));
+            assert_eq!(entry.accepts(value, FEATURE_LEVEL), Ok(()), "{name}");
+            assert_ne!(bridge_with(&[&ADDRESSES[..], &[(name, value)]].concat()), plain, "{name}");
+        }
+    }
+}

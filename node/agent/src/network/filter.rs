@@ -1,0 +1,74 @@
+//! Rules for guest interfaces on bridges, from their device configuration: rate limits and filters per interface, and
+//! ACLs where traffic enters or leaves the bridge.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use basalt_model::device::{Device, Nic, Rates};
+use basalt_model::instance::Instance;
+use basalt_model::network::{Network, NetworkKind, eui64};
+use basalt_model::{ClusterState, Mac, NetworkName};
+use basalt_net::{HwAddr, IfName, NicAcl, PortRules, Source};
+
+use super::acl;
+use crate::device::nic;
+
+/// Returns the rules for those interfaces of an instance that need any. On logical networks, the switch enforces them.
+pub(crate) fn of(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
+    let devices = state.parsed_devices(&instance.project, &instance.spec);
+    devices.iter().filter_map(|(name, device)| port(state, instance, name, device.nic()?)).collect()
+}
+
+/// Network and addresses of an interface. Its own addresses are the fixed ones, and the one derived from its MAC
+/// address.
+struct Place<'a> {
+    network: Option<&'a Network>,
+    mac: Option<Mac>,
+    own: (Vec<Ipv4Addr>, Vec<Ipv6Addr>),
+}
+
+fn place<'a>(state: &'a ClusterState, instance: &Instance, name: &str, nic: &Nic) -> Option<Place<'a>> {
+    let network = state.network_on(&instance.project, nic);
+    if network.is_some_and(|network| network.kind != NetworkKind::Bridge) {
+        return None;
+    }
+    let mac = instance.spec.mac(name, nic.mac);
+    let derived = || eui64(network.and_then(Network::subnet6)?, mac?);
+    let own = (nic.ipv4.into_iter().collect(), nic.ipv6.into_iter().chain(derived()).collect());
+    Some(Place { network, mac, own })
+}
+
+fn port(state: &ClusterState, instance: &Instance, name: &str, device: &Nic) -> Option<PortRules> {
+    let Nic { rates, filter, logical, .. } = device;
+    let Place { mac, own: (ipv4, ipv6), .. } = place(state, instance, name, device)?;
+    let guarded = logical.is_guarded();
+    let filtered = filter.mac == Some(true) || filter.ipv4 || filter.ipv6 || guarded;
+    let source = filtered.then(|| Source {
+        mac: mac.map(|mac| HwAddr(mac.0)),
+        ipv4: (filter.ipv4 || guarded).then_some(ipv4),
+        ipv6: (filter.ipv6 || guarded).then_some(ipv6),
+    });
+    if *rates == Rates::default() && source.is_none() && !filter.isolated {
+        return None;
+    }
+    let name = IfName::new(nic::host_interface(instance.id, name)).ok()?;
+    Some(PortRules { name, rates: *rates, source, isolated: filter.isolated })
+}
+
+/// Returns the interfaces of an instance that have ACLs of their own, with their networks.
+pub(super) fn guards(state: &ClusterState, instance: &Instance) -> Vec<(NetworkName, NicAcl)> {
+    let guard = |(name, device): &(String, Device)| {
+        let device = device.nic()?;
+        let logical = &device.logical;
+        let Place { network, mac, own: (ipv4, ipv6) } = place(state, instance, name, device)?;
+        let network = network.filter(|_| logical.is_guarded())?;
+        let guard = NicAcl {
+            port: IfName::new(nic::host_interface(instance.id, name)).ok()?,
+            // Without a MAC address, the interface can neither send nor receive.
+            mac: HwAddr(mac?.0),
+            addresses: ipv4.into_iter().map(IpAddr::V4).chain(ipv6.into_iter().map(IpAddr::V6)).collect(),
+            policy: acl::of_nic(state, network, logical)?,
+        };
+        Some((network.name.clone(), guard))
+    };
+    state.parsed_devices(&instance.project, &instance.spec).iter().filter_map(guard).collect()
+}

@@ -1,0 +1,300 @@
+//! Logical networks on this host, configured through the database of the host's switch: the host's identity as a
+//! chassis, the interfaces of its guests, and the uplinks.
+//!
+//! ```text
+//!   [ovn] of the configuration --> system-id, encapsulation, southbound         (chassis)
+//!   view: interfaces here      --> ports of the integration bridge, iface-id    (follow, pass)
+//!   view: uplinks              --> a bridge to the outside, and its mapping     (uplink)
+//!                                        |
+//!                    the switch's database --> ovs-vswitchd, ovn-controller
+//! ```
+//!
+//! **Invariants.** A port is in the database before its guest starts, and until its guest has ended. A guest that
+//! reboots by itself is back on its network at once, even while no agent runs, because this needs no action by the
+//! agent. The kernel's datapath attaches an interface by name each time the interface appears. The userspace datapath
+//! does not notice that the interface was replaced, so the engine that creates the interface registers it again
+//! ([`Attachment::Userspace`]). A port is ours if its iface-id is the name of an instance's interface. Nothing else in
+//! the database is changed, except what the configuration names. A machine that is moved here while it runs has its ports
+//! from before it is paused, so that OVN knows them by the time it goes on.
+//!
+//! **Failure.** Everything is checked again in each pass of an instance and on the timer, and at once for an instance
+//! whose ports were removed by another program (`lost_ports`). If the switch is unreachable, guests with such
+//! interfaces cannot start; running guests are not affected.
+
+mod chassis;
+pub mod config;
+mod lost_ports;
+mod uplink;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_driver::{Attachment, SwitchPort};
+use basalt_model::decision::address;
+use basalt_model::instance::Instance;
+use basalt_model::network::{NetworkKind, port};
+use basalt_model::{Cluster, ClusterState, InstanceId, StateView, keys};
+use basalt_net::{Host, IfName};
+use basalt_ovn::vswitch::{BoundPort, Facts, MARK, Switch};
+use basalt_runtime::{CommandRunner, chain};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::Context;
+use crate::device::nic;
+use crate::network::ovn::config::Ovn;
+
+/// How long a start waits for the leader to choose the addresses, which it does as soon as it sees the interface.
+const CHOSEN: Duration = Duration::from_secs(10);
+/// How long the start then waits for the network to know the port. The guest already runs by then, and keeps trying.
+const UP: Duration = Duration::from_secs(10);
+/// How long a pass waits for the switch's first answer if there are networks that need it. Responses to changes of
+/// bridges wait for the end of the pass.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Key from which ovn-controller reads the datapath type.
+const DATAPATH: &str = "ovn-bridge-datapath-type";
+/// Overhead of Geneve per packet, in bytes, over IPv4 and over IPv6.
+const GENEVE: (u32, u32) = (58, 78);
+
+/// Switch of this host, as far as we may change it.
+#[derive(Debug)]
+pub struct Overlay {
+    switch: Switch,
+    options: Ovn,
+    host: Arc<Host>,
+    runner: Arc<dyn CommandRunner>,
+    chassis: watch::Sender<Option<String>>,
+    created: Instant,
+}
+
+impl Overlay {
+    /// Creates the value; nothing is done before [`Overlay::run`] or a pass of the agent.
+    pub fn new(switch: Switch, options: Ovn, host: Arc<Host>, runner: Arc<dyn CommandRunner>) -> Self {
+        Overlay { switch, options, host, runner, chassis: watch::Sender::new(None), created: Instant::now() }
+    }
+
+    /// Returns the name of this host in OVN, once the switch has reported it.
+    pub fn chassis(&self) -> watch::Receiver<Option<String>> {
+        self.chassis.subscribe()
+    }
+
+    /// Binds the ports of an instance that is about to start, once their addresses are chosen.
+    pub(crate) async fn ready_for(&self, cluster: &dyn Cluster, instance: &Instance) -> Result<(), String> {
+        let view = chosen(cluster, instance.id).await;
+        let Some(instance) = view.instances.get(&instance.id) else { return Ok(()) };
+        self.bind(&view, instance).await
+    }
+
+    /// Binds the ports of an instance whose guest is about to be made here.
+    pub(crate) async fn bind(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
+        if let Some(lack) = self.lack(view, instance).await {
+            return Err(lack);
+        }
+        self.follow(view, Some(instance), instance.id, true).await
+    }
+
+    /// Returns the reason why a start of this instance would fail, if there is one.
+    async fn lack(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
+        if port::of(view, instance).is_empty() {
+            return None;
+        }
+        let there = std::path::Path::new("/sbin/ethtool").exists();
+        (self.plain().await && !there)
+            .then(|| "the switch's userspace datapath needs /sbin/ethtool: apt-get install ethtool".into())
+    }
+
+    /// Updates the instance's ports: one for each interface if it runs, none if it does not.
+    pub(crate) async fn follow(
+        &self,
+        view: &ClusterState,
+        instance: Option<&Instance>,
+        id: InstanceId,
+        runs: bool,
+    ) -> Result<(), String> {
+        let wanted: BTreeMap<String, String> = match instance.filter(|_| runs) {
+            Some(instance) => {
+                port::of(view, instance).iter().map(|p| (nic::host_interface(id, &p.device), p.name())).collect()
+            }
+            None => BTreeMap::new(),
+        };
+        // A switch that has never answered must not hold up the instances of bridges. Later answers come from memory.
+        if wanted.is_empty() && timeout_at(self.created + ANSWER, self.switch.facts()).await.is_err() {
+            return Ok(());
+        }
+        let bound: BTreeMap<String, BoundPort> = match self.bound().await {
+            Ok(all) => {
+                all.into_iter().filter(|p| owner(&p.iface_id) == Some(id)).map(|p| (p.interface.clone(), p)).collect()
+            }
+            // The switch is unreachable, but an instance that needs no ports does not need the switch.
+            Err(_) if wanted.is_empty() => return Ok(()),
+            Err(why) => return Err(why),
+        };
+        for interface in bound.keys().filter(|name| !wanted.contains_key(*name)) {
+            self.unbind(interface).await?;
+        }
+        let is = |interface: &String, port: &String| bound.get(interface).is_some_and(|found| found.iface_id == *port);
+        for (interface, port) in wanted.iter().filter(|(interface, port)| !is(interface, port)) {
+            let bridge = &self.options.integration_bridge;
+            self.switch.bind_port(bridge, interface, port).await.map_err(|e| chain(&e))?;
+        }
+        for interface in wanted.keys().filter(|name| bound.get(*name).is_some_and(|found| found.off)) {
+            self.switch_on(interface).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the network knows the ports of an instance that was started. A port that is not up in time is only
+    /// logged, and the start still succeeds: without the northbound database the guest runs, and is connected later.
+    pub(crate) async fn up(&self, view: &ClusterState, instance: &Instance) {
+        for port in port::of(view, instance) {
+            let name = port.name();
+            if let Err(error) = self.switch.port_up(&name, UP).await {
+                let (instance, device) = (&instance.name, &port.device);
+                tracing::warn!(%instance, device, port = name, error = chain(&error), "the interface is not up yet");
+            }
+        }
+    }
+
+    /// Returns how the host end of an interface on a logical network is attached, and its MTU.
+    pub(crate) async fn interface(&self, port: &port::Port<'_>) -> (Attachment, u32) {
+        let key = keys::logical::BRIDGE_MTU;
+        let mtu = u32::try_from(key.of(&port.network.config)).unwrap_or(u32::MAX);
+        let room = self.room().await;
+        let mtu = match key.text(&port.network.config) {
+            Some(_) => mtu,
+            None => room.map_or(mtu, |room| room.min(mtu)),
+        };
+        if let Some(room) = room.filter(|room| *room < mtu) {
+            let network = &port.network.name;
+            tracing::warn!(%network, mtu, room, "packets of this size do not fit between members: set bridge.mtu");
+        }
+        let to = || SwitchPort {
+            database: self.options.switch.clone(),
+            bridge: self.options.integration_bridge.clone(),
+            port: port.name(),
+            keys: vec!["iface-id", MARK],
+        };
+        let joined = if self.plain().await { Attachment::Userspace(to()) } else { Attachment::Kernel };
+        (joined, mtu)
+    }
+
+    /// Returns the largest guest packet that fits into a packet between chassis; `None` if the link cannot be found.
+    pub async fn room(&self) -> Option<u32> {
+        let address: IpAddr = self.switch.facts().await.ok()?.encap_ip?.parse().ok()?;
+        let links = self.host.list_links().await.ok()?;
+        let link = links.iter().find(|link| link.addresses.iter().any(|a| a.ip == address))?;
+        let overhead = if address.is_ipv4() { GENEVE.0 } else { GENEVE.1 };
+        link.mtu.checked_sub(overhead)
+    }
+
+    /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
+    async fn plain(&self) -> bool {
+        let told = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
+        // A running guest gets its new configuration even while the switch is unreachable.
+        told.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
+    }
+
+    /// Returns the interfaces that are bound to a port of an instance. These are ours to unbind.
+    async fn bound(&self) -> Result<Vec<BoundPort>, String> {
+        let bound = self.switch.ports().await.map_err(|e| chain(&e))?;
+        Ok(bound.into_iter().filter(|port| owner(&port.iface_id).is_some()).collect())
+    }
+
+    /// Brings up an interface that a guest uses. A userspace switch reads the flags of a device that it attaches, and
+    /// writes them back with its own. If the device was brought up between the two, that is undone (seen with Open
+    /// vSwitch 3.1, once in a hundred starts).
+    async fn switch_on(&self, interface: &str) {
+        let Ok(name) = IfName::new(interface) else { return };
+        match self.host.ensure_up(&name).await {
+            Ok(()) => tracing::info!(interface, "interface was down; brought it up"),
+            // The interface may be gone with its guest.
+            Err(error) => tracing::debug!(interface, error = chain(&error), "cannot bring up the interface"),
+        }
+    }
+
+    async fn unbind(&self, interface: &str) -> Result<(), String> {
+        self.switch.unbind_port(interface).await.map_err(|e| chain(&e))
+    }
+
+    /// Removes ports of instances that have no home here, and updates the uplinks.
+    pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
+        let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
+        // Later answers come from memory, even while the switch is down.
+        let patience = if needed { ANSWER } else { Duration::ZERO };
+        if timeout(patience, self.switch.facts()).await.is_err() {
+            if needed {
+                tracing::warn!("the host's switch does not answer: logical networks do not work here yet");
+            }
+            return;
+        }
+        if let Err(why) = self.uplinks(ctx, view).await {
+            tracing::warn!(why, "cannot update the uplinks of logical networks; trying again");
+        }
+        let Ok(bound) = self.bound().await else { return };
+        let stray = |view: &ClusterState, port: &str| {
+            owner(port).is_some_and(|id| !view.concerning(ctx.me).any(|instance| instance.id == id))
+        };
+        let strays: Vec<_> = bound.into_iter().filter(|port| stray(view, &port.iface_id)).collect();
+        if strays.is_empty() {
+            return;
+        }
+        let Ok(fresh) = ctx.cluster.linearizable().await else { return };
+        for BoundPort { interface, iface_id, .. } in strays.into_iter().filter(|port| stray(&fresh, &port.iface_id)) {
+            tracing::warn!(interface, port = iface_id, "removing a leaked port");
+            if let Err(why) = self.unbind(&interface).await {
+                tracing::warn!(why, "the leaked port could not be removed");
+            }
+        }
+    }
+}
+
+/// Returns the state once every interface of the instance has its addresses, or after a timeout. The start then
+/// continues without them.
+async fn chosen(cluster: &dyn Cluster, id: InstanceId) -> StateView {
+    let mut view = cluster.view();
+    let lacks = |view: &ClusterState| {
+        let ports = view.instances.get(&id).map(|instance| port::of(view, instance)).unwrap_or_default();
+        ports.iter().find_map(|p| address::lacking(view, id, &p.device))
+    };
+    let waiting = async {
+        while lacks(&view).is_some() {
+            view = cluster.changed_since(view.version).await;
+        }
+    };
+    let done = timeout(CHOSEN, waiting).await;
+    if let (Err(_), Some(why)) = (done, lacks(&view)) {
+        tracing::warn!(instance = %id, why, "starting the instance without all its addresses");
+    }
+    view
+}
+
+/// Returns the datapath type for the integration bridge, as set on the host.
+fn datapath(facts: &Facts) -> Option<String> {
+    facts.external_ids.get(DATAPATH).cloned()
+}
+
+/// Returns the instance that owns one of our ports: `basalt-netN-instance-ID-DEVICE`.
+fn owner(port: &str) -> Option<InstanceId> {
+    let (number, rest) = port.strip_prefix("basalt-net")?.split_once("-instance-")?;
+    number.parse::<u32>().ok()?;
+    rest.get(..36).filter(|_| rest.as_bytes().get(36) == Some(&b'-'))?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_say_whose_they_are() {
+        let id: InstanceId = "11111111-1111-4111-8111-111111111111".parse().unwrap();
+        let name = basalt_model::network::port_name(7, id, "eth-0");
+        assert_eq!(owner(&name), Some(id));
+        for other in
+            ["vm1", "basalt-net-instance-x", &name[1..], "incus-net7-instance-x", name.trim_end_matches("-eth-0")]
+        {
+            assert_eq!(owner(other), None, "{other}");
+        }
+    }
+}

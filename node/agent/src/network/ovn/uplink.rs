@@ -1,0 +1,201 @@
+//! Uplinks of logical networks: a bridge of the switch for each, and the mapping by which OVN finds it.
+//!
+//! ```text
+//!   physical, parent an Open vSwitch bridge     that bridge
+//!   physical, parent a network interface        a bridge of ours with the interface as its port
+//!   physical, parent a Linux bridge, or bridge  a bridge of ours, with a veth pair between the two
+//! ```
+//!
+//! The name of our bridge is `bsu` and a digest of the network's name; the veth pair is `bsa` (Linux bridge) and `bsb`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::time::Duration;
+
+use basalt_model::network::{Network, NetworkKind};
+use basalt_model::{ClusterState, NetworkName, StateView, keys};
+use basalt_net::{IfName, Link, Scope};
+use basalt_ovn::ovsdb::value::Datum;
+use basalt_ovn::vswitch::Datapath;
+use basalt_runtime::{Invocation, chain};
+use sha2::{Digest, Sha256};
+
+use super::{Context, Overlay, datapath};
+
+const BRIDGE: &str = "bsu";
+/// UDP port of the discard service (RFC 863).
+const DISCARD: u16 = 9;
+/// How long the switch may take to create a bridge.
+const MADE: Duration = Duration::from_secs(10);
+
+/// Where a network's packets leave this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Uplink {
+    /// An existing bridge of the switch.
+    Switch(String),
+    /// An interface that becomes a port.
+    Port(String),
+    /// A Linux bridge.
+    Bridge(String),
+}
+
+impl Overlay {
+    /// Creates the uplinks that are needed, and removes others of ours. Errors are returned after everything was tried.
+    pub(super) async fn uplinks(&self, ctx: &Context, view: &StateView) -> Result<(), String> {
+        let wanted = wanted(view);
+        let facts = match self.switch.facts().await {
+            Ok(facts) => facts,
+            Err(_) if wanted.is_empty() => return Ok(()),
+            Err(error) => return Err(chain(&error)),
+        };
+        let by = match datapath(&facts).as_deref() {
+            Some("netdev") => Datapath::Netdev,
+            Some(_) | None => Datapath::System,
+        };
+        let mut failed = Vec::new();
+        let (links, bridges) = (self.links().await?, self.bridges().await?);
+        for (name, network) in &wanted {
+            let made = match uplink(network, &links, &bridges) {
+                Ok(uplink) => self.lead_out(name, &uplink, by).await,
+                Err(why) => Err(why),
+            };
+            if made.is_ok() && network.kind == NetworkKind::Bridge {
+                refresh_next_hop(view, name);
+            }
+            failed.extend(made.err().map(|why| format!("network {name}: {why}")));
+        }
+        let kept: BTreeSet<String> = wanted.keys().map(|name| own(BRIDGE, name)).collect();
+        let strays: Vec<&String> = bridges.iter().filter(|b| ours(b) && !kept.contains(*b)).collect();
+        if !strays.is_empty()
+            && let Ok(fresh) = ctx.cluster.linearizable().await
+        {
+            let kept: BTreeSet<String> = self::wanted(&fresh).keys().map(|name| own(BRIDGE, name)).collect();
+            for bridge in strays.into_iter().filter(|b| !kept.contains(*b)) {
+                failed.extend(self.take_away(bridge, &facts.mappings).await.err());
+            }
+        }
+        match failed.is_empty() {
+            true => Ok(()),
+            false => Err(failed.join("; ")),
+        }
+    }
+
+    async fn links(&self) -> Result<Vec<Link>, String> {
+        self.host.list_links().await.map_err(|e| chain(&e))
+    }
+
+    async fn bridges(&self) -> Result<BTreeSet<String>, String> {
+        let tables = self.switch.watch().loaded(MADE).await.map_err(|e| chain(&e))?;
+        let rows = tables.table("Bridge").values();
+        Ok(rows.filter_map(|row| row.get("name").and_then(Datum::as_str).map(str::to_owned)).collect())
+    }
+
+    async fn lead_out(&self, network: &NetworkName, uplink: &Uplink, by: Datapath) -> Result<(), String> {
+        let made = || async { self.switch.ensure_bridge(&own(BRIDGE, network), by, MADE).await.map_err(|e| chain(&e)) };
+        let joined = |port: String| async move {
+            let id = format!("basalt-uplink-{network}");
+            self.switch.bind_port(&own(BRIDGE, network), &port, &id).await.map_err(|e| chain(&e))
+        };
+        let bridge = own(BRIDGE, network);
+        let mapped = match uplink {
+            Uplink::Switch(there) => there.clone(),
+            Uplink::Port(port) => {
+                made().await?;
+                joined(port.clone()).await?;
+                self.host.ensure_up(&interface(port)?).await.map_err(|e| chain(&e))?;
+                bridge
+            }
+            Uplink::Bridge(there) => {
+                let (a, b) = (interface(&own("bsa", network))?, interface(&own("bsb", network))?);
+                self.host.ensure_pair(&a, &b).await.map_err(|e| chain(&e))?;
+                if by == Datapath::Netdev {
+                    self.without_offload(&a).await?;
+                }
+                self.host.ensure_port(&interface(there)?, &a, None).await.map_err(|e| chain(&e))?;
+                made().await?;
+                joined(b.to_string()).await?;
+                bridge
+            }
+        };
+        self.switch.set_mapping(network.as_str(), Some(&mapped)).await.map_err(|e| chain(&e))
+    }
+
+    /// Turns off checksum offload on a link: the switch reads packets of the host's own programs as they were written,
+    /// so they must contain their checksums.
+    async fn without_offload(&self, link: &IfName) -> Result<(), String> {
+        let invocation = Invocation::new("ethtool").args(["-K", link.as_str(), "tx", "off"]);
+        self.runner.run(invocation).await.map(drop).map_err(|e| chain(&e))
+    }
+
+    /// Removes one of our bridges and the link that led to it. The mapping is removed first: OVN must not use a
+    /// half-removed bridge.
+    async fn take_away(&self, bridge: &str, mappings: &BTreeMap<String, String>) -> Result<(), String> {
+        for (network, _) in mappings.iter().filter(|(_, to)| *to == bridge) {
+            self.switch.set_mapping(network, None).await.map_err(|e| chain(&e))?;
+        }
+        self.switch.remove_bridge(bridge).await.map_err(|e| chain(&e))?;
+        let pair = interface(&bridge.replacen(BRIDGE, "bsa", 1))?;
+        self.host.remove_port(&pair).await.map_err(|e| chain(&e))
+    }
+}
+
+/// Returns the networks that are uplinks of others, and those that can be nothing else.
+fn wanted(view: &ClusterState) -> BTreeMap<NetworkName, Network> {
+    let used: BTreeSet<NetworkName> =
+        view.networks.values().filter_map(Network::uplink).map(|uplink| uplink.name).collect();
+    let leads = |n: &&Network| match n.kind {
+        NetworkKind::Physical => true,
+        NetworkKind::Bridge => used.contains(&n.name),
+        NetworkKind::Ovn => false,
+    };
+    view.networks.values().filter(leads).map(|n| (n.name.clone(), n.clone())).collect()
+}
+
+/// Makes the kernel resolve the routers behind a bridge, which learn the bridge's MAC address from the request. OVN never
+/// expires the one that it has learnt, such as that of another member before an upgrade.
+fn refresh_next_hop(view: &ClusterState, bridge: &NetworkName) {
+    let behind = view.networks.values().filter(|network| network.uplink().is_some_and(|uplink| uplink.name == *bridge));
+    for router in behind.map(|network| &network.router) {
+        let v4 = router.ipv4.map(|ip| (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(ip)));
+        let v6 = router.ipv6.map(|ip| (IpAddr::V6(Ipv6Addr::UNSPECIFIED), IpAddr::V6(ip)));
+        for (any, address) in v4.into_iter().chain(v6) {
+            if let Err(error) = UdpSocket::bind((any, 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD))) {
+                tracing::debug!(%bridge, %address, %error, "cannot resolve a router");
+            }
+        }
+    }
+}
+
+fn uplink(network: &Network, links: &[Link], bridges: &BTreeSet<String>) -> Result<Uplink, String> {
+    let parent = match network.kind {
+        NetworkKind::Bridge | NetworkKind::Ovn => return Ok(Uplink::Bridge(network.name.to_string())),
+        NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).ok_or("parent: is not set")?,
+    };
+    if bridges.contains(parent) {
+        return Ok(Uplink::Switch(parent.to_owned()));
+    }
+    let link = links.iter().find(|l| l.name == parent).ok_or_else(|| format!("parent: this host has no {parent}"))?;
+    if link.kind.as_deref() == Some("bridge") {
+        return Ok(Uplink::Bridge(parent.to_owned()));
+    }
+    let address = link.addresses.iter().find(|a| a.scope == Scope::Global);
+    match address {
+        Some(address) => Err(format!("parent: {parent} has the address {}, and would lose its traffic", address.ip)),
+        None => Ok(Uplink::Port(parent.to_owned())),
+    }
+}
+
+/// Returns a name of at most 13 characters, derived from the network's name.
+fn own(prefix: &str, network: &NetworkName) -> String {
+    let digest = Sha256::digest(network.as_str());
+    let hex: String = digest.iter().take(5).map(|byte| format!("{byte:02x}")).collect();
+    format!("{prefix}{hex}")
+}
+
+fn ours(bridge: &str) -> bool {
+    bridge.strip_prefix(BRIDGE).is_some_and(|hex| hex.len() == 10 && hex.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+fn interface(name: &str) -> Result<IfName, String> {
+    IfName::new(name).map_err(|e| chain(&e))
+}

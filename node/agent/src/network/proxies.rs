@@ -1,0 +1,326 @@
+//! Proxies with `nat=true`: rules of this host's firewall, for as long as the instance runs.
+//!
+//! ```text
+//!   devices of an instance that runs --of--> rules --follow--> one table for all instances here
+//! ```
+//! An instance gets them before it starts, and with each change of its configuration. Its task removes them when it has
+//! ended.
+//!
+//! A port is not taken from a program of this host, nor from another proxy or a network forward: their clients would
+//! end up in the instance.
+//!
+//! **Failure.** The rules stay while there is no agent. Its first pass takes over those of the instances that ran when
+//! they last reported, but none that was refused: it could lead away from this program's own port. Those of instances
+//! that have ended since go as soon as each is looked at.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::Arc;
+
+use basalt_model::device::{Device, Ports, Proxy, Socket};
+use basalt_model::instance::Instance;
+use basalt_model::network::balance::Transport;
+use basalt_model::network::{NetworkKind, nat};
+use basalt_model::{ClusterState, InstanceId, NodeId};
+use basalt_net::{Forward, Host, Translation};
+use basalt_step::StepError;
+use tokio::sync::Mutex;
+
+use super::acl;
+
+/// A rule, and the device that it is for.
+type Rule = (String, Translation);
+
+/// The rules of all instances that run here.
+#[derive(Debug)]
+pub(crate) struct Translations {
+    host: Arc<Host>,
+    /// `None` until the agent's first pass.
+    held: Mutex<Option<BTreeMap<InstanceId, Vec<Rule>>>>,
+}
+
+impl Translations {
+    pub(super) fn new(host: Arc<Host>) -> Self {
+        Translations { host, held: Mutex::default() }
+    }
+
+    /// Repairs the rules, which another program may have removed.
+    pub(super) async fn pass(&self, view: &ClusterState, me: NodeId) {
+        let mut held = self.held.lock().await;
+        let rules = held.get_or_insert_with(|| of_running(&self.host, view, me));
+        if let Err(why) = self.put_in_force(rules).await {
+            tracing::warn!(%why, "cannot apply the proxies of the firewall; trying again");
+        }
+    }
+
+    /// Whether an instance that runs has all of its rules, and no others.
+    pub(crate) async fn in_force(&self, view: &ClusterState, instance: &Instance) -> bool {
+        let held = self.held.lock().await;
+        let rules = held.as_ref().and_then(|all| all.get(&instance.id));
+        of(view, instance).is_ok_and(|wanted| wanted == rules.map(Vec::as_slice).unwrap_or_default())
+    }
+
+    /// Applies the rules of an instance that runs, or is about to.
+    pub(crate) async fn follow(&self, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
+        // If the address is no longer fixed, the old rules go: another instance may get it.
+        let (wanted, done) = match of(view, instance) {
+            Ok(rules) => (rules, Ok(())),
+            Err(why) => (Vec::new(), Err(why)),
+        };
+        let mut held = self.held.lock().await;
+        let rules = held.get_or_insert_default();
+        let before = rules.get(&instance.id).cloned().unwrap_or_default();
+        if before == wanted {
+            return done;
+        }
+        let others = rules.iter().filter(|(id, _)| **id != instance.id).flat_map(|(_, rules)| rules);
+        check_others(view, &wanted, others)?;
+        let new = wanted.iter().filter(|rule| !before.contains(rule)).cloned().collect();
+        let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_programs(new)).await;
+        checked.map_err(|panicked| StepError::Host(panicked.to_string()))??;
+        let mut after = rules.clone();
+        match wanted.is_empty() {
+            true => after.remove(&instance.id),
+            false => after.insert(instance.id, wanted),
+        };
+        self.put_in_force(&after).await?;
+        *rules = after;
+        done
+    }
+
+    /// Removes the rules of an instance that has ended, or is gone from here.
+    pub(crate) async fn release(&self, id: InstanceId) -> Result<(), StepError> {
+        let mut held = self.held.lock().await;
+        let Some(rules) = held.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
+        let mut after = rules.clone();
+        after.remove(&id);
+        self.put_in_force(&after).await?;
+        *rules = after;
+        Ok(())
+    }
+
+    async fn put_in_force(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
+        let all: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
+        let done = self.host.ensure_translations(&all).await;
+        done.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
+    }
+}
+
+/// Returns the rules in force of all instances here that ran when they last reported.
+fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
+    let is_in_force = match host.last_translations() {
+        Ok(is_in_force) => is_in_force,
+        Err(error) => {
+            let error = basalt_runtime::chain(&error);
+            tracing::warn!(error, "cannot tell which proxies the firewall has; applying them anew");
+            return BTreeMap::new();
+        }
+    };
+    let ran = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
+    let rules = |instance: &Instance| {
+        let all = of(view, instance).unwrap_or_default().into_iter();
+        (instance.id, all.filter(|(_, rule)| is_in_force(rule)).collect::<Vec<Rule>>())
+    };
+    view.living_on(me).filter(ran).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
+}
+
+/// Returns the rules that an instance needs while it runs.
+fn of(view: &ClusterState, instance: &Instance) -> Result<Vec<Rule>, StepError> {
+    let devices = view.parsed_devices(&instance.project, &instance.spec);
+    let mut rules = Vec::new();
+    for (name, device) in &devices {
+        let Device::Proxy(proxy) = device else { continue };
+        let target = nat::target(view, &instance.project, &devices, proxy);
+        let target = target.map_err(|wrong| StepError::Refused(format!("device {name}: {wrong}")))?;
+        let Some(nat::Target { ip, subnet }) = target else { continue };
+        let rule = |forward| (name.clone(), Translation { forward, neighbours: subnet });
+        rules.extend(forwards(proxy, ip).into_iter().map(rule));
+    }
+    Ok(rules)
+}
+
+/// Returns where the ports of a proxy lead, if its instance has this address.
+fn forwards(proxy: &Proxy, target: IpAddr) -> Vec<Forward> {
+    let Some(from) = proxy.listen.ports().map(|ports| ports.ip) else { return Vec::new() };
+    let mapped = proxy.routes().into_iter().filter_map(|route| match route {
+        (Socket::Tcp(from), Socket::Tcp(to)) => Some((Transport::Tcp, from.port(), target, to.port())),
+        (Socket::Udp(from), Socket::Udp(to)) => Some((Transport::Udp, from.port(), target, to.port())),
+        // A firewall cannot do that, and the model refuses it.
+        (Socket::Tcp(_) | Socket::Udp(_) | Socket::Unix(_), _) => None,
+    });
+    acl::runs(from, mapped.collect())
+}
+
+/// Refuses a port that another proxy or a network forward already leads elsewhere.
+fn check_others<'a>(
+    view: &ClusterState,
+    wanted: &'a [Rule],
+    others: impl Iterator<Item = &'a Rule>,
+) -> Result<(), StepError> {
+    let bridges = view.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
+    let mut taken: Vec<Forward> = bridges.flat_map(acl::forwards).collect();
+    taken.extend(others.map(|(_, rule)| rule.forward.clone()));
+    for (device, Translation { forward, .. }) in wanted {
+        if taken.iter().any(|other| overlap(forward, other)) {
+            let why = "another proxy or a network forward uses it, or part of it";
+            return Err(StepError::Refused(format!("device {device}: listen: {}: {why}", shown(forward))));
+        }
+        taken.push(forward.clone());
+    }
+    Ok(())
+}
+
+fn overlap(one: &Forward, other: &Forward) -> bool {
+    let ports = match (one.ports, other.ports) {
+        (Some((kind, first, last)), Some((other_kind, other_first, other_last))) => {
+            kind == other_kind && first <= other_last && other_first <= last
+        }
+        (None, _) | (_, None) => true,
+    };
+    one.listen == other.listen && ports
+}
+
+/// Refuses a port at which a program of this host listens.
+fn check_programs(rules: Vec<Rule>) -> Result<(), StepError> {
+    for (device, Translation { forward, .. }) in rules {
+        let Some((transport, first, last)) = forward.ports else { continue };
+        for port in first..=last {
+            let at = SocketAddr::new(forward.listen, port);
+            let bound = match transport {
+                Transport::Tcp => TcpListener::bind(at).map(drop),
+                Transport::Udp => UdpSocket::bind(at).map(drop),
+            };
+            match bound {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    let why = format!("device {device}: listen: {}:{at}: {error}", transport.as_str());
+                    return Err(StepError::Refused(why));
+                }
+                // This host may not have the address yet: it can move between hosts.
+                Ok(()) | Err(_) => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The address and ports of a forward, as users write them.
+fn shown(forward: &Forward) -> String {
+    match forward.ports {
+        Some((transport, first, last)) => {
+            let ports = Ports { ip: forward.listen, ranges: vec![(first, last)] };
+            format!("{}:{ports}", transport.as_str())
+        }
+        None => forward.listen.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Phase, Placement, Report};
+    use basalt_model::testing::{self, map};
+    use basalt_model::{Epoch, Generation, Timestamp};
+    use basalt_runtime::{Answer, ScriptedRunner};
+
+    use super::*;
+
+    fn instance(listen: &str, connect: &str) -> Instance {
+        let mut instance = testing::instance("c1");
+        let nic = [("type", "nic"), ("nictype", "bridged"), ("parent", "br7"), ("ipv4.address", "10.0.0.5")];
+        let proxy = [("type", "proxy"), ("nat", "true"), ("listen", listen), ("connect", connect)];
+        instance.spec.devices.extend([("eth0".to_owned(), map(&nic)), ("web".to_owned(), map(&proxy))]);
+        instance
+    }
+
+    fn rules(listen: &str, connect: &str) -> Vec<Rule> {
+        of(&ClusterState::default(), &instance(listen, connect)).unwrap()
+    }
+
+    #[test]
+    fn rules_lead_to_the_fixed_address() {
+        let told = |listen, connect| {
+            let all = rules(listen, connect).into_iter().map(|(_, rule)| rule.forward);
+            all.map(|f| (f.ports, f.target.to_string(), f.port)).collect::<Vec<_>>()
+        };
+        let tcp = |first, last, port| (Some((Transport::Tcp, first, last)), "10.0.0.5".to_owned(), port);
+        assert_eq!(
+            told("tcp:192.0.2.1:80-90,443", "tcp:10.0.0.5:80-90,8443"),
+            [tcp(80, 90, None), tcp(443, 443, Some(8443))]
+        );
+        assert_eq!(told("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
+        let refused = of(&ClusterState::default(), &instance("tcp:192.0.2.1:80", "tcp:10.0.0.6:80")).unwrap_err();
+        assert!(refused.to_string().starts_with("device web: connect: 10.0.0.6 "), "{refused}");
+    }
+
+    #[test]
+    fn a_port_leads_to_one_instance() {
+        let held = rules("tcp:192.0.2.1:80-90", "tcp:10.0.0.5:80");
+        let verdict = |listen: &str, connect: &str| {
+            check_others(&ClusterState::default(), &rules(listen, connect), held.iter()).map_err(|why| why.to_string())
+        };
+        assert_eq!(verdict("tcp:192.0.2.1:91", "tcp:10.0.0.5:80"), Ok(()));
+        assert_eq!(verdict("tcp:192.0.2.2:80", "tcp:10.0.0.5:80"), Ok(()));
+        assert_eq!(verdict("udp:192.0.2.1:80", "udp:10.0.0.5:80"), Ok(()));
+        let refused = verdict("tcp:192.0.2.1:70-80", "tcp:10.0.0.5:80").unwrap_err();
+        assert!(refused.starts_with("device web: listen: tcp:192.0.2.1:70-80: "), "{refused}");
+    }
+
+    fn host(folder: &tempfile::TempDir) -> Arc<Host> {
+        let runner = ScriptedRunner::new();
+        runner.on_prefix(&["nft"], Answer::ok(""));
+        Arc::new(Host::new(Arc::new(runner), folder.path().to_owned()))
+    }
+
+    #[tokio::test]
+    async fn the_next_agent_takes_over_what_was_in_force() {
+        let (me, epoch, folder) = (NodeId(1), Epoch(1), tempfile::tempdir().unwrap());
+        let mut web = instance("tcp:192.0.2.1:80", "tcp:10.0.0.5:80");
+        let (phase, generation, at) = (Phase::Running, Generation(1), Timestamp(1));
+        web.placement = Placement::On { node: me, epoch };
+        web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        let mut view = ClusterState::default();
+        view.instances.insert(web.id, web.clone());
+        let first = Translations::new(host(&folder));
+        first.pass(&view, me).await;
+        assert!(!first.in_force(&view, &web).await, "it may have been refused");
+        first.follow(&view, &web).await.unwrap();
+        let next = Translations::new(host(&folder));
+        next.pass(&view, me).await;
+        assert!(next.in_force(&view, &web).await);
+    }
+
+    #[tokio::test]
+    async fn rules_are_in_force_until_the_instance_ends_or_loses_its_address() {
+        let folder = tempfile::tempdir().unwrap();
+        let all = Translations::new(host(&folder));
+        let [good, astray] = ["tcp:10.0.0.5:80", "tcp:10.0.0.6:80"].map(|to| instance("tcp:192.0.2.1:80", to));
+        let view = ClusterState::default();
+        assert!(!all.in_force(&view, &good).await, "it has just got the proxy");
+        all.follow(&view, &good).await.unwrap();
+        assert!(all.in_force(&view, &good).await);
+        all.follow(&view, &astray).await.unwrap_err();
+        assert!(!all.in_force(&view, &astray).await, "the next step must tell it again");
+        assert!(!all.in_force(&view, &good).await, "another instance may get the address");
+        all.follow(&view, &good).await.unwrap();
+        all.release(good.id).await.unwrap();
+        assert!(!all.in_force(&view, &good).await);
+    }
+
+    #[test]
+    fn a_port_is_not_taken_from_a_program() {
+        let program = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = program.local_addr().unwrap().port();
+        let forward = Forward {
+            listen: "127.0.0.1".parse().unwrap(),
+            ports: Some((Transport::Tcp, port, port)),
+            target: "10.0.0.5".parse().unwrap(),
+            port: None,
+        };
+        let translation = Translation { forward, neighbours: "10.0.0.5/32".parse().unwrap() };
+        let rule = ("web".to_owned(), translation);
+        let refused = check_programs(vec![rule.clone()]).unwrap_err().to_string();
+        assert!(refused.starts_with(&format!("device web: listen: tcp:127.0.0.1:{port}: ")), "{refused}");
+        drop(program);
+        assert_eq!(check_programs(vec![rule]), Ok(()));
+    }
+}

@@ -1,0 +1,128 @@
+//! Serves network zones to their peers, if this member is configured to (`core.dns_address`).
+//!
+//! ```text
+//!  state, live states --book--> watch --+--> basalt_net::dns::serve
+//!  core.dns_address ---------> watch --'
+//! ```
+//!
+//! The address is specific to this member; the zones are the same on every member that serves them. If the address is
+//! not available, the member retries.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::keys::parse::parse_listen;
+use basalt_model::network::zone::content::Seen;
+use basalt_model::network::{NetworkKind, zone};
+use basalt_model::{Cluster, ClusterState, NodeId, StateView, Version, keys};
+use basalt_net::dns::{Serials, ZoneSet, serve};
+use basalt_port::Telemetry;
+use basalt_runtime::Shutdown;
+use tokio::sync::watch;
+
+const PORT: u16 = 53;
+/// Minimum interval between updates of the zones for other reasons than a change of a zone, and their maximum age.
+const PAUSE: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_secs(10);
+/// Delay before an address that was not available is tried again.
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Returns the address where this member serves zones.
+fn address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
+    parse_listen(keys::member::CORE_DNS_ADDRESS.text(&state.members.get(&me)?.config)?, PORT).ok()
+}
+
+/// Addresses of guests for the zones, and the place to tell which version of the state the zones show.
+pub trait ZoneSource: Telemetry {
+    /// Called when the zones of `version` are served.
+    fn written(&self, version: Version);
+}
+
+/// Keeps the zones current and the server running, until shutdown.
+pub async fn run(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSource>, shutdown: Shutdown) {
+    let (books, book) = watch::channel(Arc::new(ZoneSet::default()));
+    let (addresses, address) = watch::channel(None);
+    let writing = write(me, cluster, source, (books, addresses));
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = async { tokio::join!(writing, listen(address, book, shutdown.clone())); } => {}
+    }
+}
+
+type Outlets = (watch::Sender<Arc<ZoneSet>>, watch::Sender<Option<SocketAddr>>);
+
+async fn write(me: NodeId, cluster: Arc<dyn Cluster>, source: Arc<impl ZoneSource>, (books, addresses): Outlets) {
+    let mut serials = Serials::default();
+    let mut view = cluster.view();
+    loop {
+        let wanted = address(&view, me);
+        if wanted.is_some() {
+            let seen = seen(&view, source.as_ref()).await;
+            books.send_replace(Arc::new(ZoneSet::of(&view, &seen, &mut serials)));
+        }
+        // Publish the address after the zones: otherwise a peer could find zones missing that are just not written yet.
+        addresses.send_if_modified(|held| std::mem::replace(held, wanted) != wanted);
+        source.written(view.version);
+        view = next(cluster.as_ref(), view, wanted.is_some()).await;
+    }
+}
+
+/// Returns the next state that the zones are written from: after a change of a zone at once, because a client waits for
+/// it, and after other changes at most once per `PAUSE`.
+async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView {
+    let changed = async {
+        let mut latest = view.clone();
+        while latest.zones == view.zones {
+            latest = cluster.settings_changed_since(latest.version).await;
+        }
+    };
+    let _ = tokio::time::timeout(PAUSE, changed).await;
+    let latest = cluster.view();
+    if latest.version > view.version {
+        return latest;
+    }
+    // Guests can get addresses without a change of the replicated state.
+    tokio::select! {
+        changed = cluster.changed_since(view.version) => changed,
+        () = tokio::time::sleep(LOOK), if served => cluster.view(),
+    }
+}
+
+/// Returns the addresses of running guests on bridges, anywhere in the cluster.
+async fn seen(state: &ClusterState, telemetry: &dyn Telemetry) -> Seen {
+    let mut seen = Seen::new();
+    let mut bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
+    if !bridges.any(zone::tells) {
+        return seen;
+    }
+    for interface in telemetry.live().await.into_values().flat_map(|live| live.interfaces) {
+        if let Some(mac) = interface.mac {
+            let addresses = interface.addresses.into_iter().map(|(ip, _)| ip);
+            seen.entry(mac).or_default().extend(addresses);
+        }
+    }
+    seen
+}
+
+async fn listen(
+    mut address: watch::Receiver<Option<SocketAddr>>,
+    book: watch::Receiver<Arc<ZoneSet>>,
+    shutdown: Shutdown,
+) {
+    loop {
+        let wanted = *address.borrow_and_update();
+        let serving = async {
+            let Some(wanted) = wanted else { return std::future::pending().await };
+            if let Err(error) = serve(wanted, book.clone(), shutdown.clone()).await {
+                tracing::warn!(address = %wanted, %error, "cannot serve network zones to their peers; trying again");
+            }
+            tokio::time::sleep(RETRY).await;
+        };
+        // The previous server has ended and closed its sockets when the next round begins.
+        tokio::select! {
+            changed = address.changed() => if changed.is_err() { return },
+            () = serving => {}
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Machines that are paused while a disk of theirs is copied: a copy of a disk that changes holds a broken file system.
+//!
+//! A machine is paused for one disk after the other. Otherwise the first copy that ends would resume it in the middle of the
+//! next one. Its own task leaves it alone meanwhile: it would report that somebody has paused the machine. A file names each
+//! paused machine, so that the next agent resumes it if this one is killed.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basalt_driver::host::record::ignore_missing;
+use basalt_driver::{Error, State};
+use basalt_model::InstanceId;
+use basalt_model::instance::{Instance, Intent};
+use basalt_step::StepError;
+
+use crate::{Agent, Context};
+
+/// Does the `work` while these machines are paused, as far as they run. The caller holds the lock of the disk, so no other
+/// machine starts with it.
+pub(super) async fn while_paused<T>(
+    agent: &Arc<Agent>,
+    machines: &[&Instance],
+    work: impl Future<Output = Result<T, StepError>>,
+) -> Result<T, StepError> {
+    let mut turns = Vec::new();
+    // All callers have them in the order of their ids, so nobody waits in a circle.
+    for machine in machines {
+        turns.push(agent.migration.paused.turn(machine.id).await);
+    }
+    let (mut running, mut failed) = (Vec::new(), None);
+    for machine in machines {
+        let ran = pause(&agent.ctx, machine).await;
+        // One that could not be paused may be paused nevertheless.
+        running.extend((!matches!(ran, Ok(false))).then_some(machine.id));
+        failed = failed.or(ran.err());
+    }
+    let done = match failed {
+        None => work.await,
+        Some(why) => Err(why),
+    };
+    for id in running {
+        resume(&agent.ctx, id).await;
+    }
+    drop(turns);
+    machines.iter().for_each(|machine| agent.wake(machine.id));
+    done
+}
+
+/// Resumes the machines that an agent has left paused when it was killed. Only call this before any disk is copied.
+pub(super) async fn resume_all(ctx: &Context) {
+    let Ok(notes) = std::fs::read_dir(folder(ctx)) else { return };
+    let left = notes.flatten().filter_map(|note| note.file_name().to_string_lossy().parse().ok());
+    for id in left.collect::<Vec<InstanceId>>() {
+        tracing::info!(instance = %id, "resuming the machine: a snapshot of its disk was interrupted");
+        resume(ctx, id).await;
+    }
+}
+
+fn folder(ctx: &Context) -> PathBuf {
+    ctx.pools.host().state_dir.join("paused")
+}
+
+/// Pauses a machine. Returns whether it has to be resumed.
+async fn pause(ctx: &Context, machine: &Instance) -> Result<bool, StepError> {
+    let Some(driver) = ctx.drivers.get(&machine.spec.kind) else { return Ok(false) };
+    if driver.inspect(machine.id).await?.is_none_or(|guest| guest.state != State::Running) {
+        return Ok(false);
+    }
+    let (folder, name) = (folder(ctx), machine.id.to_string());
+    let noted = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(name), ""));
+    noted.map_err(|error| format!("cannot note in {} that the machine is paused: {error}", folder.display()))?;
+    match driver.pause(machine.id).await {
+        // It has ended meanwhile.
+        Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Resumes a machine, unless its user wants it to be paused, or another home may run it by now.
+async fn resume(ctx: &Context, id: InstanceId) {
+    let view = ctx.cluster.view();
+    let is_ours = |machine: &&Instance| {
+        machine.placement.is_tended() && machine.placement.home().is_some_and(|(home, _)| home == ctx.me)
+    };
+    let machine = view.instances.get(&id).filter(is_ours).filter(|machine| machine.run.intent != Intent::Frozen);
+    if let Some(driver) = machine.and_then(|machine| ctx.drivers.get(&machine.spec.kind))
+        && let Err(error) = driver.resume(id).await
+        && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
+    {
+        tracing::error!(instance = %id, %error, "cannot resume the machine after a snapshot of its disk: start it");
+        return;
+    }
+    if let Err(error) = ignore_missing(std::fs::remove_file(folder(ctx).join(id.to_string()))) {
+        tracing::warn!(instance = %id, %error, "cannot remove the note that the machine is paused");
+    }
+}

@@ -1,0 +1,127 @@
+//! Tasks that look after one object each: an instance, or a storage volume.
+//!
+//! ```text
+//!   wake --> pass --Again--> pass --Done--> sleep until the next wake
+//!             ^ '--Later--> pause, longer each time --.    '--Gone--> the task ends
+//!             '---------------------------------------'
+//! ```
+//! A wake-up carries no data. One that comes during a pass leads to another pass.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use basalt_runtime::Backoff;
+use basalt_step::{Pass, StepError};
+use futures_util::FutureExt;
+use tokio::sync::Notify;
+
+use crate::Agent;
+
+/// How long a temporary problem may last before the user's request fails because of it.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The tasks of all objects of one kind, by id.
+#[derive(Debug)]
+pub(super) struct Tasks<K>(Mutex<BTreeMap<K, Arc<Notify>>>);
+
+impl<K> Default for Tasks<K> {
+    fn default() -> Self {
+        Tasks(Mutex::default())
+    }
+}
+
+impl<K: Ord + Copy> Tasks<K> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, Arc<Notify>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes the task of `id`. If there is none, returns the signal for a new one, which the caller has to [`run`].
+    pub(super) fn wake(&self, id: K) -> Option<Arc<Notify>> {
+        let mut tasks = self.lock();
+        if let Some(task) = tasks.get(&id) {
+            task.notify_one();
+            return None;
+        }
+        let notify = Arc::new(Notify::new());
+        notify.notify_one();
+        tasks.insert(id, Arc::clone(&notify));
+        Some(notify)
+    }
+
+    /// Removes the task's entry, unless the entry belongs to a newer task. Returns `false` if the task was woken since its
+    /// last pass: then it has to go on.
+    fn retire(&self, id: K, notify: &Arc<Notify>) -> bool {
+        // The lock keeps others from waking the task between the check and the removal.
+        let mut tasks = self.lock();
+        if notify.notified().now_or_never().is_some() {
+            return false;
+        }
+        if tasks.get(&id).is_some_and(|held| Arc::ptr_eq(held, notify)) {
+            tasks.remove(&id);
+        }
+        true
+    }
+}
+
+/// Looks after one object until shutdown, or until nothing is left of it here. `pass` is told whether to be patient with a
+/// temporary problem.
+pub(super) async fn run<K, W, F>(
+    agent: Arc<Agent>,
+    tasks: fn(&Agent) -> &Tasks<K>,
+    (id, notify): (K, Arc<Notify>),
+    pass: W,
+) where
+    K: Ord + Copy + Display,
+    W: Fn(Arc<Agent>, K, bool) -> F,
+    F: Future<Output = Pass>,
+{
+    let shutdown = agent.ctx.supervisor.shutdown().clone();
+    let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+    // Start of the current temporary problem.
+    let mut waits_since = None;
+    // It is logged once: after a boot it may last until somebody mounts a disk.
+    let mut logged: Option<StepError> = None;
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = notify.notified() => {}
+        }
+        loop {
+            if shutdown.is_cancelled() {
+                return;
+            }
+            let patient = waits_since.is_none_or(|since: Instant| since.elapsed() < PATIENCE);
+            match pass(Arc::clone(&agent), id, patient).await {
+                Pass::Again => {
+                    (waits_since, logged) = (None, None);
+                    backoff.reset();
+                }
+                Pass::Done => {
+                    (waits_since, logged) = (None, None);
+                    backoff.reset();
+                    break;
+                }
+                Pass::Gone => {
+                    if tasks(&agent).retire(id, &notify) {
+                        return;
+                    }
+                }
+                Pass::Later(why) => {
+                    if logged.as_ref() != Some(&why) {
+                        tracing::warn!(%id, %why, "not possible now; trying again");
+                        logged = Some(why);
+                    }
+                    waits_since.get_or_insert_with(Instant::now);
+                    agent.ctx.metrics.deferred.inc();
+                    tokio::select! {
+                        () = shutdown.cancelled() => return,
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
+                        () = notify.notified() => {}
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The home of each
+//! makes them: see `vault::sender`.
+//!
+//! **Invariants.** As for scheduled snapshots, the id of a backup is derived from the volume, the target and the minute, so
+//! there is only one. One that fails is requested again after an hour. One that was missed because no member led is made up
+//! for: otherwise a machine that is switched off each night would never have any. So is one that falls due while its instance
+//! is moved, or while the log takes no requests.
+//!
+//! Restricted projects are backed up, too: see [`are_blocked`].
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_backup::leftovers::leftovers;
+use basalt_model::command::VaultCommand;
+use basalt_model::keys::{instance, project, volume};
+use basalt_model::schedule::Schedule;
+use basalt_model::{
+    Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId, restriction,
+};
+use basalt_runtime::clock::Clock;
+use basalt_scheduler::calendar;
+use basalt_scheduler::snapshot_schedule::{MINUTE, id};
+
+use crate::{Controller, Wake};
+
+/// Time between two checks for a new minute.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Seconds until a backup that has failed is requested again.
+const RETRY: u64 = 3600;
+/// Number of minutes in which a new leader looks for backups that were missed: a week.
+const LOOK_BACK: u64 = 7 * 24 * 60;
+/// Seconds that a trial restore may take, in any case: a week.
+const LONGEST_TRIAL: u64 = 7 * 86_400;
+
+/// Volume, and the target.
+type Key = (VolumeId, VaultName);
+
+/// Requests backups, and deletes what lost members tried some with.
+#[derive(Debug)]
+pub struct BackupSchedule {
+    cluster: Arc<dyn Cluster>,
+    clock: Clock,
+    /// The last minute already handled.
+    done: u64,
+    /// Whether this member has just begun to lead.
+    is_new: bool,
+    /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
+    put_off: BTreeMap<Key, u64>,
+}
+
+impl BackupSchedule {
+    /// Starts with the next minute.
+    pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
+        let done = clock.now().0 / MINUTE;
+        BackupSchedule { cluster, clock, done, is_new: false, put_off: BTreeMap::new() }
+    }
+
+    /// Requests the backups that have fallen due between these minutes, and those that were put off.
+    async fn request_due(&mut self, view: &StateView, first: u64, now: u64) {
+        let put_off = std::mem::take(&mut self.put_off);
+        let since = |key: &Key| put_off.get(key).copied().unwrap_or(first);
+        for (key, begin) in due(view, since, now) {
+            match self.cluster.propose(Command::Vault(begin)).await {
+                Ok(_) => continue,
+                Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
+                    tracing::info!(%why, "scheduled backup put off");
+                }
+                Err(ProposeError::Rejected(why)) => {
+                    tracing::info!(%why, "scheduled backup skipped");
+                    continue;
+                }
+                // If it has begun nevertheless, it is not due any more.
+                Err(error) => tracing::warn!(%error, "cannot propose a scheduled backup; trying again"),
+            }
+            let since = since(&key);
+            self.put_off.insert(key, since);
+        }
+    }
+}
+
+#[async_trait]
+impl Controller for BackupSchedule {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        let now = self.clock.now();
+        let minute = now.0 / MINUTE;
+        if minute > self.done {
+            self.done = minute;
+            let first = if std::mem::take(&mut self.is_new) { minute.saturating_sub(LOOK_BACK) } else { minute };
+            self.request_due(view, first, minute).await;
+            let is_left = |node, created_at: Timestamp| !view.online(node) || created_at.plus_secs(LONGEST_TRIAL) < now;
+            for command in leftovers(view, is_left, now) {
+                if let Err(error) = self.cluster.propose(command).await {
+                    tracing::warn!(%error, "cannot delete what a backup was tried with");
+                }
+            }
+        }
+        Wake::after(PERIOD)
+    }
+
+    fn lead(&mut self, _: u64) {
+        self.is_new = true;
+    }
+
+    fn follow(&mut self) {
+        let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
+        self.done = self.done.max(over);
+        self.put_off.clear();
+    }
+}
+
+/// Returns the backups to make that have fallen due until `now`. `since` returns the first minute that counts for each.
+fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, VaultCommand)> {
+    if view.vaults.is_empty() {
+        return Vec::new();
+    }
+    let wanted = |key: Key, schedule: Option<Schedule>| {
+        let minutes = since(&key)..=now;
+        request(view, key, schedule, &minutes)
+    };
+    let instances =
+        view.instances.values().filter(|found| found.made() && !are_blocked(view, &found.project)).filter_map(
+            |found| {
+                let config = view.expanded_config(&found.project, &found.spec);
+                let key = (found.id.into(), instance::BACKUPS_TARGET.of(&config)?);
+                wanted(key, instance::BACKUPS_SCHEDULE.of(&config))
+            },
+        );
+    let volumes =
+        view.volumes.values().filter(|found| found.is_ready() && !are_blocked(view, &found.project)).filter_map(
+            |found| {
+                let key = (found.id, volume::BACKUPS_TARGET.of(&found.config)?);
+                wanted(key, volume::BACKUPS_SCHEDULE.of(&found.config))
+            },
+        );
+    instances.chain(volumes).collect()
+}
+
+/// Whether an administrator has blocked the backups of a project. The default of `restricted.backups` only blocks backup
+/// files, which users download: `restricted=true` alone must not end the protection of their data.
+pub(super) fn are_blocked(view: &StateView, name: &ProjectName) -> bool {
+    let key = &project::RESTRICTED_BACKUPS;
+    view.projects.get(name).is_some_and(|found| key.text(&found.config).is_some() && restriction::blocks(found, key))
+}
+
+/// Returns the request for a backup, if one is due.
+fn request(
+    view: &StateView,
+    key: Key,
+    schedule: Option<Schedule>,
+    minutes: &RangeInclusive<u64>,
+) -> Option<(Key, VaultCommand)> {
+    let target = view.vaults.get(&key.1)?;
+    let series = view.series.get(&key);
+    if series.is_some_and(|one| one.current.is_some()) {
+        return None;
+    }
+    let (first, now) = (*minutes.start(), *minutes.end());
+    let at = Timestamp(now * MINUTE);
+    let last = series.and_then(|series| series.last.as_ref());
+    let again = last.is_some_and(|last| last.failed.is_some() && last.at.plus_secs(RETRY) <= at);
+    let schedule = schedule.unwrap_or_else(|| target.schedule());
+    let is_named = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
+    let since = last.map_or(first, |last| first.max(last.at.0 / MINUTE + 1));
+    let is_due = again || (since..=now).rev().any(is_named);
+    let (volume, vault) = key.clone();
+    let id = id(format!("{volume}/{vault}"), at);
+    is_due.then_some((key, VaultCommand::Begin { vault, volume, id, at }))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::command::{InstanceCommand, PoolCommand, VolumeCommand};
+    use basalt_model::generation::Expect;
+    use basalt_model::instance::{Instance, MovePlan, Phase, Report};
+    use basalt_model::vault::{Run, Series, Vault};
+    use basalt_model::volume::Volume;
+    use basalt_model::{ClusterState, Epoch, Generation, NodeId, SnapshotId, Version, testing};
+    use basalt_raft::testing::LocalCluster;
+
+    use super::*;
+
+    /// A cluster with the target `nas`, and a volume with this configuration.
+    fn state(config: &[(&str, &str)]) -> (ClusterState, VolumeId) {
+        let mut state = ClusterState::default();
+        let project = testing::project("default");
+        state.projects.insert(project.name.clone(), project);
+        let vault = Vault { config: testing::map(&[("schedule", "@daily")]), ..testing::vault("nas") };
+        state.vaults.insert(vault.name.clone(), vault);
+        let volume = Volume { config: testing::map(config), ..testing::volume("default", "mail") };
+        let id = volume.id;
+        state.volumes.insert(id, volume);
+        (state, id)
+    }
+
+    fn is_due(state: &ClusterState, minute: u64) -> bool {
+        is_due_since(state, minute, minute)
+    }
+
+    fn is_due_since(state: &ClusterState, first: u64, minute: u64) -> bool {
+        let view = StateView::new(Version(1), Arc::new(state.clone()));
+        let due = due(&view, |_| first, minute);
+        assert!(due.iter().all(|(_, one)| matches!(one, VaultCommand::Begin { .. })) && due.len() < 2);
+        !due.is_empty()
+    }
+
+    #[test]
+    fn volumes_follow_their_target_or_themselves() {
+        const HOUR: u64 = 60;
+        for (config, minute, wanted) in [
+            (&[][..], 0, false),
+            (&[("backups.target", "nas")], 0, true),
+            (&[("backups.target", "nas")], HOUR, false),
+            (&[("backups.target", "nas"), ("backups.schedule", "@hourly")], HOUR, true),
+            (&[("backups.target", "lost")], 0, false),
+        ] {
+            assert_eq!(is_due(&state(config).0, minute), wanted, "{config:?} {minute}");
+        }
+    }
+
+    #[test]
+    fn restricted_projects_are_backed_up_unless_that_is_blocked() {
+        let (mut state, _) = state(&[("backups.target", "nas")]);
+        let config = testing::map(&[("restricted", "true")]);
+        let project = basalt_model::project::Project { config, ..testing::project("default") };
+        state.projects.insert(project.name.clone(), project.clone());
+        assert!(is_due(&state, 0));
+        let config = testing::map(&[("restricted", "true"), ("restricted.backups", "block")]);
+        state.projects.insert(project.name.clone(), basalt_model::project::Project { config, ..project });
+        assert!(!is_due(&state, 0));
+    }
+
+    #[test]
+    fn failed_backups_are_made_again() {
+        let (mut state, volume) = state(&[("backups.target", "nas")]);
+        let mut after = |current: Option<u128>, failed: Option<&str>, minute: u64| {
+            let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
+            let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE), failed: failed.map(Into::into) });
+            let series = Series { id: volume, current: current.map(id), last, newest: Timestamp::NEVER };
+            state.series.insert((volume, VaultName::new("nas").unwrap()), series);
+            is_due(&state, minute)
+        };
+        assert!(!after(None, Some("full"), 69) && after(None, Some("full"), 70));
+        assert!(!after(None, None, 70), "it has succeeded");
+        assert!(!after(Some(2), Some("full"), 70), "it is being made");
+    }
+
+    #[test]
+    fn what_was_missed_is_made_up_for() {
+        const DAY: u64 = 24 * 60;
+        let (mut state, volume) = state(&[("backups.target", "nas")]);
+        assert!(is_due_since(&state, 1, DAY + 500) && !is_due_since(&state, DAY + 1, DAY + 500));
+        for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
+            let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE), failed: None };
+            let series = Series { id: volume, current: None, last: Some(run), newest: Timestamp::NEVER };
+            state.series.insert((volume, VaultName::new("nas").unwrap()), series);
+            assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_being_moved_is_backed_up_afterwards() {
+        let config = testing::map(&[("path", "/srv/backups"), ("schedule", "@daily")]);
+        let vault = Vault { config, ..testing::vault("nas") };
+        let mut instance = testing::instance("c1");
+        instance.spec.config = testing::map(&[("backups.target", "nas")]);
+        let (id, node, epoch, target_epoch) = (instance.id, NodeId(1), Epoch(1), Epoch(2));
+        let (generation, phase, at) = (Generation(1), Phase::Stopped, Timestamp(1));
+        let report = Report { epoch, generation, phase, made: true, request: 0, reason: None, at };
+        let Instance { target, project, name, mut spec, .. } = instance.clone();
+        spec.devices = testing::root_disk("other");
+        let plan = Box::new(MovePlan { target, project, name, spec });
+        let cluster = LocalCluster::begun(testing::init());
+        for command in [
+            Command::Pool(PoolCommand::Add(testing::pool("default"))),
+            Command::Pool(PoolCommand::Add(testing::pool("other"))),
+            testing::set_default_profile(testing::root_disk("default")),
+            Command::Vault(VaultCommand::Put { vault: Box::new(vault), expect: Expect::Absent }),
+            Command::Instance(InstanceCommand::Create(Box::new(instance))),
+            Command::Instance(InstanceCommand::Place { id, node, epoch }),
+            Command::Instance(InstanceCommand::Report { id, report }),
+            Command::Instance(InstanceCommand::Move { id, to: Some(node), plan, expect: None }),
+        ] {
+            cluster.apply(&command).unwrap();
+        }
+        let mut schedule = BackupSchedule::new(cluster.clone(), Clock::default());
+        schedule.request_due(&cluster.view(), 0, 0).await;
+        assert!(cluster.view().series.is_empty());
+        let abort = InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() };
+        cluster.apply(&Command::Instance(abort)).unwrap();
+        // Nor does a moment without a leader cost a backup.
+        let is_backup = |command: &Command| matches!(command, Command::Vault(_));
+        cluster.fail_next(is_backup, ProposeError::NoLeader("there is none".into()));
+        schedule.request_due(&cluster.view(), 1, 1).await;
+        assert!(cluster.view().series.is_empty());
+        schedule.request_due(&cluster.view(), 2, 2).await;
+        let key: Key = (id.into(), VaultName::new("nas").unwrap());
+        assert!(cluster.view().series.get(&key).is_some_and(|series| series.current.is_some()));
+    }
+
+    #[test]
+    fn what_lost_members_tried_is_deleted() {
+        let (state, volume) = state(&[("volatile.verifies", "3")]);
+        let view = StateView::new(Version(1), Arc::new(state));
+        let of = |lost: u64| leftovers(&view, |member, _| member == NodeId(lost), Timestamp(1));
+        assert_eq!(of(3), [Command::Volume(VolumeCommand::Delete { id: volume })]);
+        assert!(of(2).is_empty());
+    }
+}

@@ -1,0 +1,81 @@
+//! Evacuates members for maintenance and restores them, in the steps returned by [`basalt_scheduler::evacuations`].
+//!
+//! **Failure.** All progress is in the replicated state; a new leader continues from there. It chooses new destinations for
+//! the instances that are left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::command::InstanceCommand;
+use basalt_model::{Cluster, Command, ProposeError, Rejected, StateView};
+use basalt_runtime::clock::Clock;
+use basalt_scheduler::Destinations;
+use futures_util::future::join_all;
+
+use crate::health::Heartbeats;
+use crate::placement::knows;
+use crate::{Controller, Wake};
+
+/// Pause after a refusal: the obstacle, such as a snapshot being taken, usually clears within moments.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// Moves instances off members and back.
+#[derive(Debug)]
+pub struct Evacuations {
+    pub cluster: Arc<dyn Cluster>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub clock: Clock,
+    pub destinations: Destinations,
+}
+
+#[async_trait]
+impl Controller for Evacuations {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        if busy(view) && knows(&self.heartbeats, view) {
+            let now = self.clock.now();
+            let commands = basalt_scheduler::evacuations(view, &*self.heartbeats, &mut self.destinations, now);
+            let outcomes = join_all(commands.into_iter().map(|c| propose(&*self.cluster, view, &self.clock, c))).await;
+            if outcomes.contains(&false) {
+                return Wake::after(PAUSE);
+            }
+        }
+        Wake::on_change(Duration::from_secs(2))
+    }
+
+    fn follow(&mut self) {
+        self.destinations = Destinations::default();
+    }
+}
+
+fn busy(view: &StateView) -> bool {
+    view.members.values().any(|m| m.order.is_some())
+        || view.instances.unsettled().any(|i| i.pending.evacuation.is_some())
+}
+
+/// Proposes one command. Returns whether it was accepted.
+async fn propose(cluster: &dyn Cluster, view: &StateView, clock: &Clock, command: Command) -> bool {
+    let moves = match &command {
+        Command::Instance(InstanceCommand::Move { id, .. } | InstanceCommand::MoveRunning { id, .. }) => Some(*id),
+        _ => None,
+    };
+    match (cluster.propose(command).await, moves) {
+        (Ok(_), _) => true,
+        // A temporary obstacle or a lost race: the next pass sees the current state.
+        (Err(ProposeError::Rejected(why @ (Rejected::Busy(_) | Rejected::Stale(_) | Rejected::Changed { .. }))), _) => {
+            tracing::debug!(%why, "evacuation step refused");
+            false
+        }
+        (Err(ProposeError::Rejected(why)), Some(id)) => {
+            tracing::warn!(instance = %id, %why, "cannot move the instance");
+            if let Some(command) = basalt_scheduler::give_up_move(view, id, &why.to_string(), clock.now()) {
+                let _ = cluster.propose(command).await;
+            }
+            false
+        }
+        (Err(error), _) => {
+            tracing::warn!(%error, "cannot propose an evacuation step; trying again");
+            false
+        }
+    }
+}

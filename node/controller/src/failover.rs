@@ -1,0 +1,290 @@
+//! Has other members take over the instances of lost ones: see [`basalt_model::failover`] and [`basalt_migration::lease::rules`].
+//!
+//! ```text
+//!  Begin: this leader decides now, and its members get leases
+//!  each pass: whose lease has ended? --> close it --> TakeOver for each guest with a copy --> members may have leases again
+//! ```
+//! An instance that its home does not guard may still run there. Nobody takes it over, until an operator says that the member is
+//! off: see `stranded`.
+//!
+//! **Failure.** If it is not known whether a decision was carried out, the lost members get no lease until another round has
+//! begun: decisions of the one before are refused from then on.
+
+mod attempts;
+mod stranded;
+mod takeovers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::command::FailoverCommand;
+use basalt_model::decision::warning;
+use basalt_model::failover::Round;
+use basalt_model::instance::{Instance, Intent, Placement};
+use basalt_model::level::LIVE_LEVEL;
+use basalt_model::warning::{Cause, Kind};
+use basalt_model::{Cluster, Command, InstanceId, NodeId, ProposeError, StateView, Version, WarningId};
+use futures_util::future::join_all;
+
+pub use attempts::Attempts;
+pub use takeovers::Takeovers;
+
+use basalt_migration::lease::Leases;
+use basalt_runtime::clock::Clock;
+
+use crate::health::Heartbeats;
+use crate::{Controller, Wake};
+use stranded::{Stranded, cause, keep_known};
+
+/// Time between two looks at the leases.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// Decides about the instances of lost members.
+#[derive(Debug)]
+pub struct Failover {
+    pub cluster: Arc<dyn Cluster>,
+    pub leases: Arc<Leases>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub standbys: Arc<dyn StandbyAges>,
+    pub clock: Clock,
+    /// The next round, and whether it has begun.
+    pub round: Round,
+    pub has_begun: bool,
+    pub attempts: Attempts,
+    pub takeovers: Takeovers,
+}
+
+/// An instance, the member that takes over, and the command that says so.
+type Decision<'a> = (&'a Instance, NodeId, FailoverCommand);
+
+/// Finds the copies that members keep.
+#[async_trait]
+pub trait StandbyAges: Send + Sync + std::fmt::Debug {
+    /// Returns the members that have a copy of each instance, with its age in seconds.
+    async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
+}
+
+#[async_trait]
+impl Controller for Failover {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        if view.feature_level >= LIVE_LEVEL && self.begin().await {
+            let view = self.cluster.view();
+            self.takeovers.follow(&view, &self.heartbeats);
+            let (lost, stranded) = (self.lost(&view), stranded::unguarded(&view, self.clock.now()));
+            let is_told = || view.warnings.values().any(|told| told.cause.kind == Kind::Failover);
+            if !lost.is_empty() || !stranded.is_empty() || is_told() {
+                self.take_over(&view, &lost, stranded).await;
+            }
+        }
+        Wake::after(PERIOD)
+    }
+
+    fn lead(&mut self, term: u64) {
+        // Decisions of a round that it has begun earlier in this term may still be on their way.
+        let number = if term == self.round.term { self.round.number } else { 0 };
+        self.round = Round { term, number };
+        self.has_begun = false;
+    }
+
+    fn follow(&mut self) {
+        self.leases.grants().end();
+        self.takeovers.forget();
+    }
+}
+
+/// Whether the leader moves the instance away from a lost home.
+fn is_concerned(view: &StateView, instance: &Instance) -> bool {
+    let Placement::On { node, .. } = instance.placement else { return false };
+    let is_fenced = view.is_fenced(node) && view.standbys_of(instance.id).next().is_some();
+    (instance.is_to_run() && instance.is_guarded() || is_fenced)
+        && instance.made()
+        && instance.run.intent != Intent::Deleted
+}
+
+impl Failover {
+    /// Begins a round, if that is due. Returns whether decisions can be made.
+    async fn begin(&mut self) -> bool {
+        let term = self.round.term;
+        let due = self.leases.grants().due(term, Instant::now());
+        if self.has_begun && due.is_none() {
+            return true;
+        }
+        self.round.number += 1;
+        let recorded = Duration::from_millis(self.cluster.view().failover.lease_ms);
+        let longest = match due {
+            Some(length) if self.has_begun => length,
+            // Leases that it has granted earlier in this term may be longer.
+            Some(length) => length.max(recorded),
+            None => recorded,
+        };
+        let lease_ms = u64::try_from(longest.as_millis()).unwrap_or(u64::MAX);
+        let begin = FailoverCommand::Begin { round: self.round, lease_ms };
+        match self.cluster.propose(Command::Failover(begin)).await {
+            Ok(applied) => {
+                let recorded = Duration::from_millis(self.cluster.view().failover.lease_ms);
+                self.leases.grants().begin(term, recorded, applied.version, Instant::now());
+                self.has_begun = true;
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot begin to grant leases yet");
+                self.has_begun = false;
+            }
+        }
+        self.has_begun
+    }
+
+    /// Returns the members whose instances others may take over now. They get no lease meanwhile.
+    fn lost(&self, view: &StateView) -> BTreeSet<NodeId> {
+        let homes = view.instances.values().filter(|instance| is_concerned(view, instance));
+        let homes: BTreeSet<NodeId> = homes.filter_map(|instance| Some(instance.placement.home()?.0)).collect();
+        let (mut grants, now) = (self.leases.grants(), Instant::now());
+        homes.into_iter().filter(|node| grants.take(*node, now)).collect()
+    }
+
+    /// Has others take over, and warns of the instances that stay down. Some of these are `stranded` already.
+    async fn take_over(&mut self, view: &StateView, lost: &BTreeSet<NodeId>, mut stranded: Stranded) {
+        let is_lost = |i: &&Instance| i.placement.home().is_some_and(|(home, _)| lost.contains(&home));
+        let instances: Vec<&Instance> =
+            view.instances.values().filter(is_lost).filter(|i| is_concerned(view, i)).collect();
+        let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
+        if self.attempts.rest(&ids, Instant::now()) {
+            return self.allow(lost, Version::default());
+        }
+        let mut copies = if instances.is_empty() { BTreeMap::new() } else { self.standbys.copies().await };
+        self.attempts.prefer_others(&mut copies, Instant::now());
+        let (decisions, others) = self.decide(view, &instances, &copies);
+        stranded.extend(others);
+        self.attempts.looked(ids, !decisions.is_empty(), Instant::now());
+        let cluster = &self.cluster;
+        let outcomes = decisions.into_iter().map(|(instance, to, decision)| async move {
+            (instance, to, cluster.propose(Command::Failover(decision)).await)
+        });
+        let (mut is_known, mut version) = (true, Version::default());
+        for (instance, to, outcome) in join_all(outcomes).await {
+            let mut refused = None;
+            match outcome {
+                Ok(applied) => {
+                    tracing::warn!(instance = %instance.name, "its member is lost: another one takes over");
+                    version = version.max(applied.version);
+                    self.takeovers.begin(instance, &self.heartbeats);
+                }
+                Err(ProposeError::Rejected(why)) => {
+                    stranded.insert(cause(instance), message(&why.to_string()));
+                    refused = Some(why.to_string());
+                }
+                Err(error) => {
+                    tracing::warn!(instance = %instance.name, %error, "cannot decide who takes over; trying again");
+                    is_known = false;
+                }
+            }
+            self.attempts.note(instance.id, to, refused, Instant::now());
+        }
+        self.has_begun = is_known;
+        if is_known {
+            self.allow(lost, version);
+        }
+        self.warn(view, stranded).await;
+    }
+
+    /// The members may have leases again. What was decided about their instances is part of `version`.
+    fn allow(&self, lost: &BTreeSet<NodeId>, version: Version) {
+        let mut grants = self.leases.grants();
+        lost.iter().for_each(|node| grants.allow(*node, version));
+    }
+
+    /// Returns who takes over the instances, and why nobody can.
+    fn decide<'a>(
+        &self,
+        view: &'a StateView,
+        lost: &[&Instance],
+        copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+    ) -> (Vec<Decision<'a>>, Stranded) {
+        let (mut decisions, mut stranded) = (Vec::new(), Stranded::new());
+        if lost.is_empty() {
+            // The scheduler would sum up all others.
+            return (decisions, stranded);
+        }
+        for (id, successor) in basalt_scheduler::successors(view, &*self.heartbeats, lost, copies) {
+            let Some((instance, (_, epoch))) = view.instances.get(&id).and_then(|i| Some((i, i.placement.home()?)))
+            else {
+                continue;
+            };
+            match (successor, self.attempts.last(id, Instant::now())) {
+                (Err(why), _) => drop(stranded.insert(cause(instance), message(&why))),
+                // Its last attempt was refused or aborted a moment ago.
+                (Ok(_), Some(tried)) => {
+                    let why = tried.refused.clone().or_else(|| instance.pending.move_failed.clone());
+                    stranded.extend(why.map(|why| (cause(instance), message(&why))));
+                }
+                (Ok(to), None) => {
+                    decisions.push((instance, to, FailoverCommand::TakeOver { id, epoch, to, round: self.round }));
+                }
+            }
+        }
+        (decisions, stranded)
+    }
+
+    /// Brings the warnings in line with the instances that nobody can take over.
+    async fn warn(&self, view: &StateView, mut stranded: Stranded) {
+        stranded.iter_mut().for_each(|(cause, message)| keep_known(view, cause, message));
+        let fresh = || WarningId(uuid::Uuid::new_v4());
+        let ours = |cause: &Cause| cause.kind == Kind::Failover;
+        for command in warning::updates(view, &stranded, ours, self.clock.now(), fresh) {
+            if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
+                tracing::debug!(%error, "cannot record a warning yet");
+            }
+        }
+    }
+}
+
+fn message(why: &str) -> String {
+    format!("Its member is lost, and no other one can take over yet: {why}. Solve that, or bring the member back")
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+    use basalt_raft::testing::LocalCluster;
+    use basalt_service::event::EventHub;
+
+    use super::*;
+    use crate::metrics::FailoverMetrics;
+
+    #[derive(Debug)]
+    struct NoCopies;
+
+    #[async_trait]
+    impl StandbyAges for NoCopies {
+        async fn copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+            BTreeMap::new()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_was_cut_off_begins_another_round_and_counts_with_its_old_leases() {
+        let (cluster, leases) = (LocalCluster::begun(testing::init()), Arc::<Leases>::default());
+        let metrics = FailoverMetrics::register(&prometheus::Registry::new()).unwrap();
+        let mut failover = Failover {
+            cluster: cluster.clone(),
+            leases: leases.clone(),
+            heartbeats: Arc::default(),
+            standbys: Arc::new(NoCopies),
+            clock: Clock::default(),
+            round: Round::default(),
+            has_begun: false,
+            attempts: Attempts::default(),
+            takeovers: Takeovers::new(EventHub::new(cluster.clone()), metrics),
+        };
+        let mut begun = Vec::new();
+        for length in [20, 5] {
+            leases.grants().follow(Duration::from_secs(length), Instant::now());
+            failover.follow();
+            failover.lead(7);
+            failover.pass(&cluster.view()).await;
+            begun.push((cluster.view().failover.round, cluster.view().failover.lease_ms));
+        }
+        assert_eq!(begun, [1, 2].map(|number| (Round { term: 7, number }, 20_000)));
+    }
+}

@@ -1,0 +1,111 @@
+//! Warnings about instances that are down with their members, although others are to take over.
+
+use std::collections::BTreeMap;
+
+use basalt_model::instance::{Instance, Placement};
+use basalt_model::member::Health;
+use basalt_model::warning::{Cause, Kind};
+use basalt_model::{ClusterState, Timestamp};
+
+use crate::standby::words;
+
+/// Seconds for which a member may be offline before there is a warning about instances that may still run there. Most machines
+/// boot in less.
+const PATIENCE: u64 = 600;
+
+/// What to say of an instance, by the cause of its warning.
+pub(super) type Stranded = BTreeMap<Cause, String>;
+
+pub(super) fn cause(instance: &Instance) -> Cause {
+    let (kind, project) = (Kind::Failover, Some(instance.project.clone()));
+    Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
+}
+
+/// Finds the instances that nobody takes over from offline members, because these do not guard them: there was no copy, or the
+/// machine was shut down in an orderly way.
+pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
+    let told = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
+    view.instances.values().filter_map(told).collect()
+}
+
+fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
+    let Placement::On { node, .. } = instance.placement else { return None };
+    let member = view.members.get(&node)?;
+    let Health::Offline { since } = member.health else { return None };
+    let is_to_run = instance.is_to_run() && instance.made();
+    if !is_to_run || instance.is_guarded() || !view.wants_failover(instance) {
+        return None;
+    }
+    let (name, is_fenced) = (&member.name, view.is_fenced(node));
+    match view.stays_with_member(instance) {
+        _ if !is_fenced && now < since.plus_secs(PATIENCE) => None,
+        Some(why) => {
+            Some(format!("Member {name} is offline. Bring it back: no other one can take over, because {why}"))
+        }
+        None if is_fenced => None,
+        None => Some(format!(
+            "Member {name} is offline. Others do not take over, as it may still run the instance. If the machine is off and \
+             does not come back soon, use `basalt cluster fence {name}`"
+        )),
+    }
+}
+
+/// Keeps the message of the present warning if only figures differ, such as free memory: that is no news.
+pub(super) fn keep_known(view: &ClusterState, cause: &Cause, message: &mut String) {
+    let known = view.warnings.values().find(|told| told.cause == *cause).map(|told| &told.message);
+    if let Some(known) = known.filter(|known| words(known).eq(words(message))) {
+        message.clone_from(known);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Intent, Phase, Report};
+    use basalt_model::member::Member;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{Epoch, Generation, NodeId};
+
+    use super::*;
+
+    const SINCE: Timestamp = Timestamp(5);
+
+    /// An instance with failover on a member that is offline, and a copy of it on another one.
+    fn lost() -> (ClusterState, Instance) {
+        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        let member = testing::member(NodeId(1), "node1");
+        state.members.insert(member.id, Member { health: Health::Offline { since: SINCE }, ..member });
+        web.spec.config = map(&[("replication.failover", "true")]);
+        (web.run.intent, web.placement) = (Intent::Running, Placement::On { node: NodeId(1), epoch: Epoch(1) });
+        let (epoch, generation, phase, at) = (Epoch(1), Generation(1), Phase::Running, Timestamp(1));
+        web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
+        state.standbys.insert(web.id, [NodeId(2)].into());
+        (state, web)
+    }
+
+    fn told(state: &mut ClusterState, web: &Instance, after: u64) -> Option<String> {
+        state.instances.insert(web.id, web.clone());
+        unguarded(state, SINCE.plus_secs(after)).remove(&cause(web))
+    }
+
+    #[test]
+    fn a_reboot_has_time_before_anybody_is_told_to_fence_the_member() {
+        let (mut state, mut web) = lost();
+        assert_eq!(told(&mut state, &web, PATIENCE - 1), None, "it may boot");
+        assert!(told(&mut state, &web, PATIENCE).unwrap().contains("`basalt cluster fence node1`"));
+        state.failover.fenced.insert(NodeId(1), SINCE);
+        assert_eq!(told(&mut state, &web, PATIENCE), None, "others take over");
+        state.standbys.remove(&web.id);
+        assert!(told(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
+        state.failover.fenced.clear();
+        assert_eq!(told(&mut state, &web, 0), None);
+        web.run.intent = Intent::Stopped;
+        assert_eq!(told(&mut state, &web, PATIENCE), None, "it is not to run");
+    }
+
+    #[test]
+    fn a_guarded_instance_is_taken_over() {
+        let (mut state, mut web) = lost();
+        web.pending.guarded = Some(Epoch(1));
+        assert_eq!(told(&mut state, &web, PATIENCE), None);
+    }
+}

@@ -1,0 +1,154 @@
+//! Instances on their way from lost members to others. Clients get an event when one has arrived, and metrics say how long it
+//! was down.
+//!
+//! **Failure.** The next leader goes on with those that are still on their way. Nobody tells of one that arrives while there is
+//! no leader.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use basalt_model::instance::{Instance, LiveStage, Move};
+use basalt_model::{ClusterState, Epoch, InstanceId, NodeId};
+use basalt_service::event::{EventHub, Happening};
+
+use crate::health::Heartbeats;
+use crate::metrics::FailoverMetrics;
+
+/// Follows instances until they run at their new homes.
+#[derive(Debug)]
+pub struct Takeovers {
+    events: EventHub,
+    metrics: FailoverMetrics,
+    under_way: BTreeMap<InstanceId, Takeover>,
+}
+
+#[derive(Debug)]
+struct Takeover {
+    /// The lost home, and its epoch.
+    from: NodeId,
+    epoch: Epoch,
+    /// When another member was told to take over, and how long the lost one had been silent then.
+    begun: Instant,
+    silence: Duration,
+    has_arrived: bool,
+}
+
+impl Takeovers {
+    pub fn new(events: EventHub, metrics: FailoverMetrics) -> Self {
+        Takeovers { events, metrics, under_way: BTreeMap::new() }
+    }
+
+    /// Another member was told to take the instance over from its home.
+    pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
+        let Some((from, epoch)) = instance.placement.home() else { return };
+        let (begun, has_arrived) = (Instant::now(), false);
+        let new = || Takeover { from, epoch, begun, silence: heartbeats.silence(from), has_arrived };
+        self.under_way.entry(instance.id).or_insert_with(new);
+    }
+
+    /// Tells what has become of the instances since.
+    pub(super) fn follow(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
+        // A former leader may have decided about some.
+        view.instances.unsettled().filter(|instance| is_lost(instance)).for_each(|i| self.begin(i, heartbeats));
+        let Takeovers { events, metrics, under_way } = self;
+        under_way.retain(|id, takeover| {
+            let Some(instance) = view.instances.get(id) else { return false };
+            let Some((home, epoch)) = instance.placement.home() else { return false };
+            if epoch == takeover.epoch {
+                // Otherwise its copy could not be used.
+                return is_lost(instance);
+            }
+            if !std::mem::replace(&mut takeover.has_arrived, true) {
+                metrics.takeovers.inc();
+                events.lifecycle(happening(view, instance, [takeover.from, home]));
+            }
+            if instance.settled() && instance.runs() {
+                metrics.downtime.observe((takeover.silence + takeover.begun.elapsed()).as_secs_f64());
+            }
+            !instance.settled()
+        });
+    }
+
+    /// This member does not lead any more.
+    pub(super) fn forget(&mut self) {
+        self.under_way.clear();
+    }
+}
+
+fn is_lost(instance: &Instance) -> bool {
+    instance.placement.moving().and_then(Move::stage) == Some(LiveStage::Lost)
+}
+
+/// The event of any other move, which says that it was a failover.
+fn happening(view: &ClusterState, instance: &Instance, ends: [NodeId; 2]) -> Happening {
+    let [from, to] = ends.map(|node| view.members.get(&node).map(|member| member.name.to_string()).unwrap_or_default());
+    let context = [("reason", "failover".to_owned()), ("from", from), ("to", to)];
+    Happening {
+        action: "instance-migrated".into(),
+        source: format!("/1.0/instances/{}", instance.name),
+        name: instance.name.to_string(),
+        project: Some(instance.project.clone()),
+        requestor: None,
+        context: context.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Intent, Live, MovePlan, Phase, Placement, Report};
+    use basalt_model::{Generation, Timestamp, testing};
+    use basalt_raft::testing::LocalCluster;
+    use prometheus::Registry;
+
+    use super::*;
+
+    const HOMES: [NodeId; 2] = [NodeId(1), NodeId(2)];
+
+    fn on_its_way(web: &Instance) -> Placement {
+        let Instance { target, project, name, spec, .. } = web.clone();
+        Placement::Moving(Box::new(Move {
+            from: HOMES[0],
+            epoch: Epoch(1),
+            to: Some(HOMES[1]),
+            target_epoch: Epoch(2),
+            plan: MovePlan { target, project, name, spec },
+            live: Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) }),
+        }))
+    }
+
+    #[test]
+    fn each_takeover_is_told_once() {
+        let events = EventHub::new(LocalCluster::begun(testing::init()));
+        let (mut told, heartbeats) = (events.subscribe(true), Heartbeats::default());
+        let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
+        let mut takeovers = Takeovers::new(events, metrics.clone());
+        let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
+        for node in HOMES {
+            state.members.insert(node, testing::member(node, &format!("node{node}")));
+        }
+        (web.run.intent, web.run.request) = (Intent::Running, 1);
+        let [home, new_home] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
+        web.placement = home.clone();
+        takeovers.begin(&web, &heartbeats);
+        // The first copy could not be used. Then another leader goes on.
+        for placement in [on_its_way(&web), home, on_its_way(&web), new_home] {
+            assert!(told.try_recv().is_err());
+            web.placement = placement;
+            state.instances.insert(web.id, web.clone());
+            takeovers.follow(&state, &heartbeats);
+        }
+        let event: serde_json::Value = serde_json::from_str(&told.try_recv().unwrap().text).unwrap();
+        let event = &event["metadata"];
+        assert_eq!((&event["action"], &event["name"]), (&"instance-migrated".into(), &"web".into()));
+        assert_eq!(event["context"], serde_json::json!({"reason": "failover", "from": "node1", "to": "node2"}));
+        let counted = |metrics: &FailoverMetrics| (metrics.takeovers.get(), metrics.downtime.get_sample_count());
+        assert_eq!(counted(&metrics), (1, 0), "it does not run yet");
+        let (epoch, generation, phase, at) = (Epoch(2), Generation(1), Phase::Running, Timestamp(1));
+        web.report = Some(Report { epoch, generation, phase, made: true, request: 1, reason: None, at });
+        state.instances.insert(web.id, web);
+        takeovers.follow(&state, &heartbeats);
+        takeovers.follow(&state, &heartbeats);
+        assert_eq!(counted(&metrics), (1, 1));
+        assert!(told.try_recv().is_err());
+    }
+}

@@ -1,0 +1,307 @@
+//! Heartbeats and answered calls, in the leader's memory, and the members' health derived from them.
+//!
+//! A member is healthy when others can use it: its heartbeats arrive, and its cluster port answers. One that is not is
+//! not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
+//! direction fails, a warning names the address that does not answer.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::command::{IdentityCommand, MemberCommand};
+use basalt_model::decision::warning;
+use basalt_model::member::{self, Health, Member};
+use basalt_model::port::{Liveness, Load};
+use basalt_model::{Cluster, Command, NodeId, StateView, Timestamp, WarningId, keys};
+use basalt_runtime::clock::Clock;
+
+use crate::{Controller, Wake, warnings};
+
+/// Time between two passes.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// A port of a member that the leader calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Port {
+    Cluster,
+    Api,
+}
+
+impl Port {
+    /// All ports.
+    pub const ALL: [Port; 2] = [Port::Cluster, Port::Api];
+
+    fn address(self, member: &Member) -> &str {
+        match self {
+            Port::Cluster => &member.announced.cluster_address,
+            Port::Api => &member.announced.api_address,
+        }
+    }
+}
+
+/// Last heartbeats and calls, by member.
+#[derive(Debug, Default)]
+pub struct Heartbeats(Mutex<Observations>);
+
+#[derive(Debug, Default)]
+struct Observations {
+    beats: BTreeMap<NodeId, (Instant, Load)>,
+    /// When the leader began to expect heartbeats of each member: at the start of its term, or when the member joined.
+    expected: BTreeMap<NodeId, Instant>,
+    /// Since when calls to a port fail; `None` if the last one was answered.
+    calls: BTreeMap<(NodeId, Port), Option<Instant>>,
+    leading_since: Option<Instant>,
+}
+
+impl Heartbeats {
+    /// Stores a heartbeat.
+    pub fn record(&self, node: NodeId, load: Load) {
+        self.lock().beats.insert(node, (Instant::now(), load));
+    }
+
+    /// Stores whether a call to a member was answered.
+    pub fn called(&self, node: NodeId, port: Port, answered: bool) {
+        let mut heard = self.lock();
+        let failing = heard.calls.entry((node, port)).or_default();
+        *failing = if answered { None } else { failing.or_else(|| Some(Instant::now())) };
+    }
+
+    /// How long calls to a port have failed: zero if the last one was answered, `None` before the first one.
+    pub fn unanswered(&self, node: NodeId, port: Port) -> Option<Duration> {
+        let failing = *self.lock().calls.get(&(node, port))?;
+        Some(failing.map_or(Duration::ZERO, |since| since.elapsed()))
+    }
+
+    /// Whether the member has sent a heartbeat since this leadership began.
+    pub fn heard(&self, node: NodeId) -> bool {
+        self.lock().beats.contains_key(&node)
+    }
+
+    /// Whether a heartbeat of the member has arrived after `time`.
+    pub fn heard_since(&self, node: NodeId, time: Instant) -> bool {
+        self.lock().beats.get(&node).is_some_and(|(at, _)| *at > time)
+    }
+
+    /// How long this member has led; `None` while it does not.
+    pub fn leading_for(&self) -> Option<Duration> {
+        self.lock().leading_since.map(|since| since.elapsed())
+    }
+
+    /// Records whether this member leads. Heartbeats of an earlier leadership do not count in a new one.
+    fn leads(&self, yes: bool) {
+        let mut heard = self.lock();
+        if yes && heard.leading_since.is_none() {
+            *heard = Observations { leading_since: Some(Instant::now()), ..Observations::default() };
+        } else if !yes {
+            heard.leading_since = None;
+        }
+    }
+
+    /// Time since the last heartbeat; without one, time since the first call for this member.
+    pub(super) fn silence(&self, node: NodeId) -> Duration {
+        let mut heard = self.lock();
+        let since = *heard.expected.entry(node).or_insert_with(Instant::now);
+        heard.beats.get(&node).map_or(since, |(at, _)| *at).elapsed()
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, Observations> {
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
+/// A member without any heartbeat under this leader counts as unknown for this long, then as silent.
+const UNKNOWN: Duration = Duration::from_secs(2);
+
+impl Liveness for Heartbeats {
+    fn load(&self, node: NodeId) -> Option<Load> {
+        let heard = self.lock();
+        match heard.beats.get(&node) {
+            Some((at, load)) => Some(Load { age: at.elapsed(), ..load.clone() }),
+            None => {
+                let silence = heard.expected.get(&node)?.elapsed();
+                (silence > UNKNOWN).then(|| Load { age: silence * 2, ..Load::default() })
+            }
+        }
+    }
+}
+
+/// Records which members are online, and removes expired tokens.
+#[derive(Debug)]
+pub struct MemberHealth {
+    pub cluster: Arc<dyn Cluster>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub clock: Clock,
+}
+
+#[async_trait]
+impl Controller for MemberHealth {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        self.heartbeats.leads(true);
+        self.update_health(view).await;
+        self.update_warnings(view).await;
+        self.remove_expired_tokens(view).await;
+        Wake::after(PERIOD)
+    }
+
+    fn follow(&mut self) {
+        self.heartbeats.leads(false);
+    }
+}
+
+impl MemberHealth {
+    async fn update_health(&self, view: &StateView) {
+        for member in view.members.values() {
+            let contact = self.contact(member.id);
+            let Some(health) = new_health(member, &contact, threshold(view), &self.clock) else { continue };
+            tracing::info!(member = %member.name, ?health, ?contact, "health changed");
+            let command = MemberCommand::SetHealth { id: member.id, health };
+            if let Err(error) = self.cluster.propose(Command::Member(command)).await {
+                tracing::warn!(%error, "cannot record a change of health; trying again");
+            }
+        }
+    }
+
+    fn contact(&self, node: NodeId) -> Contact {
+        Contact {
+            silence: self.heartbeats.silence(node),
+            heard: self.heartbeats.heard(node),
+            unanswered: Port::ALL.map(|port| self.heartbeats.unanswered(node, port)),
+        }
+    }
+
+    /// Warns of members whose heartbeats arrive, but which cannot be called.
+    async fn update_warnings(&self, view: &StateView) {
+        let Some(me) = view.members.get(&self.cluster.standing().me).filter(|_| view.feature_level >= warnings::LEVEL)
+        else {
+            return;
+        };
+        let blocked = |member: &Member| {
+            let message = one_way(me, member, &self.contact(member.id), threshold(view))?;
+            Some((member.unreachable(), message))
+        };
+        let found = view.members.values().filter_map(blocked).collect();
+        let fresh = || WarningId(uuid::Uuid::new_v4());
+        for command in warning::updates(view, &found, member::is_unreachable, self.clock.now(), fresh) {
+            if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
+                tracing::debug!(%error, "cannot record a warning yet");
+            }
+        }
+    }
+
+    async fn remove_expired_tokens(&self, view: &StateView) {
+        let now = self.clock.now();
+        if !view.tokens.values().any(|token| token.expired(now)) {
+            return;
+        }
+        let command = Command::Identity(IdentityCommand::DropExpired { at: now });
+        if let Err(error) = self.cluster.propose(command).await {
+            tracing::debug!(%error, "cannot remove expired tokens yet");
+        }
+    }
+}
+
+/// How long a member may be silent before it counts as offline.
+pub fn threshold(view: &StateView) -> Duration {
+    Duration::from_secs(keys::cluster::OFFLINE_THRESHOLD.of(&view.config))
+}
+
+/// Contact between the leader and a member.
+#[derive(Debug)]
+struct Contact {
+    /// Time since the last heartbeat, and whether there was any.
+    silence: Duration,
+    heard: bool,
+    /// See [`Heartbeats::unanswered`], in the order of [`Port::ALL`].
+    unanswered: [Option<Duration>; 2],
+}
+
+/// Returns the health to record, if it changed. A member is online again only after a heartbeat within half the
+/// threshold, and an answer on its cluster port. Members do not use each other's API port.
+fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &Clock) -> Option<Health> {
+    let [unanswered, _] = contact.unanswered;
+    let quiet = if contact.silence > threshold { contact.silence } else { unanswered.unwrap_or_default() };
+    let lost = quiet > threshold;
+    let back = contact.heard && contact.silence < threshold / 2 && unanswered == Some(Duration::ZERO);
+    match member.health {
+        Health::Online if lost => {
+            let quiet = u64::try_from(quiet.as_micros()).unwrap_or(u64::MAX);
+            Some(Health::Offline { since: Timestamp(clock.now().0.saturating_sub(quiet)) })
+        }
+        Health::Offline { .. } if back => Some(Health::Online),
+        Health::Online | Health::Offline { .. } => None,
+    }
+}
+
+/// Describes the direction that fails, if only one does.
+fn one_way(me: &Member, member: &Member, contact: &Contact, threshold: Duration) -> Option<String> {
+    let blocked = Port::ALL.into_iter().zip(contact.unanswered).filter(|(_, time)| time.is_some_and(|t| t > threshold));
+    let blocked: Vec<&str> = blocked.map(|(port, _)| port.address(member)).collect();
+    let one_way = !blocked.is_empty() && contact.heard && contact.silence <= threshold;
+    one_way.then(|| format!("{} cannot reach {}; heartbeats arrive", me.name, blocked.join(" and ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(2);
+
+    #[test]
+    fn a_member_that_has_just_joined_is_not_silent() {
+        let heartbeats = Heartbeats::default();
+        heartbeats.leads(true);
+        std::thread::sleep(Duration::from_millis(30));
+        assert!(heartbeats.silence(NODE) < Duration::from_millis(20), "listening began just now");
+        assert!(heartbeats.load(NODE).is_none(), "unknown, which is neither there nor gone");
+    }
+
+    #[test]
+    fn a_member_is_healthy_when_both_directions_work() {
+        const LIMIT: Duration = Duration::from_secs(20);
+        let (now, long) = (Duration::ZERO, LIMIT * 2);
+        let contact = |silence, cluster, api| Contact { silence, heard: true, unanswered: [cluster, api] };
+        let (me, online) = (testing::member(NodeId(1), "node1"), testing::member(NODE, "node2"));
+        let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..online.clone() };
+        let clock = Clock::default();
+        let (cluster, api) = ("127.0.0.2:8444", "127.0.0.2:8443");
+        let message = |what: &str| Some(format!("node1 cannot reach {what}; heartbeats arrive"));
+        for (contact, usable, warning) in [
+            (contact(now, Some(now), Some(now)), true, None),
+            (contact(now, Some(now), Some(long)), true, message(api)),
+            (contact(now, Some(long), Some(now)), false, message(cluster)),
+            (contact(now, Some(long), Some(long)), false, message(&format!("{cluster} and {api}"))),
+            (contact(long, Some(long), Some(long)), false, None),
+            (contact(long, Some(now), Some(now)), false, None),
+        ] {
+            assert_eq!(new_health(&online, &contact, LIMIT, &clock).is_some(), !usable, "{contact:?}");
+            assert_eq!(new_health(&offline, &contact, LIMIT, &clock).is_some(), usable, "{contact:?}");
+            assert_eq!(one_way(&me, &online, &contact, LIMIT), warning);
+        }
+        let unknown = contact(now, None, None);
+        assert!(new_health(&online, &unknown, LIMIT, &clock).is_none(), "a new leader has not called it yet");
+        assert!(new_health(&offline, &unknown, LIMIT, &clock).is_none());
+    }
+
+    #[test]
+    fn a_member_is_offline_since_its_last_heartbeat() {
+        let (clock, silence) = (Clock::default(), Duration::from_secs(30));
+        let contact = Contact { silence, heard: true, unanswered: [Some(silence * 2), None] };
+        let found = new_health(&testing::member(NODE, "node2"), &contact, silence / 2, &clock);
+        let Some(Health::Offline { since }) = found else { panic!("{found:?}") };
+        assert!(since.plus_secs(30) < clock.now() && since.plus_secs(60) > clock.now(), "{since:?}");
+    }
+
+    #[test]
+    fn a_new_leadership_knows_nothing_of_the_old_one() {
+        let heartbeats = Heartbeats::default();
+        heartbeats.leads(true);
+        heartbeats.record(NODE, Load::default());
+        assert!(heartbeats.heard(NODE));
+        heartbeats.leads(false);
+        heartbeats.leads(true);
+        assert!(!heartbeats.heard(NODE));
+    }
+}

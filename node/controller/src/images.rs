@@ -1,0 +1,130 @@
+//! Images from other servers: removes cached images that have been unused for too long, and updates images with
+//! `auto_update`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::command::ImageCommand;
+use basalt_model::image::Image;
+use basalt_model::{Command, ImageKey, StateView, Timestamp, keys};
+use basalt_runtime::clock::Clock;
+use basalt_service::{TaskContext, pull};
+
+use crate::{Controller, Wake};
+
+/// Time between two passes.
+const PERIOD: Duration = Duration::from_secs(60);
+/// How long a new leader waits before it queries image servers, in case leadership changes more often than the
+/// interval.
+const SETTLE: Duration = Duration::from_secs(300);
+
+/// Expires and updates images.
+#[derive(Debug)]
+pub struct ImageUpdates {
+    tasks: Arc<TaskContext>,
+    clock: Clock,
+    /// Start of the next update round.
+    next: Option<Instant>,
+    /// Images still to check in this round. Each pass checks one: this is not urgent, and leadership may end in
+    /// between.
+    round: Vec<ImageKey>,
+}
+
+impl ImageUpdates {
+    /// Starts with a new round. Users see each check for a newer image as an operation of `tasks`.
+    pub fn new(tasks: Arc<TaskContext>, clock: Clock) -> Self {
+        ImageUpdates { tasks, clock, next: None, round: Vec::new() }
+    }
+
+    /// Starts a round when one is due.
+    fn schedule(&mut self, view: &StateView) {
+        let Some(interval) = interval(view) else { return };
+        let now = Instant::now();
+        if now >= *self.next.get_or_insert_with(|| now + SETTLE.min(interval)) {
+            self.next = Some(now + interval);
+            self.round =
+                view.images.values().filter(|i| i.auto_update && i.update_source.is_some()).map(Image::id).collect();
+        }
+    }
+}
+
+#[async_trait]
+impl Controller for ImageUpdates {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        if self.round.is_empty() {
+            expire(&self.tasks, view, self.clock.now()).await;
+            self.schedule(view);
+        }
+        let Some(image) = self.round.pop() else { return Wake::after(PERIOD) };
+        if view.images.contains_key(&image)
+            && let Err(error) = pull::refresh_image(&self.tasks, &image).await
+        {
+            tracing::warn!(%image, %error, "cannot look for a newer image");
+        }
+        Wake::after(if self.round.is_empty() { PERIOD } else { Duration::ZERO })
+    }
+
+    fn follow(&mut self) {
+        (self.next, self.round) = (None, Vec::new());
+    }
+}
+
+/// Returns the time between two update rounds; `None` disables them.
+fn interval(view: &StateView) -> Option<Duration> {
+    let hours = keys::cluster::IMAGES_AUTO_UPDATE_INTERVAL.of(&view.config);
+    (hours > 0).then(|| Duration::from_secs(hours * 3600))
+}
+
+async fn expire(tasks: &TaskContext, view: &StateView, now: Timestamp) {
+    let days = keys::cluster::IMAGES_REMOTE_CACHE_EXPIRY.of(&view.config);
+    for (image, unused_since) in unwanted(view.images.values(), days, now) {
+        tracing::info!(%image, days, "removing an unused cached image");
+        let command = ImageCommand::Expire { image, unused_since };
+        if let Err(error) = tasks.cluster.propose(Command::Image(command)).await {
+            tracing::debug!(%error, "cannot remove a cached image yet");
+        }
+    }
+}
+
+/// Returns cached images unused for `days`, each with the start of that time; none when `days` is 0.
+fn unwanted<'a>(
+    images: impl Iterator<Item = &'a Image> + 'a,
+    days: u64,
+    now: Timestamp,
+) -> impl Iterator<Item = (ImageKey, Timestamp)> + 'a {
+    let old = move |image: &&Image| days > 0 && now >= image.wanted_at().plus_secs(days * 86_400);
+    images.filter(|image| image.cached).filter(old).map(|image| (image.id(), image.wanted_at()))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    fn image(digit: &str, cached: bool, uploaded_at: u64, last_used_at: u64) -> Image {
+        let (uploaded_at, last_used_at) = (Timestamp(uploaded_at), Timestamp(last_used_at));
+        Image { cached, uploaded_at, last_used_at, auto_update: true, ..testing::image(digit) }
+    }
+
+    #[test]
+    fn only_cached_ones_that_were_long_unused() {
+        const DAY: u64 = 86_400_000_000;
+        let images = [
+            image("1", true, DAY, 0),
+            image("2", true, DAY, 5 * DAY),
+            image("3", false, DAY, 0),
+            image("4", true, 5 * DAY, 0),
+            image("5", true, 5 * DAY, DAY),
+        ];
+        let gone = |days, now: u64| -> Vec<char> {
+            let found = unwanted(images.iter(), days, Timestamp(now));
+            found.map(|(image, _)| image.name.as_str().chars().next().unwrap()).collect()
+        };
+        assert_eq!(gone(3, 4 * DAY), ['1', '5'], "a newer version inherits when its forerunner was used");
+        assert_eq!(gone(3, 4 * DAY - 1), Vec::<char>::new());
+        assert_eq!(gone(3, 8 * DAY), ['1', '2', '4', '5']);
+        assert_eq!(gone(0, 99 * DAY), Vec::<char>::new());
+    }
+}

@@ -1,0 +1,156 @@
+//! Decisions that only the leader makes. Each controller is one file with one decision; [`run`] is the loop they share.
+//!
+//! ```text
+//! every member: not the leader --> follow() ... half a second ... again
+//! the leader:   linearizable read --> lead(term) --> pass(view) --> Wake --> change | event | timer --> pass(view) ...
+//!                                        '--- no longer leader in this term, or cut off: back to follow()
+//! ```
+//!
+//! **Invariants.** Every controller runs on every member and acts only while that member leads. Two leaders acting at
+//! once, around a change of leadership, are harmless: apply checks each decision against the current state. A pass does
+//! the same work whatever triggered it, and does not retry internally: the next pass starts from the state at that
+//! time.
+//!
+//! **Failure.** A pass may be cancelled at any await, as by a crash; everything done so far is in the replicated state.
+
+pub mod backup_schedule;
+pub mod evacuation;
+pub mod failover;
+pub mod health;
+pub mod images;
+pub mod metrics;
+pub mod moves;
+pub mod network;
+pub mod placement;
+mod schedule_warnings;
+pub mod snapshot_expiry;
+pub mod snapshot_schedule;
+pub mod standby;
+pub mod warnings;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::{Cluster, StateView, Version};
+use basalt_runtime::Shutdown;
+
+/// How often a member checks whether it leads.
+const CHECK: Duration = Duration::from_millis(500);
+/// How long a leader decides without an answer from a quorum, unless its elections take longer.
+const DOUBT: Duration = Duration::from_secs(2);
+
+/// One kind of decision.
+#[async_trait]
+pub trait Controller: Send + Sync {
+    /// Compares `view` with the desired state, and proposes the missing changes. Returns when the next pass is due.
+    async fn pass(&mut self, view: &StateView) -> Wake;
+
+    /// Waits for an event other than a state change that should start the next pass. Cancel-safe.
+    async fn event(&self) {
+        std::future::pending().await
+    }
+
+    /// Called when this member starts to lead in `term`, after it has applied every decision of earlier leaders. One that
+    /// was cut off for a while may start again in the same term.
+    fn lead(&mut self, _term: u64) {}
+
+    /// Called when this member does not lead, leads in a new term, or is cut off: drops everything learned during one
+    /// leadership. Called repeatedly on followers.
+    fn follow(&mut self) {}
+}
+
+/// When the next pass is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Wake {
+    /// Minimum delay: nothing wakes the controller earlier.
+    pause: Duration,
+    /// Maximum time to wait for a change or an event after the pause.
+    within: Duration,
+    /// Last version whose changes the controller already knows; `None` for the version of the pass.
+    seen: Option<Version>,
+}
+
+impl Wake {
+    /// Wakes at the next state change, or after `within`.
+    pub const fn on_change(within: Duration) -> Self {
+        Wake { pause: Duration::ZERO, within, seen: None }
+    }
+
+    /// Wakes after `pause`, whatever changes in the meantime.
+    pub const fn after(pause: Duration) -> Self {
+        Wake { pause, within: Duration::ZERO, seen: None }
+    }
+
+    /// Adds a minimum delay of `pause`.
+    pub const fn pausing(self, pause: Duration) -> Self {
+        Wake { pause, ..self }
+    }
+
+    /// Ignores changes up to `version`.
+    pub const fn since(self, version: Version) -> Self {
+        Wake { seen: Some(version), ..self }
+    }
+}
+
+/// Runs a controller until shutdown.
+pub async fn run(mut controller: impl Controller, cluster: Arc<dyn Cluster>, shutdown: Shutdown) {
+    tokio::select! {
+        () = shutdown.cancelled() => {}
+        () = follow_and_lead(&mut controller, &*cluster) => {}
+    }
+}
+
+async fn follow_and_lead(controller: &mut dyn Controller, cluster: &dyn Cluster) {
+    loop {
+        controller.follow();
+        match leading(cluster) {
+            // A new leader may not have applied the old leader's last decisions yet.
+            Some(term) if cluster.linearizable().await.is_ok() => {
+                controller.lead(term);
+                lead(controller, cluster, term).await;
+            }
+            Some(_) | None => tokio::time::sleep(CHECK).await,
+        }
+    }
+}
+
+/// Runs passes while this member leads in `term`.
+async fn lead(controller: &mut dyn Controller, cluster: &dyn Cluster, term: u64) {
+    while leading(cluster) == Some(term) {
+        let view = cluster.view();
+        let pass = async {
+            let wake = controller.pass(&view).await;
+            // Even a sleep of zero lasts until the timer's next millisecond, and every new instance would wait for that.
+            if !wake.pause.is_zero() {
+                tokio::time::sleep(wake.pause).await;
+            }
+            tokio::select! {
+                _ = cluster.changed_since(wake.seen.unwrap_or(view.version)) => {}
+                () = controller.event() => {}
+                () = tokio::time::sleep(wake.within) => {}
+            }
+        };
+        tokio::select! {
+            () = pass => {}
+            // A proposal that still waits would otherwise go to the next leader, which knows better.
+            () = deposed(cluster, term) => {}
+        }
+    }
+}
+
+/// Returns the term in which this member leads. One that is cut off does not know whether it still does.
+fn leading(cluster: &dyn Cluster) -> Option<u64> {
+    let standing = cluster.standing();
+    let is_confirmed = !standing.stale || standing.last_contact.is_some_and(|age| age < DOUBT);
+    (is_confirmed && standing.leader == Some(standing.me)).then_some(standing.term)
+}
+
+async fn deposed(cluster: &dyn Cluster, term: u64) {
+    while leading(cluster) == Some(term) {
+        tokio::time::sleep(CHECK).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

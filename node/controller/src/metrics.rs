@@ -1,0 +1,118 @@
+//! Metrics of the controllers.
+
+use basalt_runtime::metrics::{buckets, counter, seconds};
+use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
+
+/// Counters of the leader's scheduler. Members that do not lead add nothing.
+#[derive(Debug, Clone)]
+pub struct SchedulerMetrics {
+    pub passes: IntCounter,
+    pub pass_seconds: Histogram,
+    pub placed: IntCounter,
+    pub refused: IntCounter,
+    pub failures: IntCounter,
+}
+
+impl SchedulerMetrics {
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// A name is already registered: two members share one registry.
+    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+        let counter = |name, help| counter(registry, name, help);
+        Ok(SchedulerMetrics {
+            passes: counter("basalt_scheduler_passes_total", "Passes with instances waiting for placement.")?,
+            pass_seconds: seconds(
+                registry,
+                "basalt_scheduler_pass_seconds",
+                "Duration of a scheduler pass, including its proposals.",
+            )?,
+            placed: counter("basalt_scheduler_placed_total", "Instances that waited for a member and got one.")?,
+            refused: counter("basalt_scheduler_refused_total", "Instances for which no suitable member was found.")?,
+            failures: counter("basalt_scheduler_failures_total", "Decisions that could not be committed.")?,
+        })
+    }
+}
+
+/// Counters of the leader's network controller. Members that do not lead add nothing.
+#[derive(Debug, Clone)]
+pub struct NetworkMetrics {
+    pub passes: IntCounter,
+    pub pass_seconds: Histogram,
+    pub transactions: IntCounter,
+    pub refusals: IntCounter,
+    pub repairs: RepairMetrics,
+}
+
+impl NetworkMetrics {
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// A name is already registered: two members share one registry.
+    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+        let counter = |name, help| counter(registry, name, help);
+        let repairs = IntCounterVec::new(
+            Opts::new("basalt_network_repairs_total", "Northbound rows repaired after changes from outside, by fault."),
+            &["fault"],
+        )?;
+        registry.register(Box::new(repairs.clone()))?;
+        let repairs = |fault: &str| repairs.get_metric_with_label_values(&[fault]);
+        Ok(NetworkMetrics {
+            passes: counter("basalt_network_passes_total", "Comparisons of logical networks with the database.")?,
+            pass_seconds: seconds(
+                registry,
+                "basalt_network_pass_seconds",
+                "Duration of a comparison of logical networks, including its transactions.",
+            )?,
+            transactions: counter("basalt_network_transactions_total", "Northbound transactions that were committed.")?,
+            refusals: counter("basalt_network_refusals_total", "Northbound transactions that the database refused.")?,
+            repairs: RepairMetrics {
+                missing: repairs("missing")?,
+                altered: repairs("altered")?,
+                reference: repairs("reference")?,
+                surplus: repairs("surplus")?,
+            },
+        })
+    }
+}
+
+/// Rows of logical networks that were changed from outside and then repaired, by fault.
+#[derive(Debug, Clone)]
+pub struct RepairMetrics {
+    pub missing: IntCounter,
+    pub altered: IntCounter,
+    pub reference: IntCounter,
+    pub surplus: IntCounter,
+}
+
+/// Instances that were taken over while this member led.
+#[derive(Debug, Clone)]
+pub struct FailoverMetrics {
+    pub takeovers: IntCounter,
+    pub downtime: Histogram,
+}
+
+impl FailoverMetrics {
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// A name is already registered: two members share one registry.
+    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+        Ok(FailoverMetrics {
+            takeovers: counter(
+                registry,
+                "basalt_failover_takeovers_total",
+                "Instances that other members have taken over from lost ones while this member led.",
+            )?,
+            downtime: buckets(
+                registry,
+                "basalt_failover_downtime_seconds",
+                "Time from the last heartbeat of the lost member to the start of each such instance elsewhere.",
+                &DOWNTIMES,
+            )?,
+        })
+    }
+}
+
+/// Upper bounds for seconds without a guest. Its member's lease lasts for up to 20 seconds.
+const DOWNTIMES: [f64; 9] = [5.0, 10.0, 15.0, 20.0, 25.0, 30.0, 45.0, 60.0, 300.0];

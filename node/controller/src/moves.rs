@@ -1,0 +1,158 @@
+//! Chooses the target of each requested move, and aborts moves that wait for a member that is offline.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, LiveStage};
+use basalt_model::port::Liveness;
+use basalt_model::{Cluster, Command, Epoch, InstanceId, ProposeError, StateView};
+
+use crate::health::Heartbeats;
+use crate::{Controller, Wake};
+
+/// How long a move waits for a target that is unavailable for a temporary reason, such as a restart of its agent.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// When each move began to wait for its target.
+type Waiting = BTreeMap<(InstanceId, Epoch), Instant>;
+
+/// Assigns and aborts moves.
+#[derive(Debug)]
+pub struct InstanceMoves {
+    pub cluster: Arc<dyn Cluster>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub waiting: Waiting,
+}
+
+#[async_trait]
+impl Controller for InstanceMoves {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        for command in commands(view, &*self.heartbeats, &mut self.waiting, Instant::now()) {
+            match self.cluster.propose(Command::Instance(command)).await {
+                Ok(_) => {}
+                // Lost a race: the next pass sees the current state.
+                Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "decision on a move refused"),
+                Err(error) => tracing::warn!(%error, "cannot propose a decision on a move; trying again"),
+            }
+        }
+        // A heartbeat does not change the state.
+        Wake::on_change(Duration::from_millis(if self.waiting.is_empty() { 2000 } else { 200 }))
+    }
+
+    fn follow(&mut self) {
+        self.waiting.clear();
+    }
+}
+
+fn commands(view: &StateView, liveness: &dyn Liveness, waiting: &mut Waiting, now: Instant) -> Vec<InstanceCommand> {
+    let before = std::mem::take(waiting);
+    let mut may_wait = |id, epoch| {
+        let since = before.get(&(id, epoch)).copied().unwrap_or(now);
+        waiting.insert((id, epoch), since);
+        now.duration_since(since) < TARGET_TIMEOUT
+    };
+    view.instances.unsettled().filter_map(|instance| next(view, liveness, instance, &mut may_wait)).collect()
+}
+
+/// Returns the decision that a move needs now.
+fn next(
+    view: &StateView,
+    liveness: &dyn Liveness,
+    instance: &Instance,
+    may_wait: &mut dyn FnMut(InstanceId, Epoch) -> bool,
+) -> Option<InstanceCommand> {
+    let moving = instance.placement.moving()?;
+    let (id, target_epoch) = (instance.id, moving.target_epoch);
+    match moving.to {
+        None => match basalt_scheduler::next_home(view, liveness, instance)? {
+            Ok(node) => Some(InstanceCommand::AssignMove { id, target_epoch, node }),
+            Err(why) if why.passing() && may_wait(id, target_epoch) => None,
+            Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() }),
+        },
+        // The target may have received everything already. Then its report comes too late, and it deletes its copy.
+        Some(node) if !view.online(node) => {
+            let name = view.members.get(&node).map(|m| m.name.to_string()).unwrap_or_default();
+            let reason = format!("target member {name} is offline");
+            Some(InstanceCommand::AbortMove { id, target_epoch, reason })
+        }
+        Some(_)
+            if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
+                && !view.online(moving.from) =>
+        {
+            let reason = "its member went offline before it had sent the last changes".to_owned();
+            Some(InstanceCommand::AbortMove { id, target_epoch, reason })
+        }
+        // Another member can take over: see `failover`.
+        Some(_)
+            if (instance.is_guarded() || view.is_fenced(moving.from))
+                && !matches!(moving.stage(), Some(LiveStage::Sent | LiveStage::Lost))
+                && !view.online(moving.from) =>
+        {
+            Some(InstanceCommand::AbortMove { id, target_epoch, reason: "its member is lost".to_owned() })
+        }
+        Some(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Live, Move, MovePlan, Placement};
+    use basalt_model::member::{Health, Member};
+    use basalt_model::port::Load;
+    use basalt_model::{ClusterState, NodeId, Timestamp, Version, testing};
+
+    use super::*;
+
+    /// Two members, and an instance that moves away from the first.
+    fn moving(health: Health, to: Option<NodeId>, stage: Option<LiveStage>) -> StateView {
+        let [from, other] = [1, 2].map(|id| testing::member(NodeId(id), &format!("node{id}")));
+        let from = Member { health, ..from };
+        let mut web = testing::instance("web");
+        let Instance { target, project, name, spec, .. } = web.clone();
+        web.placement = Placement::Moving(Box::new(Move {
+            from: from.id,
+            epoch: Epoch(1),
+            to,
+            target_epoch: Epoch(2),
+            plan: MovePlan { target, project, name, spec },
+            live: stage.map(|stage| Live { stage, budget_ms: None, may_restart: false }),
+        }));
+        let members = [from, other].map(|member| (member.id, member)).into_iter().collect();
+        let mut state = ClusterState { members, ..ClusterState::default() };
+        state.instances.insert(web.id, web);
+        StateView::new(Version(1), Arc::new(state))
+    }
+
+    #[test]
+    fn a_running_instance_is_not_awaited_from_a_member_that_is_offline() {
+        let is_aborted = |stage: Option<LiveStage>| {
+            let view = moving(Health::Offline { since: Timestamp(1) }, Some(NodeId(2)), stage);
+            let commands = commands(&view, &Heartbeats::default(), &mut Waiting::new(), Instant::now());
+            matches!(commands[..], [InstanceCommand::AbortMove { .. }])
+        };
+        let unsent = [LiveStage::Copying, LiveStage::Stopping, LiveStage::Paused];
+        assert_eq!(unsent.map(|stage| is_aborted(Some(stage))), [true; 3]);
+        assert_eq!([None, Some(LiveStage::Stopped), Some(LiveStage::Sent)].map(is_aborted), [false; 3]);
+    }
+
+    #[test]
+    fn a_move_waits_for_a_silent_target_until_the_timeout() {
+        struct Silent;
+        impl Liveness for Silent {
+            fn load(&self, _: NodeId) -> Option<Load> {
+                Some(Load { age: Duration::from_secs(5), ..Load::default() })
+            }
+        }
+        let (view, mut waiting, start) = (moving(Health::Online, None, None), Waiting::new(), Instant::now());
+        assert!(commands(&view, &Silent, &mut waiting, start).is_empty());
+        assert!(commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT / 2).is_empty());
+        let late = commands(&view, &Silent, &mut waiting, start + TARGET_TIMEOUT);
+        let [InstanceCommand::AbortMove { reason, .. }] = &late[..] else { panic!("{late:?}") };
+        assert!(reason.contains("node2: silent for 5 s"), "{reason}");
+        commands(&moving(Health::Online, Some(NodeId(2)), None), &Silent, &mut waiting, start);
+        assert!(waiting.is_empty());
+    }
+}

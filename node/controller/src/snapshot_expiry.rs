@@ -1,0 +1,137 @@
+//! Deletes expired snapshots and backups of instances and storage volumes, and old records of failed ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::command::{BackupCommand, SnapshotCommand, VolumeCommand};
+use basalt_model::snapshot::Stage;
+use basalt_model::{Cluster, Command, ProposeError, StateView, Timestamp};
+use basalt_runtime::clock::Clock;
+
+use crate::{Controller, Wake};
+
+/// Time between two passes.
+const PERIOD: Duration = Duration::from_secs(20);
+/// Seconds to keep the record of a failed one, for clients that wait for it.
+const FAILED: u64 = 300;
+
+/// Deletes snapshots and backups.
+#[derive(Debug)]
+pub struct SnapshotExpiry {
+    pub cluster: Arc<dyn Cluster>,
+    pub clock: Clock,
+}
+
+#[async_trait]
+impl Controller for SnapshotExpiry {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        for delete in due(view, self.clock.now()) {
+            match self.cluster.propose(delete).await {
+                Ok(_) => {}
+                // Already deleted, or in use: the next pass tries again.
+                Err(ProposeError::Rejected(why)) => {
+                    tracing::debug!(%why, "cannot delete an expired snapshot or backup yet")
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot delete expired snapshots and backups; trying again");
+                    break;
+                }
+            }
+        }
+        Wake::after(PERIOD)
+    }
+}
+
+fn due(view: &StateView, now: Timestamp) -> Vec<Command> {
+    let is_over = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
+        Stage::Ready => expires_at != Timestamp::NEVER && expires_at <= now,
+        Stage::Failed { .. } => created_at.plus_secs(FAILED) <= now,
+        Stage::Wanted | Stage::Doomed | Stage::Coming | Stage::Former => false,
+    };
+    let instances = view.snapshots.values().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
+    let instances = instances.map(|s| Command::Snapshot(SnapshotCommand::Delete { instance: s.instance, id: s.id }));
+    let volumes = view.volume_snapshots.values().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
+    let volumes = volumes.map(|s| Command::Volume(VolumeCommand::DeleteSnapshot { volume: s.volume, id: s.id }));
+    let backups = view.backups.values().filter(|backup| is_over(&backup.stage, backup.created_at, backup.expires_at));
+    let backups = backups.map(|backup| BackupCommand::Delete { volume: backup.volume, id: backup.id });
+    instances.chain(volumes).chain(backups.map(Command::Backup)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::backup::{Backup, Options, Subject};
+    use basalt_model::instance::{Kind, Origin, Spec};
+    use basalt_model::snapshot::Snapshot;
+    use basalt_model::volume::VolumeSnapshot;
+    use basalt_model::{BackupName, ClusterState, InstanceId, SnapshotId, SnapshotName, Version, VolumeId};
+
+    use super::*;
+
+    fn snapshot(number: u128, stage: Stage, expires_at: u64) -> Snapshot {
+        Snapshot {
+            id: SnapshotId(uuid::Uuid::from_u128(number)),
+            instance: InstanceId(uuid::Uuid::from_u128(1)),
+            name: SnapshotName::new(format!("s{number}")).unwrap(),
+            created_at: Timestamp(1),
+            expires_at: Timestamp(expires_at),
+            spec: Spec {
+                kind: Kind::Container,
+                architecture: String::new(),
+                origin: Origin::Empty,
+                description: String::new(),
+                ephemeral: false,
+                config: Default::default(),
+                devices: Default::default(),
+                profiles: Vec::new(),
+            },
+            stage,
+            size: 0,
+        }
+    }
+
+    #[test]
+    fn only_expired_and_old_failed_ones_are_due() {
+        let mut state = ClusterState::default();
+        let failed = || Stage::Failed { reason: String::new() };
+        for one in [
+            snapshot(1, Stage::Ready, 0),
+            snapshot(2, Stage::Ready, 1_000_000_000),
+            snapshot(3, Stage::Ready, 1_000_000_001),
+            snapshot(4, failed(), 0),
+            snapshot(5, Stage::Wanted, 5),
+        ] {
+            state.snapshots.insert((one.instance, one.id), one);
+        }
+        // Those of volumes count alike.
+        for one in [snapshot(6, Stage::Ready, 0), snapshot(7, Stage::Ready, 1_000_000_000)] {
+            let volume = VolumeId(uuid::Uuid::from_u128(2));
+            let Snapshot { id, name, created_at, expires_at, stage, size, .. } = one;
+            let (description, config) = Default::default();
+            let one = VolumeSnapshot { id, volume, name, description, config, created_at, expires_at, stage, size };
+            state.volume_snapshots.insert((volume, id), one);
+        }
+        for one in [snapshot(8, Stage::Ready, 0), snapshot(9, Stage::Ready, 1_000_000_000), snapshot(10, failed(), 0)] {
+            let volume = VolumeId(one.instance.0);
+            let (name, subject) = (BackupName::new("b").unwrap(), Subject::Instance(Box::new(one.spec)));
+            let Snapshot { id, created_at, expires_at, stage, .. } = one;
+            let options = Options::default();
+            let one = Backup { id, volume, name, created_at, expires_at, options, subject, stage };
+            state.backups.insert((volume, id), one);
+        }
+        let view = StateView::new(Version(1), Arc::new(state));
+        let ids = |now: u64| -> Vec<u128> {
+            let id = |command| match command {
+                Command::Snapshot(SnapshotCommand::Delete { id, .. })
+                | Command::Volume(VolumeCommand::DeleteSnapshot { id, .. })
+                | Command::Backup(BackupCommand::Delete { id, .. }) => id.0.as_u128(),
+                other => panic!("{other:?}"),
+            };
+            due(&view, Timestamp(now)).into_iter().map(id).collect()
+        };
+        assert_eq!(ids(1_000), Vec::<u128>::new());
+        assert_eq!(ids(1_000_000_000), [2, 4, 7, 9, 10]);
+    }
+}

@@ -1,0 +1,137 @@
+//! Takes scheduled snapshots of instances and storage volumes: `snapshots.schedule`.
+//!
+//! **Invariants.** The id of a scheduled snapshot is derived from that of its object and the minute, so two leaders around a
+//! change of leadership, or a lost reply, create only one. A minute without a leader is skipped, as cron skips one
+//! while the machine is off. So is one while the home is offline: it would take all those snapshots at once when it returns.
+//! A snapshot that is refused because its object is busy is tried again each minute.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::{Cluster, ProposeError, Rejected, StateView, Timestamp, VolumeId};
+use basalt_runtime::clock::Clock;
+use basalt_scheduler::snapshot_schedule::{MINUTE, due};
+
+use crate::{Controller, Wake};
+
+/// Time between two checks for a new minute. If leadership changes within this time of a minute's start, the new leader
+/// still takes that minute's snapshots.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Takes snapshots.
+#[derive(Debug)]
+pub struct SnapshotSchedule {
+    cluster: Arc<dyn Cluster>,
+    clock: Clock,
+    /// The last minute already handled.
+    done: u64,
+    /// Volumes whose snapshots have fallen due and could not be requested yet.
+    put_off: BTreeSet<VolumeId>,
+}
+
+impl SnapshotSchedule {
+    /// Starts with the next minute.
+    pub fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
+        let done = clock.now().0 / MINUTE;
+        SnapshotSchedule { cluster, clock, done, put_off: BTreeSet::new() }
+    }
+
+    /// Requests the snapshots of the minute that begins at `at`, and those that were put off.
+    async fn request_due(&mut self, view: &StateView, at: Timestamp) {
+        for (volume, create) in due(view, at, &std::mem::take(&mut self.put_off)) {
+            match self.cluster.propose(create).await {
+                Ok(_) => {}
+                Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
+                    tracing::info!(%why, "scheduled snapshot put off");
+                    self.put_off.insert(volume);
+                }
+                Err(ProposeError::Rejected(why)) => tracing::info!(%why, "scheduled snapshot skipped"),
+                Err(error) => tracing::warn!(%error, "cannot propose a scheduled snapshot"),
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Controller for SnapshotSchedule {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        let minute = self.clock.now().0 / MINUTE;
+        if minute > self.done {
+            self.done = minute;
+            self.request_due(view, Timestamp(minute * MINUTE)).await;
+        }
+        Wake::after(PERIOD)
+    }
+
+    fn follow(&mut self) {
+        let over = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE;
+        self.done = self.done.max(over);
+        self.put_off.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::command::VolumeCommand;
+    use basalt_model::instance::Config;
+    use basalt_model::member::{Health, Member};
+    use basalt_model::volume::Volume;
+    use basalt_model::{ClusterState, Command, NodeId, ProjectName, Version, testing};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_busy_gets_its_snapshot_afterwards() {
+        let cluster = basalt_raft::testing::LocalCluster::begun(testing::init());
+        let config = testing::map(&[("snapshots.schedule", "@daily")]);
+        let volume = Volume { config, ..testing::volume("default", "mail") };
+        let (id, epoch, report) = (volume.id, volume.epoch, basalt_model::volume::Report::Ready);
+        for command in [
+            Command::Pool(basalt_model::command::PoolCommand::Add(testing::pool("default"))),
+            Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }),
+            Command::Volume(VolumeCommand::Report { id, epoch, report }),
+        ] {
+            cluster.apply(&command).unwrap();
+        }
+        cluster.fail_next(|_| true, ProposeError::Rejected(Rejected::Busy("it is being restored".into())));
+        let mut schedule = SnapshotSchedule::new(cluster.clone(), Clock::default());
+        for (minute, snapshots) in [(0, 0), (1, 1), (2, 1)] {
+            schedule.request_due(&cluster.view(), Timestamp((24 * 60 + minute) * MINUTE)).await;
+            assert_eq!(cluster.view().snapshots_of_volume(id).count(), snapshots, "{minute}");
+        }
+    }
+
+    #[test]
+    fn volumes_have_schedules_too() {
+        let mut state = ClusterState::default();
+        let guarded = testing::map(&[("restricted", "true"), ("restricted.snapshots", "block")]);
+        for (project, config) in [("default", Default::default()), ("guarded", guarded)] {
+            let project = basalt_model::project::Project { config, ..testing::project(project) };
+            state.projects.insert(project.name.clone(), project);
+        }
+        let daily = testing::map(&[("snapshots.schedule", "@daily"), ("snapshots.expiry", "1d")]);
+        let volume = |name: &str, project: &str, config: &Config| Volume {
+            project: ProjectName::new(project).unwrap(),
+            config: config.clone(),
+            ..testing::volume("default", name)
+        };
+        let idle = Config::new();
+        let away = Volume { home: NodeId(2), ..volume("d", "default", &daily) };
+        let all = [volume("a", "default", &daily), volume("b", "default", &idle), volume("c", "guarded", &daily), away];
+        for volume in all {
+            state.volumes.insert(volume.id, volume);
+        }
+        let offline = Member { health: Health::Offline { since: Timestamp(1) }, ..testing::member(NodeId(2), "node2") };
+        for member in [testing::member(NodeId(1), "node1"), offline] {
+            state.members.insert(member.id, member);
+        }
+        let view = StateView::new(Version(1), Arc::new(state));
+        let day = 24 * 60 * MINUTE;
+        assert!(due(&view, Timestamp(day + MINUTE), &BTreeSet::new()).is_empty());
+        let due = due(&view, Timestamp(day), &BTreeSet::new());
+        let [(_, Command::Volume(VolumeCommand::AddSnapshot(snapshot)))] = &due[..] else { panic!("{due:?}") };
+        assert_eq!((snapshot.name.as_str(), snapshot.expires_at), ("snap0", Timestamp(2 * day)));
+        assert_eq!(snapshot.volume, testing::volume("default", "a").id);
+    }
+}

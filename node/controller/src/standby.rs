@@ -1,0 +1,194 @@
+//! Chooses the members that keep standby copies. Warns of instances that have too few, and of members whose instances would not
+//! have room elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::command::InstanceCommand;
+use basalt_model::decision::warning;
+use basalt_model::instance::Instance;
+use basalt_model::level::LIVE_LEVEL;
+use basalt_model::warning::{Cause, Kind};
+use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView, WarningId};
+use basalt_runtime::clock::Clock;
+
+use crate::health::Heartbeats;
+use crate::placement::knows;
+use crate::{Controller, Wake};
+
+/// Time between two passes: each looks at all instances.
+const PERIOD: Duration = Duration::from_secs(5);
+/// How many instances a warning about a member names.
+const NAMED: usize = 5;
+
+/// Assigns copies to members.
+#[derive(Debug)]
+pub struct StandbyCopies {
+    pub cluster: Arc<dyn Cluster>,
+    pub heartbeats: Arc<Heartbeats>,
+    pub clock: Clock,
+}
+
+#[async_trait]
+impl Controller for StandbyCopies {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        if view.feature_level >= LIVE_LEVEL && knows(&self.heartbeats, view) {
+            for command in commands(view, &self.heartbeats, &self.clock) {
+                if let Err(error) = self.cluster.propose(command).await {
+                    // The next pass sees the current state.
+                    tracing::debug!(%error, "a decision on standby copies was not accepted");
+                }
+            }
+        }
+        Wake::after(PERIOD)
+    }
+}
+
+fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
+    let (mut commands, mut lacking) = (Vec::new(), BTreeMap::new());
+    let told: BTreeMap<&Cause, &str> = view.warnings.values().map(|told| (&told.cause, &*told.message)).collect();
+    let mut begun = BTreeSet::new();
+    for plan in basalt_scheduler::standbys(view, heartbeats, clock.now()) {
+        let Some(instance) = view.instances.get(&plan.id) else { continue };
+        if let Some(why) = plan.refused {
+            let cause = cause(instance);
+            let message = format!("It has fewer copies than replication.targets says: {why}");
+            let message = match told.get(&cause) {
+                // Figures change all the time, such as free space: that is no news.
+                Some(known) if words(known).eq(words(&message)) => (*known).to_owned(),
+                Some(_) | None => message,
+            };
+            lacking.insert(cause, message);
+        }
+        if !plan.nodes.is_empty() {
+            begun.insert(plan.id);
+        }
+        if !plan.nodes.iter().copied().eq(view.standbys_of(plan.id)) {
+            commands.push(Command::Instance(InstanceCommand::SetStandbys { id: plan.id, nodes: plan.nodes }));
+        }
+    }
+    let in_vain = |i: &&Instance| i.made() && !begun.contains(&i.id) && view.wants_failover(i);
+    for instance in view.instances.values().filter(in_vain) {
+        if let Some(why) = view.stays_with_member(instance) {
+            lacking.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
+        }
+    }
+    lacking.extend(without_room(view));
+    let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
+    let ours = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
+    let fresh = || WarningId(uuid::Uuid::new_v4());
+    commands.extend(warning::updates(view, &lacking, ours, clock.now(), fresh).into_iter().map(Command::Warning));
+    commands
+}
+
+fn cause(instance: &Instance) -> Cause {
+    let (kind, project) = (Kind::StandbyCopy, Some(instance.project.clone()));
+    Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
+}
+
+/// Returns a warning for each member whose instances others could not all run if it were lost.
+fn without_room(view: &ClusterState) -> BTreeMap<Cause, String> {
+    let warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
+        let member = &view.members.get(&node)?.name;
+        let (kind, entity) = (Kind::FailoverMemory, format!("/1.0/cluster/members/{member}"));
+        let named = instances.iter().take(NAMED).filter_map(|id| Some(view.instances.get(id)?.name.to_string()));
+        let others = instances.len().checked_sub(NAMED + 1).map(|others| format!("{} more", others + 1));
+        let instances = named.chain(others).collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "If member {member} were lost, others would not have the memory for {instances}: make room on them, lower \
+             limits.memory, or add a member"
+        );
+        Some((Cause { kind, project: None, entity, node: None }, message))
+    };
+    basalt_scheduler::shortages(view).into_iter().filter_map(warning).collect()
+}
+
+/// Returns a text without its figures.
+pub(super) fn words(text: &str) -> impl Iterator<Item = char> {
+    text.chars().filter(|letter| !letter.is_ascii_digit() && *letter != '.')
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::instance::{Intent, Phase, Placement, Report};
+    use basalt_model::pool::{Pool, PoolStatus};
+    use basalt_model::testing::{self, map};
+    use basalt_model::warning::Status;
+    use basalt_model::{Epoch, Generation, Timestamp, Version};
+
+    use super::*;
+
+    /// Two members, of which the first one has instances with this configuration.
+    fn cluster(names: &[&str], config: &[(&str, &str)]) -> ClusterState {
+        let mut state = ClusterState { feature_level: LIVE_LEVEL, ..ClusterState::default() };
+        for id in [1, 2].map(NodeId) {
+            let mut member = testing::member(id, &format!("node{id}"));
+            member.announced.drivers = map(&[("container", "lxc")]);
+            member.announced.memory = 4 << 30;
+            state.members.insert(id, member);
+        }
+        for name in names {
+            let mut instance = testing::instance(name);
+            let root = map(&[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "9GiB")]);
+            (instance.spec.profiles, instance.spec.devices) = (Vec::new(), [("root".to_owned(), root)].into());
+            instance.spec.config = map(config);
+            let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
+            let (phase, request, reason) = (Phase::Stopped, 0, None);
+            instance.placement = Placement::On { node: NodeId(1), epoch };
+            instance.report = Some(Report { epoch, generation, phase, made: true, request, reason, at });
+            state.instances.insert(instance.id, instance);
+        }
+        state
+    }
+
+    /// Carries out one pass with pools of this size, and returns the number of its commands.
+    fn pass(state: &mut ClusterState, total: u64) -> usize {
+        let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total })).into();
+        let pool = Pool { status, ..testing::pool("default") };
+        state.pools.insert(pool.name.clone(), pool);
+        let view = StateView::new(Version(1), Arc::new(state.clone()));
+        let commands = commands(&view, &Heartbeats::default(), &Clock::default());
+        commands.iter().for_each(|command| state.apply(command).unwrap());
+        commands.len()
+    }
+
+    fn told(state: &ClusterState, kind: Kind) -> Vec<&str> {
+        let open = state.warnings.values().filter(|told| told.cause.kind == kind && told.status != Status::Resolved);
+        open.map(|told| told.message.as_str()).collect()
+    }
+
+    #[test]
+    fn other_figures_are_no_news() {
+        let mut state = cluster(&["web"], &[("replication.targets", "1")]);
+        assert_eq!(pass(&mut state, 1 << 30), 1, "there is no room for a copy");
+        assert_eq!(pass(&mut state, 2 << 30), 0, "there is still none");
+        assert_eq!(pass(&mut state, 20 << 30), 2, "a member keeps one, and the warning is over");
+    }
+
+    #[test]
+    fn failover_without_copies_has_no_effect() {
+        for (targets, is_vain) in [("0", true), ("1", false)] {
+            let mut state = cluster(&["web"], &[("replication.failover", "true"), ("replication.targets", targets)]);
+            pass(&mut state, 20 << 30);
+            let told = told(&state, Kind::StandbyCopy);
+            assert_eq!(told.iter().any(|why| why.contains("replication.failover has no effect")), is_vain, "{told:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_whose_instances_need_more_memory_than_others_have_is_named() {
+        let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+        let mut state = cluster(&names, &[("replication.targets", "1"), ("limits.memory", "3GiB")]);
+        pass(&mut state, 200 << 30);
+        assert!(told(&state, Kind::FailoverMemory).is_empty(), "nobody takes them over");
+        for name in names {
+            let mut instance = state.instances.get_mut(&testing::instance(name).id).unwrap();
+            (instance.pending.guarded, instance.run.intent) = (Some(Epoch(1)), Intent::Running);
+        }
+        pass(&mut state, 200 << 30);
+        let told = told(&state, Kind::FailoverMemory);
+        assert!(told[0].contains("member node1") && told[0].contains("for b, c, d, e, f, 2 more: "), "{told:?}");
+    }
+}

@@ -1,0 +1,51 @@
+//! Keeps the recorded warnings in sync with the problems in the cluster. Members themselves report what their hosts
+//! lack: see `announce`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_model::decision::warning;
+use basalt_model::warning::Cause;
+use basalt_model::{Cluster, Command, StateView, WarningId};
+use basalt_runtime::clock::Clock;
+use tokio::sync::watch;
+
+use crate::network::Findings;
+use crate::{Controller, Wake, schedule_warnings};
+
+/// Time between two passes: a problem that lasts less than this is not worth a record.
+const PERIOD: Duration = Duration::from_secs(2);
+/// Members below this level would refuse warnings.
+pub const LEVEL: u32 = 2;
+
+/// Records and resolves warnings.
+#[derive(Debug)]
+pub struct ClusterWarnings {
+    pub cluster: Arc<dyn Cluster>,
+    /// Problems found by the network controller.
+    pub networks: watch::Receiver<Findings>,
+    pub clock: Clock,
+}
+
+#[async_trait]
+impl Controller for ClusterWarnings {
+    async fn pass(&mut self, view: &StateView) -> Wake {
+        if view.feature_level >= LEVEL {
+            let at = self.clock.now();
+            let mut found = warning::causes(view, &self.cluster.standing().voters, at);
+            found.extend(schedule_warnings::causes(view, at));
+            found.extend(self.networks.borrow().clone());
+            // A removed member can no longer resolve its own warnings.
+            let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
+            let ours = |cause: &Cause| !cause.told_by_member() || removed(cause);
+            for command in warning::updates(view, &found, ours, at, || WarningId(uuid::Uuid::new_v4())) {
+                if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
+                    tracing::debug!(%error, "cannot record a warning yet");
+                    break;
+                }
+            }
+        }
+        Wake::after(PERIOD)
+    }
+}

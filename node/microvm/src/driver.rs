@@ -1,0 +1,267 @@
+//! Life cycle of microVMs.
+
+mod access;
+mod care;
+mod change;
+mod discover;
+mod host;
+mod identity;
+mod migrate;
+mod start;
+mod stateful;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_driver::host::cgroup::Layout;
+use basalt_driver::host::process::Process;
+use basalt_driver::host::sockets::Sockets;
+use basalt_driver::host::watch::Watcher;
+use basalt_driver::host::{
+    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_folder, find_program, stamps, step,
+};
+use basalt_driver::{
+    DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver,
+    Links, Migratable, Probe, State, Stateful, Usage,
+};
+use basalt_model::InstanceId;
+use basalt_model::instance::{Engine, StopMode};
+use basalt_model::micro::REMEDY;
+use basalt_runtime::Invocation;
+use basalt_vm::process::{kill, process_of, steal};
+use basalt_vm::{MachineEngine, Options};
+use basalt_vmm::protocol::{self, Counters, Request};
+use tokio::sync::{OnceCell, mpsc};
+
+use care::Carers;
+use host::Host;
+
+const PROGRAM: &str = "basalt-vmm";
+/// Capacity of the event queue. While it is full, watchers wait; no event is lost.
+const EVENTS: usize = 1024;
+/// A booting guest does not react to its power button.
+const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs the microVMs of one node.
+#[derive(Debug)]
+pub struct MicroDriver {
+    host: Arc<Host>,
+    boot: String,
+    /// The program, and what it has found out about this host.
+    offer: OnceCell<(PathBuf, protocol::Host)>,
+    watcher: Watcher,
+    carers: Carers,
+    events: Mutex<Option<mpsc::Receiver<Event>>>,
+    locks: InstanceLocks,
+    sockets: Sockets,
+}
+
+/// Finds the program: beside this one, which is of the same release, or in the usual folders.
+fn program() -> Option<PathBuf> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
+    beside.filter(|path| path.is_file()).or_else(|| find_program(PROGRAM))
+}
+
+impl MicroDriver {
+    /// Inspects the host and creates `STATE/micro`. Fails only without that folder; a start says what else is missing.
+    pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
+        let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
+        let (root, prefix) = (create_engine_folder(&state_dir, "micro")?, check_cgroup_prefix(cgroup_prefix)?);
+        let host = Arc::new(Host { root, prefix, runner, layout, shared: Arc::default() });
+        let (sender, receiver) = mpsc::channel(EVENTS);
+        Ok(MicroDriver {
+            carers: Carers::new(Arc::clone(&host), sender.clone()),
+            host,
+            boot: boot_id()?,
+            offer: OnceCell::new(),
+            watcher: Watcher::new(supervisor, sender),
+            events: Mutex::new(Some(receiver)),
+            locks: InstanceLocks::default(),
+            sockets: Sockets::default(),
+        })
+    }
+
+    /// The program, and what it offers here; the error says why there can be no microVMs.
+    async fn offer(&self) -> Result<&(PathBuf, protocol::Host), Error> {
+        let ask = async || {
+            if !Path::new("/dev/kvm").exists() {
+                return Err("it has no /dev/kvm".to_owned());
+            }
+            let program = program().ok_or_else(|| format!("it lacks the program {PROGRAM}"))?;
+            let printed = self.host.runner.run(Invocation::new(program.to_string_lossy()).arg("probe")).await;
+            let printed = printed.map_err(|error| basalt_runtime::chain(&error))?;
+            Ok((program, serde_json::from_slice(&printed.stdout).map_err(|error| format!("{PROGRAM}: {error}"))?))
+        };
+        let found = self.offer.get_or_try_init(ask).await;
+        found.map_err(|why| Error::Host(format!("this member cannot run microVMs: {why}; {REMEDY}")))
+    }
+
+    /// Kills the machine, also one whose start was interrupted.
+    async fn kill_guest(&self, id: InstanceId) -> Result<(), Error> {
+        if let Some(process) = process_of(&self.host.folder(id)) {
+            kill(id, process).await?;
+        }
+        self.host.clean_up(id).await
+    }
+
+    /// Presses the power button until the guest has ended. Cancel-safe.
+    async fn ask_to_stop(&self, id: InstanceId, process: Process) -> Result<(), Error> {
+        loop {
+            // A paused guest would not react.
+            let pressed = async {
+                self.resume_guest(id).await?;
+                self.host.monitor(id).tell("press the power button", Request::PressPowerButton).await
+            };
+            let pressed = pressed.await;
+            if process.ended_within(POWER_BUTTON_INTERVAL).await.map_err(step(id, "stop"))? {
+                return Ok(());
+            }
+            pressed?;
+        }
+    }
+}
+
+impl MachineEngine for MicroDriver {
+    fn has(&self, id: InstanceId) -> bool {
+        self.host.folder(id).path().exists()
+    }
+}
+
+#[async_trait]
+impl InstanceDriver for MicroDriver {
+    fn engine(&self) -> Engine {
+        Engine::Vmm
+    }
+
+    /// Most hosts need no microVMs, so nothing counts as missing.
+    async fn probe(&self) -> Probe {
+        Probe { version: self.offer().await.ok().map(|(_, host)| host.version.clone()), ..Probe::default() }
+    }
+
+    async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
+        let mut all = Vec::new();
+        for stamp in stamps(&self.host.root, &self.locks)? {
+            let found = self.status(&stamp).await;
+            all.extend(
+                found.inspect_err(|error| tracing::error!(%error, "cannot inspect a guest; omitted from the list")),
+            );
+        }
+        Ok(all)
+    }
+
+    async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
+        let Some(stamp) = self.host.stamp(id)? else { return Ok(None) };
+        let found = self.status(&stamp).await?;
+        // The guest has ended by itself, unless another operation has just started it again.
+        if found.state == State::Stopped
+            && let Some(_lock) = self.locks.try_lock(id)
+            && self.discover(id, true).await?.1.is_none()
+        {
+            self.host.clean_up(id).await?;
+        }
+        Ok(Some(found))
+    }
+
+    async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
+        let _lock = self.locks.lock(guest.id).await;
+        self.prepare_guest(guest).await
+    }
+
+    async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
+        let _lock = self.locks.lock(guest.id).await;
+        self.start_guest(guest).await
+    }
+
+    async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
+        let _lock = self.locks.lock(id).await;
+        if self.host.stamp(id)?.is_none() {
+            return Ok(());
+        }
+        if !mode.force
+            && let (_, Some(process)) = self.discover(id, true).await?
+        {
+            let (asked, secs) = (self.ask_to_stop(id, process), mode.timeout_secs.unwrap_or(u32::MAX));
+            tokio::time::timeout(Duration::from_secs(secs.into()), asked)
+                .await
+                .unwrap_or(Err(Error::Timeout { id, secs }))?;
+        }
+        self.kill_guest(id).await
+    }
+
+    async fn pause(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await?;
+        self.host.monitor(id).tell("pause", Request::Pause).await
+    }
+
+    async fn resume(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await?;
+        self.resume_guest(id).await
+    }
+
+    async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
+        let _lock = self.locks.lock(id).await;
+        if !self.has(id) {
+            // The control group of this name may be that of the other engine.
+            return Ok(());
+        }
+        self.kill_guest(id).await?;
+        self.sockets.close(id);
+        self.host.folder(id).remove().map_err(step(id, "remove the runtime folder"))
+    }
+
+    async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
+        let (process, hardware) = (self.running(id).await?, self.host.record(id)?.hardware);
+        let status = self.host.monitor(id).status().await?;
+        let used = |Counters { bytes: [read_bytes, written_bytes], requests: [reads, writes] }| DiskUsage {
+            read_bytes,
+            reads,
+            written_bytes,
+            writes,
+        };
+        let disks =
+            hardware.disks.into_iter().filter_map(|disk| Some((used(*status.disks.get(&disk.name)?), disk.name)));
+        Ok(Usage {
+            memory_total: status.memory.min(hardware.memory),
+            cpus: hardware.processors,
+            // Those in the control group are the monitor's, not the guest's.
+            processes: 0,
+            steal_ns: steal(Path::new(&format!("/proc/{}/task", process.pid))),
+            disks: disks.map(|(used, name)| (name, used)).collect(),
+            ..self.host.group(id).usage()
+        })
+    }
+
+    async fn links(&self, id: InstanceId) -> Result<Links, Error> {
+        self.reported_links(id).await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn access(&self) -> Option<&dyn GuestAccess> {
+        Some(self)
+    }
+
+    fn files(&self) -> Option<&dyn GuestFiles> {
+        Some(self)
+    }
+
+    fn screens(&self) -> Option<&dyn GuestScreen> {
+        Some(self)
+    }
+
+    fn migratable(&self) -> Option<&dyn Migratable> {
+        Some(self)
+    }
+
+    fn stateful(&self) -> Option<&dyn Stateful> {
+        Some(self)
+    }
+
+    fn guest_calls(&self) -> Option<&dyn GuestCalls> {
+        Some(self)
+    }
+}

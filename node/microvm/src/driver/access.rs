@@ -1,0 +1,136 @@
+//! Ways into a guest and out of it: its agent, and its serial port.
+
+use std::io;
+use std::path::PathBuf;
+
+use async_trait::async_trait;
+use basalt_driver::host::record::Folder;
+use basalt_driver::host::{instances, step};
+use basalt_driver::{
+    ByteStream, Call, Error, ExecRequest, GuestAccess, GuestCalls, GuestFiles, GuestIo, GuestProcess, GuestScreen,
+    Links, Quiesced, State,
+};
+use basalt_model::InstanceId;
+use basalt_model::instance::ScreenProtocol;
+use basalt_model::micro::REMEDY;
+use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
+use basalt_vm::console;
+use basalt_vm::process::user;
+use basalt_vmm::protocol::{VSOCK_FOLDER, VSOCK_SOCKET};
+use serde_json::Value;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+
+use super::MicroDriver;
+use crate::monitor::LOG;
+
+fn no_screen() -> Error {
+    Error::Unsupported(format!("a microVM has no screen, only its text console: {REMEDY}"))
+}
+
+impl MicroDriver {
+    fn known(&self, id: InstanceId) -> Result<Folder, Error> {
+        self.host.stamp(id)?.map(|_| self.host.folder(id)).ok_or(Error::NotFound { id })
+    }
+
+    /// Client of the agent in a guest that runs. `None` while that is paused.
+    async fn agent(&self, id: InstanceId) -> Result<Option<Agent>, Error> {
+        let (state, _) = self.state(id, self.running(id).await?).await;
+        (state != State::Frozen).then(|| self.host.agent(id)).transpose()
+    }
+
+    async fn enter(&self, id: InstanceId) -> Result<Agent, Error> {
+        self.agent(id).await?.ok_or_else(|| step(id, "enter")(io::Error::other("it is frozen; resume it first")))
+    }
+
+    /// What the agent in a guest reports. Without an answer from it, its interfaces as the host sees them.
+    pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
+        let (agent, record) = (self.agent(id).await?, self.host.record(id)?);
+        if let Some(agent) = agent.filter(|_| !record.ignores_agent)
+            && let Some(reported) = agent.report().await?
+        {
+            return Ok(reported);
+        }
+        let links = record.hardware.cards.iter().map(|card| card.tap.link(&card.name, card.mac)).collect();
+        Ok(Links::Reported { links, processes: 0, measured: None })
+    }
+
+    /// Listens where the monitor passes on the calls of its guest.
+    pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
+        let path = self.host.vsock(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
+        self.sockets
+            .open(id, self.host.folder(id).path(), &path, [user(id); 2])
+            .map_err(step(id, "make the socket of the guest API"))
+    }
+}
+
+#[async_trait]
+impl GuestAccess for MicroDriver {
+    async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
+        self.enter(id).await?.exec(request).await.map_err(|error| error.into_driver_error(id))
+    }
+
+    async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
+        console::attach(id, &self.host.folder(id), self.running(id).await?).await
+    }
+
+    async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
+        console::log(&self.known(id)?).map_err(step(id, "read the log of the console"))
+    }
+
+    async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
+        console::clear(&self.known(id)?).map_err(step(id, "clear the log of the console"))
+    }
+
+    async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
+        match std::fs::read(self.known(id)?.file(LOG)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            read => read.map_err(step(id, "read the log of its monitor")),
+        }
+    }
+}
+
+#[async_trait]
+impl GuestFiles for MicroDriver {
+    async fn sftp(&self, id: InstanceId) -> Result<Box<dyn ByteStream>, Error> {
+        self.enter(id).await?.files().await.map_err(|error| error.into_driver_error(id))
+    }
+
+    async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
+        self.enter(id).await.ok()?.quiesce().await
+    }
+}
+
+#[async_trait]
+impl GuestScreen for MicroDriver {
+    async fn screen(&self, _id: InstanceId, _protocol: ScreenProtocol) -> Result<PathBuf, Error> {
+        Err(no_screen())
+    }
+
+    async fn screenshot(&self, _id: InstanceId) -> Result<Vec<u8>, Error> {
+        Err(no_screen())
+    }
+}
+
+#[async_trait]
+impl GuestCalls for MicroDriver {
+    fn calls(&self) -> Option<mpsc::Receiver<Call>> {
+        let calls = self.sockets.calls()?;
+        let all = instances(&self.host.root).unwrap_or_default();
+        for id in all.into_iter().filter(|id| self.host.folder(*id).file(VSOCK_FOLDER).exists()) {
+            if let Err(error) = self.open_calls(id) {
+                tracing::error!(%error, "a guest cannot use its API until it starts again");
+            }
+        }
+        Some(calls)
+    }
+
+    async fn greet(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
+        let keys = self.host.record(id).and_then(|record| Keys::of(id, &record.state)).map_err(io::Error::other)?;
+        Ok(Box::new(agent::accept(stream, &keys).await?))
+    }
+
+    async fn tell(&self, id: InstanceId, event: Value) -> Result<(), Error> {
+        self.enter(id).await?.tell(&event).await.map_err(|error| error.into_driver_error(id))
+    }
+}

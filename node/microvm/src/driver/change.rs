@@ -1,0 +1,109 @@
+//! Changes to a running machine. It keeps its processors and devices until it stops.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use basalt_driver::error::CHANGE;
+use basalt_driver::host::cgroup::live_settings;
+use basalt_driver::host::step;
+use basalt_driver::{Error, GuestSpec, Limits};
+use basalt_model::InstanceId;
+use basalt_model::keys::instance::{LIMITS_CPU, LIMITS_MEMORY};
+use basalt_vm::agent::{Access, Keys, read_access, write_access};
+use basalt_vmm::protocol::{Request, Stage};
+
+use super::MicroDriver;
+use super::host::Record;
+use crate::hardware::Hardware;
+
+/// How long a guest may take to give these bytes back, and how often it is asked.
+const BALLOON_TIMEOUT: Duration = Duration::from_secs(8);
+const PROGRESS: u64 = 8 << 20;
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Limits of the monitor's process, as opposed to those of the machine.
+pub(super) fn processor_limits(guest: &GuestSpec) -> Limits {
+    Limits { memory: None, processes: None, no_swap: false, hugepages: Default::default(), ..guest.limits.clone() }
+}
+
+fn refused(id: InstanceId, detail: String) -> Error {
+    Error::Step { id, doing: CHANGE, detail, source: None }
+}
+
+impl MicroDriver {
+    /// Gives a running guest what it can take, each limit by itself. Returns why the rest failed.
+    pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
+        let (id, machine) = (guest.id, guest.machine()?);
+        let record = Record { ignores_agent: machine.ignores_agent, ..self.host.record(id)? };
+        self.host.write_record(id, &record)?;
+        let group = self.host.group(id);
+        let mut failed: Vec<Error> = match live_settings(&processor_limits(guest), &self.host.layout, &group.all_cpus())
+        {
+            Ok(settings) => group.apply_each(&settings).into_iter().map(|(_, why)| step(id, CHANGE)(why)).collect(),
+            Err(error) => vec![Error::Host(error.to_string())],
+        };
+        if let Err(error) = self.change_access(guest, &record).await {
+            tracing::warn!(instance = %id, %error, "the guest API changes when the agent in the guest starts");
+        }
+        match self.hardware(guest).await {
+            Ok(wanted) => failed.extend(self.change_hardware(id, &record.hardware, &wanted).await),
+            // QEMU is to run it next, and can.
+            Err(error) if machine.micro.is_none() => failed.push(refused(id, error.user_message())),
+            Err(error) => failed.push(error),
+        }
+        Ok(failed)
+    }
+
+    async fn change_hardware(&self, id: InstanceId, has: &Hardware, wanted: &Hardware) -> Vec<Error> {
+        let (lost, changed): (Vec<&str>, _) =
+            has.changed_devices(wanted).into_iter().partition(|name| has.would_lose(name, wanted));
+        let mut later: Vec<String> = changed.into_iter().map(|name| format!("device {name}")).collect();
+        later.extend((wanted.processors != has.processors).then(|| LIMITS_CPU.to_string()));
+        later.extend((wanted.memory > has.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", has.memory >> 20)));
+        let waits = |what| refused(id, format!("{what}: a microVM gets that at its next start"));
+        let mut failed: Vec<Error> = later.into_iter().map(waits).collect();
+        // This cannot wait: its volume would count as unused, and could be deleted under the guest.
+        let keeps = |name| refused(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));
+        failed.extend(lost.into_iter().map(keeps));
+        for disk in wanted.disks.iter().filter(|disk| has.disks.iter().any(|own| own.name == disk.name)) {
+            let update = Request::UpdateDisk { name: disk.name.clone(), limits: disk.limits };
+            failed.extend(self.host.monitor(id).tell(CHANGE, update).await.err());
+        }
+        failed.extend(self.limit_memory(id, wanted.memory.min(has.memory)).await.err());
+        failed
+    }
+
+    /// Asks the guest to use this many bytes, and waits until it does.
+    async fn limit_memory(&self, id: InstanceId, memory: u64) -> Result<(), Error> {
+        let (monitor, mut least, mut since) = (self.host.monitor(id), u64::MAX, Instant::now());
+        monitor.tell(CHANGE, Request::Balloon { memory }).await?;
+        loop {
+            let status = monitor.status().await?;
+            if status.memory <= memory {
+                return Ok(());
+            }
+            if status.memory.saturating_add(PROGRESS) <= least {
+                (least, since) = (status.memory, Instant::now());
+            }
+            if status.stage != Stage::Running || since.elapsed() > BALLOON_TIMEOUT {
+                let why = "it is paused, needs the rest, or has no driver for its balloon";
+                return Err(refused(
+                    id,
+                    format!("limits.memory: the guest still has {} MiB: {why}", status.memory >> 20),
+                ));
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Lets programs in the guest call their host, or no longer.
+    async fn change_access(&self, guest: &GuestSpec, record: &Record) -> Result<(), Error> {
+        let (id, share) = (guest.id, record.state.join("config"));
+        let access = Access::new(&Keys::of(id, &record.state)?, guest.has_api);
+        if read_access(&share).is_none_or(|found| found == access) {
+            return Ok(());
+        }
+        write_access(&share, &access).map_err(|error| step(id, "write the share")(io::Error::other(error)))?;
+        self.host.agent(id)?.set_access(&access).await.map_err(|error| error.into_driver_error(id))
+    }
+}

@@ -1,0 +1,117 @@
+//! Finds the monitor of an instance, and the state of its guest.
+
+use std::time::Duration;
+
+use basalt_driver::guest::CRASHED;
+use basalt_driver::host::process::Process;
+use basalt_driver::host::record::{Run, Stamp, Started};
+use basalt_driver::host::step;
+use basalt_driver::host::watch::WatchTarget;
+use basalt_driver::{Error, GuestStatus, State};
+use basalt_model::InstanceId;
+use basalt_vm::console::with_last_words;
+use basalt_vm::launch::failure;
+use basalt_vm::process::{process_of, started};
+use basalt_vmm::protocol::Stage;
+
+use super::{MicroDriver, PROGRAM, identity};
+use crate::monitor::{LOG, printable};
+
+/// How long the shell above the monitor may take to write its exit status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl MicroDriver {
+    /// Returns the last start, and its monitor if that is alive; adopts one that this driver did not know. Only a caller that may
+    /// `resolve` a start, as no other operation is at it, finds a guest whose start was interrupted.
+    pub(super) async fn discover(
+        &self,
+        id: InstanceId,
+        resolve: bool,
+    ) -> Result<(Option<Started>, Option<Process>), Error> {
+        let last = match self.host.folder(id).run().map_err(step(id, "read the record"))? {
+            Some(Run { last, starting: None }) => last,
+            run if resolve => self.resolve_start(id, run.unwrap_or_default()).await?,
+            run => run.and_then(|run| run.last),
+        };
+        let process =
+            last.as_ref().and_then(|last| last.init.filter(|process| last.boot == self.boot && process.alive()));
+        if let Some((last, process)) = last.as_ref().zip(process) {
+            self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
+            self.carers.look_after(id, process, None);
+        }
+        Ok((last, process))
+    }
+
+    /// Finds out how a start ended that a crash has interrupted. A machine that has run, or has its memory, is adopted; any other
+    /// is removed. One whose monitor does not answer counts as running until that does, so that it can be killed.
+    async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
+        let folder = self.host.folder(id);
+        let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
+        let found = process_of(&folder).map(|process| started(&folder, (start, &self.boot), process));
+        match (found, self.host.monitor(id).status().await.map(|status| status.stage)) {
+            (Some(found), Err(_)) => return Ok(Some(found)),
+            (Some(found), Ok(Stage::Running | Stage::Paused)) => last = Some(found),
+            (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
+        }
+        folder.write_run(last.clone()).map_err(step(id, "write the record"))?;
+        Ok(last)
+    }
+
+    /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
+    async fn look(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
+        let is_starting = self.host.folder(id).run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
+        let lock = is_starting.then(|| self.locks.try_lock(id)).flatten();
+        self.discover(id, lock.is_some()).await
+    }
+
+    /// The monitor of a guest that runs, or is paused.
+    pub(super) async fn running(&self, id: InstanceId) -> Result<Process, Error> {
+        self.host.stamp(id)?.ok_or(Error::NotFound { id })?;
+        self.look(id).await?.1.ok_or(Error::NotRunning { id })
+    }
+
+    /// The state, and the problem if the monitor has paused the guest by itself, or that has crashed.
+    pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<String>) {
+        match self.host.monitor(id).status().await {
+            Ok(status) if status.stage == Stage::Running => {
+                let crash = || with_last_words(&self.host.folder(id), format!("{CRASHED} (panic)"));
+                (State::Running, status.has_panicked.then(crash))
+            }
+            Ok(status) => (State::Frozen, status.problem.as_deref().map(printable)),
+            Err(_) if !process.alive() => (State::Stopped, None),
+            Err(error) => {
+                tracing::debug!(instance = %id, %error, "the guest counts as running until its monitor answers or ends");
+                (State::Running, None)
+            }
+        }
+    }
+
+    pub(super) async fn status(&self, stamp: &Stamp) -> Result<GuestStatus, Error> {
+        let id = stamp.id;
+        let (last, process) = self.look(id).await?;
+        let (state, mut problem) = match process {
+            None => (State::Stopped, None),
+            Some(process) => self.state(id, process).await,
+        };
+        let same_boot = last.as_ref().is_none_or(|last| last.boot == self.boot);
+        if let Some(last) = last.as_ref().filter(|_| same_boot && state == State::Stopped) {
+            if let Some(shell) = last.monitor {
+                shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
+            }
+            let folder = self.host.folder(id);
+            let of_monitor = || failure(PROGRAM, &folder.file("status"), &folder.file(LOG)).as_deref().map(printable);
+            problem = identity::failure(&folder).or_else(of_monitor);
+        }
+        Ok(GuestStatus {
+            id,
+            epoch: stamp.epoch,
+            state,
+            start: last.as_ref().map_or(0, |last| last.start),
+            generation: stamp.generation,
+            pid: process.filter(|_| state != State::Stopped).map(|process| process.pid),
+            started_at: last.map(|last| last.at),
+            same_boot,
+            failure: problem,
+        })
+    }
+}

@@ -1,0 +1,100 @@
+//! Where the parts of a microVM are on its host.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basalt_driver::Error;
+use basalt_driver::host::cgroup::{Group, Layout};
+use basalt_driver::host::record::{Folder, Stamp};
+use basalt_driver::host::step;
+use basalt_model::InstanceId;
+use basalt_runtime::{CommandRunner, spawn_blocking};
+use basalt_vm::agent::{Agent, Keys, Transport};
+use basalt_vmm::protocol::{VSOCK_FOLDER, VSOCK_SOCKET};
+use serde::{Deserialize, Serialize};
+
+use crate::hardware::Hardware;
+use crate::monitor::Monitor;
+use crate::saved::Shared;
+
+const RECORD: &str = "machine.json";
+
+/// Facts about a started machine that a later driver needs.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) hardware: Hardware,
+    /// The folder for its state, on its volume.
+    pub(super) state: PathBuf,
+    /// Whether its agent is not asked for what it measures.
+    pub(super) ignores_agent: bool,
+    /// Whether it goes on with what it had in memory, but has not run yet. Its interfaces may be down.
+    pub(super) arrives: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Host {
+    /// `STATE/micro`.
+    pub(super) root: PathBuf,
+    pub(super) prefix: String,
+    pub(super) runner: Arc<dyn CommandRunner>,
+    pub(super) layout: Layout,
+    pub(super) shared: Arc<Shared>,
+}
+
+/// Does work that waits for a disk.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    spawn_blocking("files of a microVM", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
+}
+
+impl Host {
+    pub(super) fn folder(&self, id: InstanceId) -> Folder {
+        Folder::of(&self.root, id)
+    }
+
+    pub(super) fn group(&self, id: InstanceId) -> Group<'_> {
+        Group::new(&self.layout, &self.prefix, &id.to_string())
+    }
+
+    pub(super) fn monitor(&self, id: InstanceId) -> Monitor {
+        Monitor { id, folder: self.folder(id) }
+    }
+
+    pub(super) fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
+        self.folder(id).stamp().map_err(step(id, "read the record"))
+    }
+
+    pub(super) fn record(&self, id: InstanceId) -> Result<Record, Error> {
+        let read = std::fs::read(self.folder(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        read.map_err(step(id, "read the machine's record"))
+    }
+
+    pub(super) fn write_record(&self, id: InstanceId, record: &Record) -> Result<(), Error> {
+        let text = serde_json::to_string(record).map_err(io::Error::from);
+        text.and_then(|text| self.folder(id).write_if_changed(RECORD, &text))
+            .map_err(step(id, "write the machine's record"))
+    }
+
+    /// A socket of the guest's vsock(7).
+    pub(super) fn vsock(&self, id: InstanceId, name: &str) -> PathBuf {
+        self.folder(id).file(VSOCK_FOLDER).join(name)
+    }
+
+    /// Client of a guest's agent, which may not be running.
+    pub(super) fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
+        let keys = Keys::of(id, &self.record(id)?.state)?;
+        Agent::new(id, Transport::Socket(self.vsock(id, VSOCK_SOCKET)), &keys)
+            .map_err(|error| error.into_driver_error(id))
+    }
+
+    /// Removes the control groups of a guest, with whatever is still in them. Its taps end with its monitor.
+    pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
+        let group = self.group(id);
+        match group.exists() {
+            true => group.remove().await.map_err(step(id, "remove the cgroups")),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! A copy that goes on with the memory of its source has to learn who it is. Its monitor gives it a new generation ID, and keeps
+//! its links down until its drivers have read their new addresses. The rest is done by a script in the guest.
+//!
+//! A file in the runtime folder holds the script's arguments until that has run, also for a later driver. A copy that cannot
+//! learn who it is does not run on as its source: it is stopped, and another file says why.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use basalt_driver::host::process::Process;
+use basalt_driver::host::record::{Folder, ignore_missing};
+use basalt_driver::{Error, GuestSpec};
+use basalt_model::InstanceId;
+use basalt_runtime::Backoff;
+use basalt_vm::agent::run_script;
+use basalt_vm::process::kill;
+use basalt_vmm::protocol::Stage;
+use uuid::Uuid;
+
+use super::host::Host;
+
+const FILE: &str = "identity";
+const FAILURE: &str = "identity.failed";
+const SCRIPT: &str = include_str!("identity.sh");
+/// How long a copy may run without its identity. The script waits for the guest's own programs, and those for leases.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a start waits for that. It is over only for a copy that was paused meanwhile, as by a full pool.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(200);
+/// Shortest and longest delay between attempts.
+const RETRY: Duration = Duration::from_millis(5);
+const MAX_RETRY: Duration = Duration::from_secs(1);
+
+/// Writes down whether the guest that is about to start is a `copy`.
+pub(super) fn note(folder: &Folder, copy: Option<&GuestSpec>) -> io::Result<()> {
+    ignore_missing(std::fs::remove_file(folder.file(FAILURE)))?;
+    let Some(guest) = copy else { return ignore_missing(std::fs::remove_file(folder.file(FILE))) };
+    let machine_id = guest.machine().map_err(io::Error::other)?.uuid.simple();
+    folder.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
+}
+
+/// Whether the guest still takes itself for its source.
+pub(super) fn is_pending(folder: &Folder) -> bool {
+    folder.file(FILE).exists()
+}
+
+/// Why the last run was ended, if for lack of an identity.
+pub(super) fn failure(folder: &Folder) -> Option<String> {
+    std::fs::read_to_string(folder.file(FAILURE)).ok()
+}
+
+/// Tells a copy who it is, as soon as its agent answers, or else stops it.
+pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
+    let folder = host.folder(id);
+    let Ok(arguments) = std::fs::read_to_string(folder.file(FILE)) else { return };
+    let why = match run(host, id, &arguments).await {
+        Some(0) => match note(&folder, None) {
+            Ok(()) => return,
+            Err(error) => error.to_string(),
+        },
+        Some(_) => "its host name, its machine ID or the address of a card cannot be changed".to_owned(),
+        None => format!("its agent did not answer within {} seconds", TIMEOUT.as_secs()),
+    };
+    let why =
+        format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
+    // Even without the reason, it has to stop.
+    let _ = folder.write_if_changed(FAILURE, &why);
+    if let Err(error) = kill(id, process).await {
+        tracing::error!(instance = %id, %error, "cannot stop a fork that has the identity of its source");
+    }
+}
+
+/// Returns the exit code of the script, or `None` if the guest has run for too long without one.
+async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
+    let (mut begun, mut backoff) = (Instant::now(), Backoff::new(RETRY, MAX_RETRY));
+    loop {
+        let left = TIMEOUT.checked_sub(begun.elapsed())?;
+        if host.monitor(id).status().await.is_ok_and(|status| status.stage != Stage::Running) {
+            begun = Instant::now();
+        } else if let Ok(agent) = host.agent(id) {
+            let random = Uuid::new_v4().to_string();
+            let arguments: Vec<&str> = arguments.lines().chain([random.as_str()]).collect();
+            if let Some(code) = run_script(&agent, SCRIPT, &arguments, left).await {
+                return Some(code);
+            }
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Waits until a guest that runs knows who it is, or has ended. Nothing else can be done with it meanwhile, hence the `limit`.
+pub(super) async fn wait(folder: &Folder, process: Process, limit: Duration) -> Result<(), Error> {
+    let begun = Instant::now();
+    while is_pending(folder) {
+        if !process.alive() {
+            let ended = || "the fork ended before it had its own identity".to_owned();
+            return Err(Error::Host(failure(folder).unwrap_or_else(ended)));
+        }
+        if begun.elapsed() > limit {
+            let why = "the fork was paused before it had its own identity, and gets that once it runs again";
+            return Err(Error::Host(format!("{why}: see whether its storage pool is full")));
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_start_does_not_wait_for_ever_for_a_fork_that_is_paused() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = Folder::of(root.path(), InstanceId(Uuid::nil()));
+        std::fs::create_dir(folder.path()).unwrap();
+        std::fs::write(folder.file(FILE), "v1").unwrap();
+        let alive = Process::find(std::process::id()).unwrap();
+        let error = wait(&folder, alive, RETRY).await.unwrap_err().user_message();
+        assert!(error.contains("was paused before it had its own identity"), "{error}");
+        note(&folder, None).unwrap();
+        wait(&folder, alive, RETRY).await.unwrap();
+    }
+}

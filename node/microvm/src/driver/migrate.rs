@@ -1,0 +1,173 @@
+//! Moves of running machines: see [`basalt_driver::migrate`].
+//!
+//! ```text
+//!   old home                                                     new home
+//!     the monitor tells what has changed on a disk  == disk ===>   this driver writes it            see `disk`
+//!     the monitor sends pages, round by round       == memory =>   an empty monitor takes them      see `send`
+//!     paused: the last changes, pages and the state ===========>   paused, ready to run
+//! ```
+
+mod disk;
+mod send;
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_driver::host::step;
+use basalt_driver::{ByteStream, Disk, Error, GuestSpec, Lines, Migratable, Sending};
+use basalt_model::InstanceId;
+use basalt_runtime::{Task, spawn};
+use basalt_vm::launch::command_error;
+use basalt_vmm::protocol::{Request, Stage};
+
+use super::MicroDriver;
+use super::host::blocking;
+use super::start::{Plan, Source};
+use crate::hardware::ROOT;
+use crate::saved::Description;
+
+const RECEIVE: &str = "receive its memory";
+/// How long the connection for the memory may take to end.
+const LAST_WORDS: Duration = Duration::from_secs(1);
+/// Bytes that are passed on at a time.
+const BUFFER: usize = 256 << 10;
+
+/// A disk, opened here, with its name and the connection for what changes on it.
+type DiskLine = (String, File, Box<dyn ByteStream>);
+
+fn parse(description: &str) -> Result<Description, Error> {
+    serde_json::from_str(description)
+        .map_err(|error| Error::Unsupported(format!("the machine's description is not understood: {error}")))
+}
+
+/// Returns a socket for the monitor, and the task that connects it to the line.
+fn pump(mut line: Box<dyn ByteStream>) -> io::Result<(UnixStream, Task<()>)> {
+    let (theirs, ours) = UnixStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let mut ours = tokio::net::UnixStream::from_std(ours)?;
+    // The monitor says what follows from an error.
+    let copy =
+        async move { drop(tokio::io::copy_bidirectional_with_sizes(&mut ours, &mut line, BUFFER, BUFFER).await) };
+    Ok((theirs, spawn("memory of a microVM", copy)))
+}
+
+impl MicroDriver {
+    /// Opens the disks that have lines, the root disk first. Returns them after the line for the memory.
+    fn open_disks(
+        &self,
+        id: InstanceId,
+        lines: Lines,
+        writes: bool,
+    ) -> Result<(Box<dyn ByteStream>, Vec<DiskLine>), Error> {
+        let disks = self.host.record(id)?.hardware.disks;
+        let open = |(name, line): (String, Box<dyn ByteStream>)| {
+            let disk = disks.iter().find(|disk| disk.name == name);
+            let path = &disk.ok_or_else(|| Error::Unsupported(format!("the machine's disk {name} is not known")))?.path;
+            Ok((name, File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?, line))
+        };
+        let all = std::iter::once((ROOT.to_owned(), lines.disk)).chain(lines.volumes);
+        Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
+    }
+
+    /// Waits until the disks that it writes to are on the host's disk: its old home deletes its own soon.
+    async fn sync_disks(&self, id: InstanceId) -> Result<(), Error> {
+        let disks = self.host.record(id)?.hardware.disks;
+        let sync =
+            move || disks.iter().filter(|disk| !disk.readonly).try_for_each(|disk| File::open(&disk.path)?.sync_all());
+        blocking(sync).await.map_err(step(id, "write its disk"))
+    }
+}
+
+#[async_trait]
+impl Migratable for MicroDriver {
+    async fn describe(&self, id: InstanceId) -> Result<String, Error> {
+        serde_json::to_string(&self.description(id).await?).map_err(|error| Error::Host(error.to_string()))
+    }
+
+    async fn check(&self, description: &str) -> Result<(), Error> {
+        let lacking = parse(description)?.processor.lacking(&self.offer().await?.1.processor);
+        lacking
+            .map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running machine: {why}"))))
+    }
+
+    async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
+        match self.running(id).await {
+            // Nothing changes any more.
+            Err(Error::NotRunning { .. } | Error::NotFound { .. }) => return Ok(()),
+            running => running?,
+        };
+        let name = volume.map_or(ROOT, |disk| &disk.device).to_owned();
+        let disks = self.host.record(id)?.hardware.disks;
+        let is_it = |own: &&basalt_vmm::protocol::Disk| {
+            own.name == name && volume.is_none_or(|disk| own.path == disk.source && (own.readonly || !disk.readonly))
+        };
+        let why = || {
+            format!("device {name} was added or changed, and the machine does not have it like that: restart it first")
+        };
+        disks.iter().find(is_it).ok_or_else(|| Error::Unsupported(why()))?;
+        self.host.monitor(id).tell("follow its disk", Request::Track { name }).await
+    }
+
+    async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
+        let _lock = self.locks.lock(guest.id).await;
+        let there = parse(description)?;
+        let is_copy = there.identity != Some(guest.id);
+        let hardware = self.hardware(guest).await?.like(&there.hardware, is_copy);
+        let hardware = hardware.map_err(|why| Error::Unsupported(format!("{why}: restart it first")))?;
+        self.make(guest, Plan { hardware, source: Source::Move, is_copy }, None).await?;
+        // Most of the disk was just copied. Later, the machine would be paused for as long as this takes.
+        self.sync_disks(guest.id).await
+    }
+
+    async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
+        let (line, disks) = self.open_disks(id, lines, true)?;
+        let (socket, pump) = pump(line).map_err(step(id, RECEIVE))?;
+        let monitor = self.host.monitor(id);
+        let written =
+            futures_util::future::try_join_all(disks.into_iter().map(|(_, file, line)| disk::receive(file, line)));
+        // The old home sends the end of the memory only after the last change was confirmed.
+        tokio::select! {
+            received = monitor.ask_with::<()>(RECEIVE, Request::Receive, Some(socket.as_fd())) => received?,
+            Err(error) = written => return Err(step(id, "receive the changes of its disk")(error)),
+        }
+        drop(socket);
+        // The monitor's last word may be on its way: without it, the old home would take the move for failed.
+        let _ = tokio::time::timeout(LAST_WORDS, pump.join()).await;
+        Ok(())
+    }
+
+    async fn keep_packets(&self, id: InstanceId) -> Result<(), Error> {
+        // Those on bridges have no filters here yet.
+        for card in self.host.record(id)?.hardware.cards.iter().filter(|card| card.tap.bridge.is_none()) {
+            card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await?;
+        match self.host.monitor(id).status().await?.stage {
+            Stage::Paused => self.sync_disks(id).await,
+            Stage::Empty | Stage::Loaded | Stage::Running => {
+                Err(step(id, RECEIVE)(io::Error::other("not everything has come")))
+            }
+        }
+    }
+
+    async fn send(&self, id: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
+        self.running(id).await?;
+        let (line, disks) = self.open_disks(id, lines, false)?;
+        let memory = pump(line).map_err(step(id, "connect its memory"))?;
+        Ok(Box::new(send::Outgoing::new(self.host.monitor(id), memory, disks, pause)))
+    }
+
+    async fn stay(&self, id: InstanceId) -> Result<(), Error> {
+        self.running(id).await?;
+        self.resume_guest(id).await?;
+        self.host.monitor(id).tell("resume", Request::Stay).await
+    }
+}

@@ -1,0 +1,269 @@
+//! Preparing and starting machines. The order of steps lets a later driver recover from a crash at any point.
+//!
+//! ```text
+//!   starting.json -> cgroup -> monitor -> kernel loaded, interfaces attached -> resume -> run.json
+//!   '-------------- a later driver removes it ------------------------------'  '-- and adopts it
+//! ```
+//! A machine with saved memory gets that in place of a kernel. From then on, a later driver adopts it, too, and it is resumed.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use basalt_driver::host::cgroup::settings;
+use basalt_driver::host::process::Process;
+use basalt_driver::host::record::{Stamp, Started, Starting, ignore_missing};
+use basalt_driver::host::{self, step};
+use basalt_driver::{Error, GuestSpec};
+use basalt_model::keys::instance::{VM_INITRD, VM_KERNEL};
+use basalt_model::{Generation, InstanceId};
+use basalt_vm::agent::cd;
+use basalt_vm::launch::{Launch, command_error, with_status_file};
+use basalt_vm::process::{process_of, started};
+use basalt_vm::share;
+use basalt_vmm::protocol::{Request, VSOCK_FOLDER, VSOCK_SOCKET};
+
+use super::care::BEHIND;
+use super::change::processor_limits;
+use super::host::{Record, blocking};
+use super::{MicroDriver, identity};
+use crate::hardware::Hardware;
+use crate::monitor::{LOG, SOCKET};
+use crate::saved;
+
+/// The longest path of a Unix socket.
+const SOCKET_PATH: usize = 107;
+const CONFIG: &str = "vmm.json";
+
+/// Where the memory of a new machine comes from.
+#[derive(Debug)]
+pub(super) enum Source {
+    /// It boots.
+    Kernel,
+    File(Arc<File>),
+    /// Its old home will send it.
+    Move,
+}
+
+/// How a machine begins.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) hardware: Hardware,
+    pub(super) source: Source,
+    /// Whether the guest takes itself for another instance.
+    pub(super) is_copy: bool,
+}
+
+impl MicroDriver {
+    /// Writes the runtime folder, after checking the epoch and whether the guest could be started. A running guest gets what it
+    /// can take.
+    pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
+        let id = guest.id;
+        let old = self.host.stamp(id)?;
+        if let Some(old) = old.as_ref().filter(|old| old.epoch > guest.epoch) {
+            return Err(Error::Epoch { id, found: old.epoch, given: guest.epoch });
+        }
+        let failure = match old.is_some() && self.discover(id, true).await?.1.is_some() {
+            // Before the stamp, so that an interrupted change is repeated.
+            true => Error::of_changes(id, self.change_guest(guest).await?),
+            false => self.hardware(guest).await.map(|_| None)?,
+        };
+        let host_names = guest.nics.iter().map(|nic| nic.host_name.clone()).collect();
+        // A guest that has neither all of the new generation nor all of the old one has none.
+        let generation = if failure.is_some() { Generation::default() } else { guest.generation };
+        let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
+        if old.as_ref() != Some(&stamp) {
+            self.write_stamp(stamp).await?;
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn write_stamp(&self, stamp: Stamp) -> Result<(), Error> {
+        let (id, folder) = (stamp.id, self.host.folder(stamp.id));
+        let write = move || {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder.path())
+                .and_then(|()| folder.write_stamp(&stamp))
+        };
+        blocking(write).await.map_err(step(id, "write the record"))
+    }
+
+    /// What a guest would boot with; the error says what this host lacks for that.
+    pub(super) async fn hardware(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
+        let (hardware, machine) = (Hardware::of(guest)?, guest.machine()?);
+        self.offer().await?;
+        if hardware.memory > host::memory() {
+            let (wanted, all) = (hardware.memory >> 20, host::memory() >> 20);
+            return Err(Error::Host(format!("limits.memory is {wanted} MiB, and this host has {all} MiB")));
+        }
+        if machine.agent_cd.is_some() {
+            cd::check().map_err(Error::Host)?;
+        }
+        let files = machine.micro.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
+        for (key, path) in files {
+            if let Some(path) = path.as_ref().filter(|path| !path.is_file()) {
+                return Err(Error::Host(format!("{key}: this member has no file {}", path.display())));
+            }
+        }
+        let longest = self.host.vsock(guest.id, VSOCK_SOCKET);
+        if longest.as_os_str().len() >= SOCKET_PATH {
+            return Err(Error::Host(format!(
+                "{} is too long for a socket: choose a shorter state folder",
+                longest.display()
+            )));
+        }
+        Ok(hardware)
+    }
+
+    pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
+        let id = guest.id;
+        let stamp = self.host.stamp(id)?.ok_or(Error::NotFound { id })?;
+        if stamp.epoch != guest.epoch {
+            return Err(Error::Epoch { id, found: stamp.epoch, given: guest.epoch });
+        }
+        let last = match self.discover(id, true).await? {
+            (Some(last), Some(_)) if last.start == guest.start => return Ok(()),
+            (Some(last), Some(_)) => {
+                return Err(step(id, "start")(io::Error::other(format!("it is still running (start {})", last.start))));
+            }
+            (last, _) => last,
+        };
+        let hardware = self.hardware(guest).await?;
+        let Some(plan) = self.saved_plan(guest, &hardware).await? else {
+            return self.make(guest, Plan { hardware, source: Source::Kernel, is_copy: false }, last).await;
+        };
+        // It begins as it was. What has changed since then applies to it once it runs, as to any running guest.
+        self.write_stamp(Stamp { generation: Generation::default(), ..stamp }).await?;
+        self.make(guest, plan, last).await?;
+        self.resume_guest(id).await?;
+        match self.discover(id, true).await?.1 {
+            Some(process) => identity::wait(&self.host.folder(id), process, identity::START_TIMEOUT).await,
+            None => Err(identity::failure(&self.host.folder(id)).map_or(Error::NotRunning { id }, Error::Host)),
+        }
+    }
+
+    /// Makes a machine, and lets it run if it boots. `last` is the start before.
+    pub(super) async fn make(&self, guest: &GuestSpec, plan: Plan, last: Option<Started>) -> Result<(), Error> {
+        let (id, folder) = (guest.id, self.host.folder(guest.id));
+        self.host.clean_up(id).await?;
+        share::prepare(&*self.host.runner, guest, Vec::new()).await?;
+        let starting = Starting { start: guest.start, boot: self.boot.clone() };
+        folder.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
+        let made = async {
+            self.launch(guest, &plan).await?;
+            self.fill(id, &plan).await
+        };
+        let process = match made.await {
+            Ok(process) => process,
+            Err(error) => {
+                self.kill_guest(id).await?;
+                folder.write_run(last).map_err(step(id, "write the record"))?;
+                return Err(error);
+            }
+        };
+        let memory = match plan.source {
+            Source::File(file) => Some(file),
+            Source::Kernel | Source::Move => None,
+        };
+        self.carers.look_after(id, process, memory);
+        folder
+            .write_run(Some(started(&folder, (guest.start, &self.boot), process)))
+            .map_err(step(id, "write the record"))?;
+        self.discover(id, true).await.map(drop)
+    }
+
+    /// Starts the monitor of an empty machine.
+    async fn launch(&self, guest: &GuestSpec, plan: &Plan) -> Result<(), Error> {
+        let (id, machine, folder) = (guest.id, guest.machine()?, self.host.folder(guest.id));
+        let groups = self.make_group(guest)?;
+        let (hardware, arrives) = (plan.hardware.clone(), !matches!(plan.source, Source::Kernel));
+        let record = Record { hardware, state: machine.state.clone(), ignores_agent: machine.ignores_agent, arrives };
+        self.host.write_record(id, &record)?;
+        let config = plan.hardware.config(guest, folder.path())?;
+        let write = || {
+            for name in [SOCKET, "pid", "status", CONFIG, BEHIND] {
+                ignore_missing(std::fs::remove_file(folder.file(name)))?;
+            }
+            // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
+            ignore_missing(std::fs::rename(folder.file(LOG), folder.file("vmm.log.old")))?;
+            std::fs::create_dir_all(folder.file(VSOCK_FOLDER))?;
+            if matches!(plan.source, Source::File(_)) {
+                File::create(folder.file(BEHIND))?;
+            }
+            identity::note(&folder, Some(guest).filter(|_| plan.is_copy))?;
+            std::fs::write(folder.file(CONFIG), serde_json::to_vec(&config)?)?;
+            // The monitor inherits it: we can connect at once, and notice if that ends before it answers.
+            UnixListener::bind(folder.file(SOCKET))
+        };
+        let socket = write().map_err(step(id, "write the runtime folder"))?.into();
+        self.open_calls(id)?;
+        let words = [self.offer().await?.0.clone(), "run".into(), folder.file(CONFIG), folder.file("pid")];
+        let command =
+            with_status_file(&folder.file("status"), words.map(|word| word.to_string_lossy().into_owned()).into());
+        let launch = Launch { groups: &groups, log: &folder.file(LOG), socket, command };
+        launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))
+    }
+
+    /// Gives an empty machine its guest, and its networks.
+    async fn fill(&self, id: InstanceId, plan: &Plan) -> Result<Process, Error> {
+        let (monitor, runner) = (self.host.monitor(id), &*self.host.runner);
+        // Its taps exist once it answers.
+        monitor.ask::<serde::de::IgnoredAny>("start", Request::Status).await?;
+        let process = process_of(&monitor.folder).ok_or(Error::NotRunning { id })?;
+        for card in &plan.hardware.cards {
+            match plan.source {
+                // Its network needs a moment to learn of it, and does so while the guest runs on at its old home.
+                Source::Move => card.tap.register(runner).await,
+                Source::Kernel | Source::File(_) => {
+                    card.tap.attach(runner).await.map_err(command_error(id, "attach to the network"))?
+                }
+            }
+        }
+        match &plan.source {
+            Source::Kernel => {
+                monitor.tell("start", Request::Boot).await?;
+                monitor.tell("start", Request::Resume).await?;
+            }
+            Source::File(file) => {
+                let restored =
+                    monitor.ask_with::<()>("go on with its saved memory", Request::Restore, Some(file.as_fd())).await;
+                restored
+                    .map_err(|error| Error::Host(format!("{}. {}", error.user_message(), super::stateful::REMEDY)))?;
+            }
+            Source::Move => {}
+        }
+        Ok(process)
+    }
+
+    /// Creates the guest's control group, with its limits. Returns the files through which processes enter it.
+    fn make_group(&self, guest: &GuestSpec) -> Result<Vec<PathBuf>, Error> {
+        let group = self.host.group(guest.id);
+        let entries = group.create().map_err(step(guest.id, "create the cgroups"))?;
+        let wanted =
+            settings(&processor_limits(guest), &self.host.layout).map_err(|error| Error::Host(error.to_string()))?;
+        group.apply_all(&wanted).map(|()| entries).map_err(step(guest.id, "apply the limits"))
+    }
+
+    /// Lets a paused machine run: after a pause, with saved memory, at its new home, or at the old one.
+    pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
+        let record = self.host.record(id)?;
+        // It would not match the disk any more.
+        let state = record.state.clone();
+        blocking(move || saved::remove(&state)).await.map_err(step(id, "delete its saved memory"))?;
+        if !record.arrives {
+            return self.host.monitor(id).tell("resume", Request::Resume).await;
+        }
+        for card in &record.hardware.cards {
+            card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
+        }
+        self.host.monitor(id).tell("resume", Request::Resume).await?;
+        self.carers.welcome(id);
+        self.host.write_record(id, &Record { arrives: false, ..record })
+    }
+}

@@ -1,0 +1,205 @@
+//! What a microVM consists of. It stays the same until the machine stops, wherever that goes on.
+
+use std::path::{Path, PathBuf};
+
+use basalt_driver::{Error, GuestSpec, Medium};
+use basalt_model::Mac;
+use basalt_model::instance::MACHINE_MEMORY;
+use basalt_model::micro::REMEDY;
+use basalt_vm::agent::cd;
+use basalt_vm::disk::serial;
+use basalt_vm::process::user;
+use basalt_vm::tap::Tap;
+use basalt_vmm::protocol::{Config, Disk, Interface, Limits};
+use serde::{Deserialize, Serialize};
+
+/// Name of the root disk.
+pub(crate) const ROOT: &str = "root";
+
+/// A network card.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Card {
+    /// Name of the device in the instance's configuration.
+    pub(crate) name: String,
+    pub(crate) tap: Tap,
+    pub(crate) mac: Mac,
+    /// What the guest is told.
+    mtu: Option<u16>,
+    offloads: bool,
+}
+
+impl Card {
+    /// Whether a guest that has this one does not need the other. On a logical network, the MTU and the switch's commands change
+    /// without the user.
+    fn is_same(&self, other: &Card) -> bool {
+        let what =
+            |card: &Card| (card.mac, card.tap.host_name.clone(), card.tap.bridge.clone().map(|it| (it, card.tap.mtu)));
+        what(self) == what(other)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hardware {
+    pub(crate) processors: u32,
+    /// Bytes.
+    pub(crate) memory: u64,
+    /// The root disk comes first.
+    pub(crate) disks: Vec<Disk>,
+    pub(crate) cards: Vec<Card>,
+}
+
+fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
+    let machine = guest.machine()?;
+    let disk = |name: &str, path: PathBuf, readonly, medium| {
+        let most = machine.disk_limits.get(name).copied().unwrap_or_default();
+        let limits = Limits { bytes: [most.read_bytes, most.written_bytes], requests: [most.reads, most.writes] };
+        let is_cd = medium == Medium::Cd || path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
+        let (readonly, shared) = (readonly || is_cd, medium == Medium::Shared);
+        Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
+    };
+    let mut disks = vec![disk(ROOT, machine.disk.clone(), false, Medium::Disk)];
+    for other in &guest.disks {
+        if other.path.is_some() || other.source.is_dir() {
+            return Err(Error::Unsupported(format!(
+                "device {}: a microVM has no shared folders: {REMEDY}",
+                other.device
+            )));
+        }
+        disks.push(disk(&other.device, other.source.clone(), other.readonly, other.medium));
+    }
+    disks.extend(machine.agent_cd.iter().map(|name| disk(name, cd::image(&machine.state), true, Medium::Cd)));
+    Ok(disks)
+}
+
+impl Hardware {
+    /// What a guest gets that boots now.
+    pub(crate) fn of(guest: &GuestSpec) -> Result<Self, Error> {
+        let card = |nic| {
+            let tap = Tap::of(nic)?;
+            // A userspace switch reads packets as the guest wrote them.
+            let (mtu, offloads) = (tap.mtu.and_then(|mtu| mtu.try_into().ok()), tap.registration.is_empty());
+            Ok(Card { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
+        };
+        Ok(Hardware {
+            processors: guest.machine()?.processors,
+            memory: guest.limits.memory.unwrap_or(MACHINE_MEMORY) >> 20 << 20,
+            disks: disks(guest)?,
+            cards: guest.nics.iter().map(card).collect::<Result<_, Error>>()?,
+        })
+    }
+
+    /// The hardware that a guest had, made from these files and taps of this host. A copy has addresses of its own.
+    ///
+    /// # Errors
+    /// Says which device is missing.
+    pub(crate) fn like(&self, had: &Hardware, is_copy: bool) -> Result<Hardware, String> {
+        let missing = |name: &str| format!("it had the device {name}, which was removed or changed");
+        let disk = |known: &Disk| {
+            let own = self.disks.iter().find(|own| (&own.name, own.readonly) == (&known.name, known.readonly));
+            own.cloned().ok_or_else(|| missing(&known.name))
+        };
+        let card = |known: &Card| {
+            let own = self.cards.iter().find(|own| own.name == known.name).ok_or_else(|| missing(&known.name))?;
+            if known.offloads && !own.offloads {
+                return Err(format!(
+                    "its device {} leaves checksums to a switch that does not compute them here",
+                    known.name
+                ));
+            }
+            Ok(Card { tap: own.tap.clone(), mac: if is_copy { own.mac } else { known.mac }, ..known.clone() })
+        };
+        Ok(Hardware {
+            disks: had.disks.iter().map(disk).collect::<Result<_, _>>()?,
+            cards: had.cards.iter().map(card).collect::<Result<_, _>>()?,
+            ..*had
+        })
+    }
+
+    /// Names the devices that a guest with this hardware would gain, lose or get anew with the `wanted` one.
+    pub(crate) fn changed_devices<'a>(&'a self, wanted: &'a Hardware) -> Vec<&'a str> {
+        let lacking = |one: &'a Hardware, other: &'a Hardware| {
+            let is_same = |a: &Disk, b: &Disk| {
+                a.name == b.name && (a.name == ROOT || (&a.path, a.readonly) == (&b.path, b.readonly))
+            };
+            let disks = one.disks.iter().filter(move |disk| !other.disks.iter().any(|it| is_same(disk, it)));
+            let cards =
+                one.cards.iter().filter(|card| !other.cards.iter().any(|it| it.name == card.name && it.is_same(card)));
+            disks.map(|disk| disk.name.as_str()).chain(cards.map(|card| card.name.as_str()))
+        };
+        let mut names: Vec<&str> = lacking(self, wanted).chain(lacking(wanted, self)).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// Whether a guest with this hardware has a device that the `wanted` one would leave to others: a disk, or a card.
+    pub(crate) fn would_lose(&self, name: &str, wanted: &Hardware) -> bool {
+        let path = |of: &Hardware| of.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
+        let has_card = |of: &Hardware| of.cards.iter().any(|card| card.name == name);
+        path(self).is_some_and(|own| path(wanted) != Some(own)) || (has_card(self) && !has_card(wanted))
+    }
+
+    /// What the monitor is started with. `folder` is the runtime folder.
+    pub(crate) fn config(&self, guest: &GuestSpec, folder: &Path) -> Result<Config, Error> {
+        let machine = guest.machine()?;
+        let micro = machine.micro.clone().unwrap_or_default();
+        let interface = |card: &Card| Interface {
+            tap: card.tap.host_name.clone(),
+            mac: card.mac.0,
+            mtu: card.mtu,
+            offloads: card.offloads,
+        };
+        Ok(Config {
+            folder: folder.to_owned(),
+            user: user(guest.id),
+            processors: self.processors,
+            memory: self.memory,
+            generation: machine.generation_id.into_bytes(),
+            kernel: micro.kernel,
+            initrd: micro.initrd,
+            arguments: micro.arguments,
+            disks: self.disks.clone(),
+            interfaces: self.cards.iter().map(interface).collect(),
+            share: machine.state.join("config"),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hardware(memory: u64, disks: &[(&str, &str)], mac: u8) -> Hardware {
+        let disk = |(name, path): &(&str, &str)| {
+            let (name, serial, limits) = ((*name).to_owned(), serial(name), Limits::default());
+            Disk { name, serial, path: path.into(), readonly: false, shared: false, limits }
+        };
+        let tap = Tap { host_name: "tap0".into(), mtu: None, bridge: Some("br0".into()), registration: Vec::new() };
+        let card = Card { name: "eth0".into(), tap, mac: Mac([mac; 6]), mtu: None, offloads: true };
+        Hardware { processors: 1, memory, disks: disks.iter().map(disk).collect(), cards: vec![card] }
+    }
+
+    #[test]
+    fn the_api_knows_the_limits_of_the_monitor() {
+        use basalt_model::micro as api;
+        use basalt_vmm::protocol as monitor;
+        assert_eq!(
+            [api::MAX_PROCESSORS, api::MAX_DISKS, api::MAX_INTERFACES, api::MAX_COMMAND_LINE],
+            [monitor::MAX_PROCESSORS as usize, monitor::MAX_DISKS, monitor::MAX_INTERFACES, monitor::MAX_COMMAND_LINE]
+        );
+    }
+
+    #[test]
+    fn a_guest_goes_on_with_what_it_had_and_only_a_copy_gets_another_address() {
+        let had = hardware(1, &[(ROOT, "/old"), ("b", "/old/b")], 2);
+        let here = hardware(9, &[(ROOT, "/new"), ("a", "/a"), ("b", "/new/b")], 4);
+        let wanted = |mac| Ok(hardware(1, &[(ROOT, "/new"), ("b", "/new/b")], mac));
+        assert_eq!([here.like(&had, false), here.like(&had, true)], [wanted(2), wanted(4)]);
+        assert_eq!(had.like(&here, false), Err("it had the device a, which was removed or changed".into()));
+        assert_eq!(had.changed_devices(&here), ["a", "b", "eth0"]);
+        assert_eq!(["a", "b", "eth0"].map(|name| had.would_lose(name, &here)), [false, true, false]);
+        let bare = Hardware { cards: Vec::new(), ..hardware(1, &[(ROOT, "/old")], 2) };
+        assert!(had.would_lose("b", &bare) && had.would_lose("eth0", &bare));
+        assert_eq!(had.changed_devices(&hardware(9, &[(ROOT, "/new"), ("b", "/old/b")], 2)), [""; 0]);
+    }
+}

@@ -1,0 +1,339 @@
+//! Requests to image servers, which are not trusted: every step has a deadline, every address is checked.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use basalt_runtime::{Task, spawn_blocking};
+use bytes::Bytes;
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, LOCATION, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION,
+    UPGRADE, USER_AGENT,
+};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use hyper::upgrade::Upgraded;
+use ipnet::IpNet;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+
+use crate::error::Error;
+use crate::guard;
+use crate::https::{self, Driver};
+use crate::proxy::{self, Proxies};
+use crate::url::Url;
+
+/// Time limit for resolving a name, and for connecting to one address, handshake included.
+const CONNECT: Duration = Duration::from_secs(10);
+/// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
+const KNOWN: Duration = Duration::from_secs(2);
+/// Time limit from the request to the head of the answer.
+const ANSWER: Duration = Duration::from_secs(30);
+/// Time limit for one chunk of a body.
+const CHUNK: Duration = Duration::from_secs(30);
+/// Time limit for a body that is read as a whole.
+const WHOLE: Duration = Duration::from_secs(120);
+const REDIRECTS: usize = 5;
+/// LXD and Incus servers choose answers by the client's name.
+const AGENT: HeaderValue =
+    HeaderValue::from_static(concat!("basalt/", env!("CARGO_PKG_VERSION"), " (Linux; image pull)"));
+
+/// TLS settings and allowed addresses for one server.
+#[derive(Debug, Clone)]
+pub struct ServerAccess {
+    pub tls: Arc<ClientConfig>,
+    /// Networks that the operator allows although `guard` would refuse them.
+    pub allowed: Vec<IpNet>,
+    pub proxies: Proxies,
+}
+
+/// Sends requests to image servers.
+#[derive(Debug)]
+pub struct Fetcher {
+    ca_file: Option<PathBuf>,
+    /// Loaded on first use: some hosts never pull an image.
+    trusted: OnceCell<Arc<ClientConfig>>,
+}
+
+/// An answer whose body has not been read yet. Dropping it closes the connection.
+#[derive(Debug)]
+pub struct Answer {
+    /// Final URL, after redirects.
+    pub url: Url,
+    pub(super) headers: HeaderMap,
+    body: Incoming,
+    _driver: Task<()>,
+}
+
+impl Fetcher {
+    pub fn new(ca_file: Option<PathBuf>) -> Self {
+        Fetcher { ca_file, trusted: OnceCell::new() }
+    }
+
+    /// Returns TLS settings for a server that presents exactly `certificate` (PEM), or, if that is empty, one of a
+    /// trusted authority.
+    pub async fn tls(&self, certificate: &str) -> Result<Arc<ClientConfig>, Error> {
+        if certificate.is_empty() {
+            return self.trusted.get_or_try_init(|| trusted(self.ca_file.clone())).await.cloned();
+        }
+        let pin = basalt_client::pem_fingerprint(certificate).and_then(|pin| basalt_client::pinned(&pin, None));
+        pin.map(Arc::new).map_err(|error| Error::Refused { url: "certificate".into(), why: error.to_string() })
+    }
+
+    /// Requests `url` and follows redirects. Any status but success is an error; "not found" has its own variant.
+    pub(super) async fn get(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
+        self.ask(access, Method::GET, url, headers).await
+    }
+
+    /// Requests only the headers, otherwise like `get`.
+    pub(super) async fn head(&self, access: &ServerAccess, url: &Url, headers: &HeaderMap) -> Result<Answer, Error> {
+        self.ask(access, Method::HEAD, url, headers).await
+    }
+
+    /// Sends a GET without a deadline for the answer; the caller sets one.
+    pub(super) async fn wait(&self, access: &ServerAccess, url: &Url) -> Result<Answer, Error> {
+        let request = Request::get("/").body(Body::empty()).map_err(|e| Error::refused(url, e))?;
+        let (status, answer) = self.send(access, url, request, None).await?;
+        if status.is_success() { Ok(answer) } else { Err(failure(status, answer).await) }
+    }
+
+    /// Opens a websocket. `url` has its path in the server's API.
+    pub async fn websocket(&self, access: &ServerAccess, url: &Url) -> Result<Upgraded, Error> {
+        let (mut sender, driver) = connect(access, url).await?;
+        // It ends once the connection is handed over.
+        let _driver = basalt_runtime::spawn("websocket to another server", async move {
+            let _ = driver.with_upgrades().await;
+        });
+        let request = Request::get(url.path())
+            .header(HOST, url.authority())
+            .header(USER_AGENT, AGENT)
+            .header(CONNECTION, "Upgrade")
+            .header(UPGRADE, "websocket")
+            .header(SEC_WEBSOCKET_VERSION, "13")
+            .header(SEC_WEBSOCKET_KEY, generate_key())
+            .body(Body::empty())
+            .map_err(|e| Error::refused(url, e))?;
+        let sent = tokio::time::timeout(ANSWER, sender.send_request(request)).await;
+        let sent = sent.map_err(|_| Error::unreachable(url, "no answer in time"))?;
+        let response = sent.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            let (head, body) = response.into_parts();
+            let answer = Answer { url: url.clone(), headers: head.headers, body, _driver };
+            return Err(failure(head.status, answer).await);
+        }
+        hyper::upgrade::on(response).await.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))
+    }
+
+    async fn ask(
+        &self,
+        access: &ServerAccess,
+        method: Method,
+        url: &Url,
+        headers: &HeaderMap,
+    ) -> Result<Answer, Error> {
+        let mut now = url.clone();
+        for _ in 0..=REDIRECTS {
+            let request = Request::builder().method(method.clone()).body(Body::empty());
+            let mut request = request.map_err(|e| Error::refused(&now, e))?;
+            request.headers_mut().extend(headers.clone());
+            let (status, answer) = self.once(access, &now, request).await?;
+            if status.is_success() {
+                return Ok(answer);
+            }
+            if !matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308) {
+                return Err(failure(status, answer).await);
+            }
+            let location = answer.headers.get(LOCATION).and_then(|v| v.to_str().ok());
+            now = now.redirected(location.ok_or_else(|| Error::broken(&now, "redirects without a valid location"))?)?;
+        }
+        Err(Error::broken(url, format!("more than {REDIRECTS} redirects")))
+    }
+
+    /// Sends one request with its body, and returns the answer with any status. Does not follow redirects.
+    pub async fn once(
+        &self,
+        access: &ServerAccess,
+        url: &Url,
+        request: Request<Body>,
+    ) -> Result<(StatusCode, Answer), Error> {
+        // No deadline for uploads: they take as long as the image needs.
+        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(ANSWER);
+        self.send(access, url, request, deadline).await
+    }
+
+    async fn send(
+        &self,
+        access: &ServerAccess,
+        url: &Url,
+        mut request: Request<Body>,
+        deadline: Option<Duration>,
+    ) -> Result<(StatusCode, Answer), Error> {
+        let (mut sender, driver) = connect(access, url).await?;
+        let driver = basalt_runtime::spawn("image server connection", async move {
+            // The request reports the same error; no other task waits for the driver.
+            let _ = driver.await;
+        });
+        *request.uri_mut() = url.path().parse().map_err(|_| Error::refused(url, "is not a path"))?;
+        let host = HeaderValue::from_str(&url.authority()).map_err(|e| Error::refused(url, e))?;
+        request.headers_mut().insert(HOST, host);
+        request.headers_mut().entry(USER_AGENT).or_insert(AGENT);
+        let sent = sender.send_request(request);
+        let response = match deadline {
+            None => sent.await,
+            Some(deadline) => {
+                let sent = tokio::time::timeout(deadline, sent).await;
+                sent.map_err(|_| Error::unreachable(url, "no answer in time"))?
+            }
+        };
+        let (head, body) = response.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?.into_parts();
+        Ok((head.status, Answer { url: url.clone(), headers: head.headers, body, _driver: driver }))
+    }
+}
+
+async fn resolve(url: &Url, limit: Duration) -> Result<Vec<SocketAddr>, Error> {
+    let found = tokio::time::timeout(limit, tokio::net::lookup_host((url.host(), url.port())))
+        .await
+        .map_err(|_| Error::unreachable(url, "its name was not resolved in time"))?
+        .map_err(|e| Error::unreachable(url, e))?;
+    Ok(found.collect())
+}
+
+/// Resolves the name, checks its addresses, and connects to a checked address, never to the name again; only a proxy is
+/// told the name.
+async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>, Driver), Error> {
+    let proxy = access.proxies.for_host(url.host());
+    let found = resolve(url, if proxy.is_some() { KNOWN } else { CONNECT }).await;
+    // Only the proxy may know the name.
+    let addresses = if proxy.is_some() { found.unwrap_or_default() } else { found? };
+    // One refused address rules out the name: otherwise the server could choose which address is used.
+    for address in &addresses {
+        guard::judge(address.ip(), &access.allowed).map_err(|why| Error::refused(url, why))?;
+    }
+    let name = ServerName::try_from(url.host().to_owned()).map_err(|e| Error::refused(url, e))?;
+    if let Some(proxy) = proxy {
+        let opened = https::open_over(proxy::connect(proxy, url), name, access.tls.clone(), CONNECT).await;
+        return opened.map_err(|error| Error::unreachable(url, basalt_runtime::chain(&error)));
+    }
+    let mut last = Error::unreachable(url, "its name has no address");
+    for address in addresses {
+        match https::open(address, name.clone(), access.tls.clone(), CONNECT).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => last = Error::unreachable(url, basalt_runtime::chain(&error)),
+        }
+    }
+    Err(last)
+}
+
+async fn failure(status: StatusCode, answer: Answer) -> Error {
+    let url = answer.url.clone();
+    if status == StatusCode::NOT_FOUND {
+        return Error::Missing(url.to_string());
+    }
+    // API servers explain the error; the text of other servers is not repeated.
+    let said = answer.json::<basalt_types::envelope::Envelope<()>>(64 << 10).await.ok().map(|e| e.error);
+    let said =
+        said.filter(|text| !text.is_empty() && text.len() < 500).map(|text| format!(": {text}")).unwrap_or_default();
+    Error::broken(&url, format!("answered {status}{said}"))
+}
+
+async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
+    let read = move || {
+        let mut roots = RootCertStore::empty();
+        let host = rustls_native_certs::load_native_certs();
+        for error in &host.errors {
+            tracing::warn!(%error, "cannot load some certificate authorities of this host");
+        }
+        roots.add_parsable_certificates(host.certs);
+        if let Some(file) = &ca_file {
+            let bad = |e: &dyn std::fmt::Display| Error::Host(format!("image_ca_file {}: {e}", file.display()));
+            for certificate in CertificateDer::pem_file_iter(file).map_err(|e| bad(&e))? {
+                roots.add(certificate.map_err(|e| bad(&e))?).map_err(|e| bad(&e))?;
+            }
+        }
+        if roots.is_empty() {
+            return Err(Error::Host("this host trusts no certificate authority: install ca-certificates".into()));
+        }
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|e| Error::Host(e.to_string()))?;
+        Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+    };
+    spawn_blocking("read certificate authorities", read).await.map_err(|e| Error::Host(e.to_string()))?
+}
+
+impl Answer {
+    /// Returns a header as text.
+    pub(super) fn text(&self, name: &HeaderName) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns the length of the body, if the server sent it.
+    pub(super) fn length(&self) -> Option<u64> {
+        self.text(&CONTENT_LENGTH)?.parse().ok()
+    }
+
+    /// Returns the next bytes of the body.
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        loop {
+            let frame = tokio::time::timeout(CHUNK, self.body.frame());
+            match frame.await.map_err(|_| Error::unreachable(&self.url, "it stalled"))? {
+                None => return Ok(None),
+                Some(Err(error)) => {
+                    return Err(Error::broken(&self.url, format!("ended early: {}", basalt_runtime::chain(&error))));
+                }
+                Some(Ok(frame)) => {
+                    if let Ok(bytes) = frame.into_data() {
+                        return Ok(Some(bytes));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the whole body, at most `limit` bytes.
+    pub(super) async fn whole(mut self, limit: usize) -> Result<Vec<u8>, Error> {
+        let url = self.url.clone();
+        let read = async {
+            let mut all = Vec::new();
+            while let Some(bytes) = self.chunk().await? {
+                if all.len() + bytes.len() > limit {
+                    return Err(Error::broken(&self.url, format!("is larger than {limit} bytes")));
+                }
+                all.extend_from_slice(&bytes);
+            }
+            Ok(all)
+        };
+        tokio::time::timeout(WHOLE, read).await.map_err(|_| Error::unreachable(&url, "it is too slow"))?
+    }
+
+    /// Parses the whole body as JSON, at most `limit` bytes.
+    pub(super) async fn json<T: DeserializeOwned>(self, limit: usize) -> Result<T, Error> {
+        let url = self.url.clone();
+        serde_json::from_slice(&self.whole(limit).await?).map_err(|e| Error::broken(&url, format!("bad JSON: {e}")))
+    }
+
+    /// Converts the answer for a reader of multipart forms; each chunk still has its deadline.
+    pub(super) fn into_request(self) -> Request<Body> {
+        let kind = self.headers.get(CONTENT_TYPE).cloned();
+        let chunks = futures_util::stream::unfold(self, |mut answer| async move {
+            match answer.chunk().await {
+                Ok(None) => None,
+                Ok(Some(bytes)) => Some((Ok(bytes), answer)),
+                Err(error) => Some((Err(std::io::Error::other(basalt_runtime::chain(&error))), answer)),
+            }
+        });
+        let mut request = Request::new(Body::from_stream(chunks));
+        if let Some(kind) = kind {
+            request.headers_mut().insert(CONTENT_TYPE, kind);
+        }
+        request
+    }
+}

@@ -1,0 +1,58 @@
+//! Opens connections for HTTP/1.1 over TLS, one per request. Callers decide which certificates to trust and which
+//! addresses to allow: see `peer::client` for members, `remote::fetch` for image servers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+/// Drives a connection; no data is sent or received unless this is polled.
+pub(crate) type Driver = http1::Connection<TokioIo<TlsStream<TcpStream>>, Body>;
+
+/// Reasons why a connection failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("no connection in time")]
+    Late,
+    #[error(transparent)]
+    Connect(#[from] io::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+}
+
+/// Connects to `address`, which must present a certificate for `name`. All handshakes together take at most `deadline`.
+///
+/// # Errors
+/// The server does not answer, or its certificate is not trusted.
+pub async fn open(
+    address: impl ToSocketAddrs,
+    name: ServerName<'static>,
+    tls: Arc<ClientConfig>,
+    deadline: Duration,
+) -> Result<(SendRequest<Body>, Driver), Error> {
+    open_over(TcpStream::connect(address), name, tls, deadline).await
+}
+
+/// Like [`open`], over the connection that `connecting` makes.
+pub(crate) async fn open_over(
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+    name: ServerName<'static>,
+    tls: Arc<ClientConfig>,
+    deadline: Duration,
+) -> Result<(SendRequest<Body>, Driver), Error> {
+    let connect = async {
+        let tcp = connecting.await?;
+        tcp.set_nodelay(true)?;
+        let stream = TlsConnector::from(tls).connect(name, tcp).await?;
+        Ok(http1::handshake(TokioIo::new(stream)).await?)
+    };
+    tokio::time::timeout(deadline, connect).await.map_err(|_| Error::Late)?
+}

@@ -1,0 +1,186 @@
+//! Other servers: the only third-party machines that a node connects to. They have images, or instances and storage
+//! volumes to be copied ([`migrate`]), or keep backups ([`s3`]).
+//!
+//! ```text
+//!   look  --> streams (simplestreams) | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
+//!   pull  --> fetch --bytes--> size and hash of each file --> Import --fingerprint--> rules --> the store
+//!   push  --> the store --multipart--> another server
+//! ```
+//!
+//! **Invariants.** Only `https` is allowed. A name is resolved here, each of its addresses is checked ([`guard`]), and
+//! the connection uses exactly the checked address; only a proxy resolves the name again ([`proxy`]). A redirect is a
+//! new URL and is checked like one. The image rules read a file only after its hash, if known, has been verified; an
+//! image is stored only if its fingerprint is right.
+//!
+//! **Failure.** Any failure drops the [`Import`](basalt_storage::image::Import), which deletes everything written so
+//! far. The same call may be repeated.
+
+mod direct;
+mod download;
+pub mod error;
+pub mod fetch;
+mod guard;
+pub mod https;
+pub mod image_facts;
+pub mod meter;
+pub mod proxy;
+mod push;
+pub mod server;
+mod streams;
+pub mod url;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_model::image::{Image, Protocol};
+use basalt_model::keys::cluster;
+use basalt_model::{Cluster, ClusterState, NodeId};
+use basalt_pools::image_cache::ImageCache;
+use basalt_port::PortError;
+use basalt_port::image::ImageFacts;
+use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, Tell};
+
+use crate::image_facts::facts;
+use error::Error;
+use fetch::{Fetcher, ServerAccess};
+use proxy::Proxies;
+use url::Url;
+
+/// Access to other servers from this node.
+#[derive(Debug)]
+pub struct NodeRemotes {
+    cluster: Arc<dyn Cluster>,
+    image_cache: Arc<ImageCache>,
+    pub fetcher: Fetcher,
+}
+
+impl NodeRemotes {
+    /// Trusts the host's certificate authorities, and those in `ca_file`.
+    pub fn new(cluster: Arc<dyn Cluster>, image_cache: Arc<ImageCache>, ca_file: Option<PathBuf>) -> Self {
+        NodeRemotes { cluster, image_cache, fetcher: Fetcher::new(ca_file) }
+    }
+
+    /// Returns access to a server that presents `certificate`; if that is empty, to one with a certificate of a trusted
+    /// authority.
+    pub async fn access(&self, certificate: &str) -> Result<ServerAccess, Error> {
+        let view = self.cluster.view();
+        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        Ok(ServerAccess { tls: self.fetcher.tls(certificate).await?, allowed, proxies: Proxies::of(&view.config) })
+    }
+
+    /// Checks an address before anything is connected.
+    pub fn judge(&self, url: &Url) -> Result<(), PortError> {
+        let view = self.cluster.view();
+        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        match url.host().parse() {
+            Ok(address) => Ok(guard::judge(address, &allowed).map_err(|why| Error::refused(url, why))?),
+            // A host name: its addresses are checked when it is resolved.
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn size_limit(&self) -> u64 {
+        cluster::IMAGES_REMOTE_SIZE_LIMIT.of(&self.cluster.view().config)
+    }
+
+    fn architectures(&self) -> Vec<String> {
+        architectures(&self.cluster.view(), self.cluster.standing().me)
+    }
+
+    async fn found(&self, wanted: &RemoteImage) -> Result<Offer, Error> {
+        let access = self.access(&wanted.source.certificate).await?;
+        let base = Url::parse(&wanted.source.server)?;
+        match wanted.source.protocol {
+            Protocol::Simplestreams => {
+                let query = streams::Query {
+                    name: &wanted.name,
+                    kind: wanted.source.kind.unwrap_or(basalt_model::instance::Kind::Container),
+                    architectures: &self.architectures(),
+                    squashfs: basalt_storage::image::squashfs_readable(),
+                };
+                streams::look(&self.fetcher, &access, &base, &query).await
+            }
+            Protocol::Lxd | Protocol::Incus => server::look(&self.fetcher, &access, &base, wanted).await,
+            Protocol::Direct => direct::look(&self.fetcher, &access, &base, wanted, &self.architectures()).await,
+        }
+    }
+}
+
+#[async_trait]
+impl Remotes for NodeRemotes {
+    fn check(&self, url: &str) -> Result<(), PortError> {
+        self.judge(&Url::parse(url)?)
+    }
+
+    async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError> {
+        Ok(self.found(wanted).await?)
+    }
+
+    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, tell: Tell<'_>) -> Result<ImageFacts, PortError> {
+        let access = self.access(&wanted.source.certificate).await?;
+        let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
+        let mut download = download::Download::new(import, self.size_limit(), tell);
+        download.files(&self.fetcher, &access, offer).await?;
+        if let Some(fingerprint) = &offer.fingerprint {
+            self.image_cache.protect(fingerprint.clone(), &self.cluster.view());
+        }
+        tell("Checking the image".into());
+        let info = download.finish(offer.fingerprint.as_ref()).await?;
+        self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
+        Ok(facts(info))
+    }
+
+    async fn push(&self, image: &Image, target: &PushTarget, tell: Tell<'_>) -> Result<(), PortError> {
+        let access = self.access(&target.certificate).await?;
+        let view = self.cluster.view();
+        let files = self
+            .image_cache
+            .files(self.cluster.standing().me, image, |node| view.online(node))
+            .await
+            .map_err(|why| PortError::Unavailable(why.to_string()))?;
+        Ok(push::send(&self.fetcher, &access, (image, &files), target, tell).await?)
+    }
+}
+
+/// Returns the architectures of all members, by their kernel names. The first one decides when a name matches images
+/// for several: the configured one if a member has it, else that of this member.
+fn architectures(state: &ClusterState, me: NodeId) -> Vec<String> {
+    let of_members = || state.members.values().map(|member| member.announced.architecture.as_str());
+    let configured = cluster::IMAGES_DEFAULT_ARCHITECTURE.of(&state.config);
+    let configured = configured.filter(|wanted| of_members().any(|found| found == *wanted));
+    let mine = state.members.get(&me).map(|member| member.announced.architecture.as_str());
+    let mut all: Vec<String> = Vec::new();
+    for architecture in configured.into_iter().chain(mine).chain(of_members()) {
+        if !all.iter().any(|known| known == architecture) {
+            all.push(architecture.to_owned());
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    #[test]
+    fn the_configured_architecture_comes_first_if_a_member_has_it() {
+        let mut state = ClusterState::default();
+        for (id, architecture) in [(1, "x86_64"), (2, "aarch64"), (3, "riscv64")] {
+            let mut member = testing::member(NodeId(id), &format!("node{id}"));
+            member.announced.architecture = architecture.into();
+            state.members.insert(member.id, member);
+        }
+        for (configured, order) in [
+            ("", ["aarch64", "x86_64", "riscv64"]),
+            ("riscv64", ["riscv64", "aarch64", "x86_64"]),
+            ("amd64", ["x86_64", "aarch64", "riscv64"]),
+            ("s390x", ["aarch64", "x86_64", "riscv64"]),
+        ] {
+            state.config = map(&[("images.default_architecture", configured)]);
+            assert_eq!(architectures(&state, NodeId(2)), order, "{configured}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The HTTP proxy between this node and image servers (`core.proxy_https`), and the hosts that are reached without it.
+//!
+//! The proxy gets the names of servers, as it may allow some by name, and resolves them itself. Names that this node
+//! can resolve, too, are checked here as without a proxy; the rest is for the proxy to judge.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+
+use basalt_model::keys::cluster;
+use basalt_model::keys::parse::Proxy;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::StatusCode;
+use ipnet::IpNet;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::url::Url;
+
+/// Longest answer of a proxy in bytes.
+const MAX_ANSWER: usize = 16 * 1024;
+
+/// The proxy for image servers, if there is one.
+#[derive(Debug, Clone, Default)]
+pub struct Proxies {
+    proxy: Option<Proxy>,
+    /// Names, domains, addresses and networks that do not need it.
+    ignored: Vec<String>,
+}
+
+impl Proxies {
+    pub fn of(config: &BTreeMap<String, String>) -> Self {
+        let ignored = cluster::CORE_PROXY_IGNORE_HOSTS.of(config).unwrap_or_default();
+        let ignored = ignored.split(',').map(|host| host.trim().to_ascii_lowercase());
+        let ignored = ignored.filter(|host| !host.is_empty()).collect();
+        Proxies { proxy: cluster::CORE_PROXY_HTTPS.of(config), ignored }
+    }
+
+    /// The proxy for a host; `None` if the host is reached directly.
+    pub(super) fn for_host(&self, host: &str) -> Option<&Proxy> {
+        let address = host.parse::<IpAddr>().ok();
+        let local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
+        self.proxy.as_ref().filter(|_| !local && !self.ignored.iter().any(|ignored| is_in(host, address, ignored)))
+    }
+}
+
+/// Whether a host is meant by an entry of `core.proxy_ignore_hosts`. As in `NO_PROXY`, a domain includes all names in
+/// it.
+fn is_in(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
+    if ignored == "*" || ignored == host {
+        return true;
+    }
+    match address {
+        Some(address) => ignored.parse::<IpNet>().is_ok_and(|network| network.contains(&address)),
+        None => {
+            let domain = ignored.trim_start_matches('.');
+            host == domain || host.strip_suffix(domain).is_some_and(|name| name.ends_with('.'))
+        }
+    }
+}
+
+/// Has the proxy connect to the server of `url`.
+pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await;
+    let mut stream = stream.map_err(|error| io::Error::other(format!("no connection to the proxy: {error}")))?;
+    let (host, port) = (url.host(), url.port());
+    let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let login = proxy.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
+    let login = login.unwrap_or_default();
+    stream.write_all(format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{login}\r\n").as_bytes()).await?;
+    let mut answer = Vec::new();
+    // The server says nothing before the handshake, so none of its bytes are read here.
+    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
+        if answer.len() > MAX_ANSWER || stream.read_buf(&mut answer).await? == 0 {
+            return Err(io::Error::other("the proxy does not answer like an HTTP proxy"));
+        }
+    }
+    let code = answer.split(u8::is_ascii_whitespace).nth(1).and_then(|code| StatusCode::from_bytes(code).ok());
+    match code {
+        Some(code) if code.is_success() => Ok(stream),
+        Some(code) => Err(io::Error::other(format!("the proxy answered {code}"))),
+        None => Err(io::Error::other("the proxy does not answer like an HTTP proxy")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn hosts_that_do_not_need_the_proxy() {
+        let proxies = |ignored: &str| {
+            Proxies::of(&map(&[("core.proxy_https", "proxy:3128"), ("core.proxy_ignore_hosts", ignored)]))
+        };
+        let some = proxies("example.org, .lab,192.0.2.0/24,2001:db8::1");
+        for direct in
+            ["example.org", "images.example.org", "lab", "a.lab", "192.0.2.7", "2001:db8::1", "localhost", "127.0.0.1"]
+        {
+            assert_eq!(some.for_host(direct), None, "{direct}");
+        }
+        for host in ["notexample.org", "example.org.evil", "198.51.100.1", "2001:db8::2"] {
+            assert_eq!(some.for_host(host).map(|proxy| proxy.port), Some(3128), "{host}");
+        }
+        assert!(proxies("").for_host("example.org").is_some() && proxies("*").for_host("example.org").is_none());
+        assert!(Proxies::default().for_host("example.org").is_none());
+    }
+}

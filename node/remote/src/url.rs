@@ -1,0 +1,189 @@
+//! URLs of image servers: `https`, a host, no credentials.
+
+use std::fmt;
+
+use crate::error::Error;
+
+/// Maximum length of a URL in bytes.
+const LONGEST: usize = 4096;
+
+/// A parsed `https` URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Url {
+    /// A host name, or an address without brackets.
+    host: String,
+    port: u16,
+    /// Path with query; starts with a slash.
+    path: String,
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Omit the query: it may contain a secret.
+        write!(f, "https://{}{}", self.authority(), self.path.split('?').next().unwrap_or_default())
+    }
+}
+
+impl Url {
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let bad = |why: &str| Error::Refused { url: text.chars().take(200).collect(), why: why.to_owned() };
+        if text.len() > LONGEST {
+            return Err(bad("is too long"));
+        }
+        let uri: http::Uri = text.parse().map_err(|_| bad("is not a URL such as https://HOST/PATH"))?;
+        if uri.scheme_str() != Some("https") {
+            return Err(bad("is not an https URL: other servers are only reached over https"));
+        }
+        let authority = uri.authority().ok_or_else(|| bad("names no host"))?;
+        if authority.as_str().contains('@') {
+            return Err(bad("must not contain a user name"));
+        }
+        let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+        if host.is_empty() {
+            return Err(bad("names no host"));
+        }
+        let path = uri.path_and_query().map_or("/", |p| p.as_str());
+        Ok(Url { host: host.to_ascii_lowercase(), port: authority.port_u16().unwrap_or(443), path: path.to_owned() })
+    }
+
+    pub(super) fn host(&self) -> &str {
+        &self.host
+    }
+
+    pub(super) fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Returns the path with the query.
+    pub(super) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the value for the `Host` header.
+    pub(super) fn authority(&self) -> String {
+        match (self.host.contains(':'), self.port) {
+            (true, 443) => format!("[{}]", self.host),
+            (true, port) => format!("[{}]:{port}", self.host),
+            (false, 443) => self.host.clone(),
+            (false, port) => format!("{}:{port}", self.host),
+        }
+    }
+
+    /// Returns the URL of a file below this folder.
+    pub(super) fn below(&self, relative: &str) -> Result<Self, Error> {
+        let bad = |why: &str| Error::broken(self, format!("names a file {relative:?} that {why}"));
+        let path = relative.split('?').next().unwrap_or_default();
+        if path.starts_with('/') || path.contains("://") || path.split('/').any(|part| matches!(part, "" | "." | ".."))
+        {
+            return Err(bad("is not below it"));
+        }
+        let folder = self.path.split('?').next().unwrap_or_default().trim_end_matches('/');
+        Url::parse(&format!("https://{}{folder}/{relative}", self.authority())).map_err(|_| bad("is invalid"))
+    }
+
+    /// Returns the URL that a redirect leads to: an absolute one, or one relative to this one (RFC 3986, 5.2). It is
+    /// judged like any other.
+    pub(super) fn redirected(&self, location: &str) -> Result<Self, Error> {
+        let location = location.split('#').next().unwrap_or_default();
+        if location.is_empty() || has_scheme(location) {
+            return Url::parse(location);
+        }
+        if location.starts_with("//") {
+            return Url::parse(&format!("https:{location}"));
+        }
+        let (path, query) = match location.split_once('?') {
+            Some((path, query)) => (path, format!("?{query}")),
+            None => (location, String::new()),
+        };
+        let here = self.path.split('?').next().unwrap_or_default();
+        let folder = here.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let path = match path {
+            "" => here.to_owned(),
+            path if path.starts_with('/') => without_dots(path),
+            path => without_dots(&format!("{folder}/{path}")),
+        };
+        Url::parse(&format!("https://{}{path}{query}", self.authority()))
+    }
+}
+
+/// Whether a reference begins with a scheme. `20240101_13:00/root` does not: that is a file.
+fn has_scheme(reference: &str) -> bool {
+    let Some((scheme, _)) = reference.split_once(':') else { return false };
+    scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+        && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
+}
+
+/// Resolves `.` and `..` in an absolute path.
+fn without_dots(path: &str) -> String {
+    let mut kept: Vec<&str> = Vec::new();
+    let mut parts = path.split('/').skip(1).peekable();
+    while let Some(part) = parts.next() {
+        match part {
+            "." | ".." => {
+                if part == ".." {
+                    kept.pop();
+                }
+                // What is left is a folder.
+                kept.extend(parts.peek().is_none().then_some(""));
+            }
+            part => kept.push(part),
+        }
+    }
+    format!("/{}", kept.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_https_without_credentials() {
+        for good in ["https://h", "https://h/", "https://10.0.0.1:8443/a?b=c", "https://[fd00::1]:8443"] {
+            assert!(Url::parse(good).is_ok(), "{good}");
+        }
+        for bad in
+            ["", "h", "http://h/", "file:///etc/passwd", "https://u:p@h/", "https://", "https:///x", "https://h h/"]
+        {
+            assert!(Url::parse(bad).is_err(), "{bad:?}");
+        }
+        assert!(Url::parse(&format!("https://h/{}", "x".repeat(5000))).is_err());
+        assert_eq!(Url::parse("https://H.example:443/x?secret=s").unwrap().to_string(), "https://h.example/x");
+    }
+
+    #[test]
+    fn files_stay_below_their_folder() {
+        let base = Url::parse("https://h/releases/").unwrap();
+        assert_eq!(base.below("streams/v1/a.json").unwrap().to_string(), "https://h/releases/streams/v1/a.json");
+        assert_eq!(base.below("a/20240101_13:00/r.squashfs").unwrap().path(), "/releases/a/20240101_13:00/r.squashfs");
+        for bad in ["", "/x", "../x", "a/../../x", "https://evil/x", "a//b", "a b"] {
+            assert!(base.below(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn redirects_are_judged_like_any_url() {
+        let base = Url::parse("https://h:8443/a/b?q").unwrap();
+        for (location, path) in [
+            ("/c?d", "/c?d"),
+            ("c", "/a/c"),
+            ("c/./d/?e=/../f#g", "/a/c/d/?e=/../f"),
+            ("../c", "/c"),
+            ("../../../c", "/c"),
+            ("/x/../y/..", "/"),
+            ("./", "/a/"),
+            ("..", "/"),
+            ("?r", "/a/b?r"),
+            ("20240101_13:00/root", "/a/20240101_13:00/root"),
+        ] {
+            let url = base.redirected(location).unwrap();
+            assert_eq!((url.host(), url.port(), url.path()), ("h", 8443, path), "{location}");
+        }
+        for location in ["https://other/b", "//other/b"] {
+            let url = base.redirected(location).unwrap();
+            assert_eq!((url.host(), url.port(), url.path()), ("other", 443, "/b"), "{location}");
+        }
+        for bad in ["http://other/", "file:///x", "//user@other/", "", "#a", "a b"] {
+            assert!(base.redirected(bad).is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Facts that pure code may not look up itself: the time and the properties of this machine.
+
+use std::collections::BTreeMap;
+
+/// Properties of this machine, read once at start.
+#[derive(Debug, Clone, Default)]
+pub struct Machine {
+    pub hostname: String,
+    pub kernel: String,
+    pub kernel_version: String,
+    pub architecture: String,
+    pub os_name: String,
+    pub os_version: String,
+    pub cpus: u32,
+    /// In bytes.
+    pub memory: u64,
+}
+
+impl Machine {
+    /// Reads uname(2), /etc/os-release and /proc/meminfo. Values that cannot be read stay empty.
+    pub fn read() -> Self {
+        let uname = nix::sys::utsname::uname();
+        let word = |s: &std::ffi::OsStr| s.to_string_lossy().into_owned();
+        let (kernel, kernel_version, architecture, hostname) = match &uname {
+            Ok(u) => (word(u.sysname()), word(u.release()), word(u.machine()), word(u.nodename())),
+            Err(_) => Default::default(),
+        };
+        let release = os_release();
+        let from = |key: &str| release.get(key).cloned().unwrap_or_default();
+        Machine {
+            hostname,
+            kernel,
+            kernel_version,
+            architecture,
+            os_name: from("NAME"),
+            os_version: from("VERSION_ID"),
+            cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
+            memory: meminfo("MemTotal").unwrap_or(0),
+        }
+    }
+}
+
+fn os_release() -> BTreeMap<String, String> {
+    let text = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    text.lines()
+        .filter_map(|line| line.split_once('='))
+        .map(|(key, value)| (key.to_owned(), value.trim_matches('"').to_owned()))
+        .collect()
+}
+
+/// Returns a value of /proc/meminfo (proc(5)), in bytes.
+pub fn meminfo(key: &str) -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find(|line| line.split(':').next() == Some(key))?;
+    let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+/// Returns how many bytes of memory ZFS uses as a cache and gives back when they are needed; 0 without ZFS in the kernel.
+pub fn zfs_cache() -> u64 {
+    std::fs::read_to_string("/proc/spl/kstat/zfs/arcstats").map_or(0, |text| spare(&text))
+}
+
+/// Returns what a cache with these figures can give back.
+fn spare(arcstats: &str) -> u64 {
+    let figure = |name: &str| -> Option<u64> {
+        let line = arcstats.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+        line.split_whitespace().nth(2)?.parse().ok()
+    };
+    figure("size").unwrap_or(0).saturating_sub(figure("c_min").unwrap_or(0))
+}
+
+/// Returns the 1-minute load average.
+pub fn load1() -> f64 {
+    let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0)
+}
+
+/// Returns the time since the host's boot, including the time for which it was suspended.
+pub fn uptime() -> std::time::Duration {
+    // Every kernel that we run on has this clock.
+    nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).map_or(std::time::Duration::MAX, Into::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zfs_keeps_the_least_size_of_its_cache() {
+        let text = "13 1 0x01 147 39984 4102 905\nname                            type data\n\
+                    c                               4    900\nc_min                           4    200\n\
+                    size                            4    700\nhdr_size                        4    5\n";
+        assert_eq!((spare(text), spare("")), (500, 0));
+    }
+}

@@ -1,4 +1,0 @@
-//! Images on this host: cached files, and this member's share of the cluster's copies.
-
-pub mod cache;
-pub mod replicas;

@@ -1,0 +1,164 @@
+//! Errors of steps, sorted by how the agent reacts to them.
+
+use basalt_model::{PoolName, ProposeError, VolumeName};
+use basalt_runtime::chain;
+
+/// Failure of a step; each variant holds the complete, human-readable reason.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StepError {
+    /// The pool, or the disk below it, is full.
+    #[error("{0}")]
+    NoSpace(String),
+    /// Something else is using the object.
+    #[error("{0}")]
+    Busy(String),
+    /// Another member did not answer, or dropped the connection.
+    #[error("{0}")]
+    PeerGone(String),
+    /// The request cannot be fulfilled; repeating it does not help.
+    #[error("{0}")]
+    Refused(String),
+    /// The host lacks a program or a facility; the text says what to install or enable.
+    #[error("{0}")]
+    Missing(String),
+    /// A clean stop timed out; the guest is still running.
+    #[error("{0}")]
+    StillRuns(String),
+    /// A newer request has replaced this one.
+    #[error("replaced by a newer request")]
+    Overtaken,
+    /// An operation on the host failed.
+    #[error("{0}")]
+    Host(String),
+    /// The cluster could not be read or updated: there is no quorum now.
+    #[error("{0}")]
+    NoQuorum(String),
+}
+
+impl StepError {
+    /// Whether the same step may succeed a moment later without intervention.
+    pub fn passes(&self) -> bool {
+        match self {
+            StepError::Busy(_) | StepError::PeerGone(_) | StepError::NoQuorum(_) => true,
+            StepError::NoSpace(_)
+            | StepError::Refused(_)
+            | StepError::Missing(_)
+            | StepError::StillRuns(_)
+            | StepError::Overtaken
+            | StepError::Host(_) => false,
+        }
+    }
+
+    /// Adds the name of the device that the error is about.
+    pub fn of_device(self, device: &str) -> Self {
+        self.about(&format!("device {device}"))
+    }
+
+    /// Adds the name of the storage volume that the error is about.
+    pub fn of_volume(self, volume: &VolumeName) -> Self {
+        self.about(&format!("storage volume {volume}"))
+    }
+
+    fn about(self, what: &str) -> Self {
+        let named = |why: String| format!("{what}: {why}");
+        match self {
+            StepError::NoSpace(why) => StepError::NoSpace(named(why)),
+            StepError::Busy(why) => StepError::Busy(named(why)),
+            StepError::PeerGone(why) => StepError::PeerGone(named(why)),
+            StepError::Refused(why) => StepError::Refused(named(why)),
+            StepError::Missing(why) => StepError::Missing(named(why)),
+            StepError::StillRuns(why) => StepError::StillRuns(named(why)),
+            StepError::Host(why) => StepError::Host(named(why)),
+            StepError::NoQuorum(why) => StepError::NoQuorum(named(why)),
+            StepError::Overtaken => StepError::Overtaken,
+        }
+    }
+
+    /// Adds the `fault` of the disks of a storage pool: it may be the cause.
+    pub fn with_fault(self, pool: &PoolName, fault: Option<String>) -> Self {
+        match (self, fault) {
+            (StepError::Host(why), Some(fault)) => {
+                StepError::Host(format!("{why}; storage pool {pool} has a fault: {fault}"))
+            }
+            (other, _) => other,
+        }
+    }
+
+    /// Whether the reason lies with the host, which may be mended or complete later: a disk is mounted, an interface
+    /// appears.
+    pub fn is_of_host(&self) -> bool {
+        match self {
+            StepError::NoSpace(_)
+            | StepError::Busy(_)
+            | StepError::PeerGone(_)
+            | StepError::Missing(_)
+            | StepError::Host(_)
+            | StepError::NoQuorum(_) => true,
+            StepError::Refused(_) | StepError::StillRuns(_) | StepError::Overtaken => false,
+        }
+    }
+}
+
+/// Converts error text from the host's tools.
+impl From<String> for StepError {
+    fn from(why: String) -> Self {
+        StepError::Host(why)
+    }
+}
+
+/// Converts a reason that is known without asking the host.
+impl From<&str> for StepError {
+    fn from(why: &str) -> Self {
+        StepError::Refused(why.to_owned())
+    }
+}
+
+impl From<basalt_storage::Error> for StepError {
+    fn from(error: basalt_storage::Error) -> Self {
+        let why = chain(&error);
+        match error.kind() {
+            basalt_storage::ErrorKind::NoSpace => StepError::NoSpace(why),
+            basalt_storage::ErrorKind::Busy => StepError::Busy(why),
+            basalt_storage::ErrorKind::Invalid | basalt_storage::ErrorKind::NotFound => StepError::Refused(why),
+            basalt_storage::ErrorKind::Unsupported => StepError::Missing(why),
+            basalt_storage::ErrorKind::Host => StepError::Host(why),
+        }
+    }
+}
+
+impl From<basalt_driver::Error> for StepError {
+    fn from(error: basalt_driver::Error) -> Self {
+        let why = error.user_message();
+        match error {
+            basalt_driver::Error::NotFound { .. }
+            | basalt_driver::Error::NotRunning { .. }
+            | basalt_driver::Error::Epoch { .. }
+            | basalt_driver::Error::Unsupported(_) => StepError::Refused(why),
+            basalt_driver::Error::Timeout { .. } => StepError::StillRuns(why),
+            basalt_driver::Error::Host(_) => StepError::Missing(why),
+            basalt_driver::Error::NoAgent { .. } | basalt_driver::Error::Step { .. } => StepError::Host(why),
+        }
+    }
+}
+
+impl From<ProposeError> for StepError {
+    fn from(error: ProposeError) -> Self {
+        let why = chain(&error);
+        match error {
+            ProposeError::Rejected(_) => StepError::Refused(why),
+            ProposeError::NoLeader(_) | ProposeError::Unknown(_) | ProposeError::Storage(_) => StepError::NoQuorum(why),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_size_is_named_once() {
+        let refused = basalt_storage::Error::Invalid { what: "size".into(), why: "must be at least 5 bytes".into() };
+        let refused = StepError::from(refused).of_device("root");
+        assert_eq!(refused, StepError::Refused("device root: size: must be at least 5 bytes".into()));
+    }
+}

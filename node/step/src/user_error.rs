@@ -1,0 +1,200 @@
+//! What users are told of an error. Tenants of a cluster read why their instance does not start, but not how its hosts
+//! are laid out: command lines and paths of the host stay in the member's log.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use basalt_model::instance::Instance;
+use basalt_model::{ClusterState, InstanceId, NodeId};
+use basalt_port::error::with_hint;
+
+/// Paths that are the same on every system, and may be what the user has to know.
+const COMMON: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
+/// Folders whose files are.
+const COMMON_FILES: [&str; 2] = ["/dev", "/sbin"];
+/// Folders with everything below them. The first one is the API's.
+const COMMON_TREES: [&str; 5] = ["/1.0", "/etc", "/lib/modules", "/proc/sys", "/var/lib/cloud"];
+/// What follows a quoted command in the error of a host's program.
+const FAILED: [&str; 2] = [" failed (", " did not end within "];
+
+/// Shortens each path of the host to its last name, and each failed command to its program. The paths in `own`, and
+/// those below them, are known to the user and stay.
+pub fn plain(text: &str, own: &[String]) -> String {
+    let text = without_commands(text);
+    let mut out = String::with_capacity(text.len());
+    let (mut rest, mut before) = (text.as_str(), ' ');
+    while let Some(next) = rest.chars().next() {
+        let (shown, length) = match path(rest, before) {
+            Some(path) if is_known(path, own) => (path, path.len()),
+            // One of the user's may have characters that end others, as in `/srv/Windows 11 (x64).iso`.
+            Some(path) => match own.iter().find(|own| own.len() > path.len() && rest.starts_with(own.as_str())) {
+                Some(own) => (own.as_str(), own.len()),
+                None => (last_name(path), path.len()),
+            },
+            None => (&rest[..next.len_utf8()], next.len_utf8()),
+        };
+        out.push_str(shown);
+        before = rest[..length].chars().next_back().unwrap_or(next);
+        rest = &rest[length..];
+    }
+    out
+}
+
+/// Like [`plain`], for an error of member `me` that is recorded with an instance.
+pub fn recorded(view: &ClusterState, id: InstanceId, me: NodeId, text: &str) -> String {
+    let own = view.instances.get(&id).map(|instance| own_paths(view, instance)).unwrap_or_default();
+    hinted(view, me, text, &own)
+}
+
+/// Like [`plain`], for an error of member `me` that is recorded. Says where the rest can be read.
+pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> String {
+    match plain(text, own) {
+        same if same == text => same,
+        shorter => match view.members.get(&me) {
+            Some(member) => with_hint(&shorter, &member.name),
+            None => shorter,
+        },
+    }
+}
+
+/// Like [`plain`], for an error that is answered at once. Logs the rest.
+pub fn answer(text: String) -> String {
+    let shorter = plain(&text, &[]);
+    if shorter != text {
+        tracing::warn!(error = text, "a request failed; the client is not told the paths");
+    }
+    shorter
+}
+
+/// Paths in the configuration of an instance.
+pub fn own_paths(view: &ClusterState, instance: &Instance) -> Vec<String> {
+    let config = view.expanded_config(&instance.project, &instance.spec);
+    let devices = view.expanded_devices(&instance.project, &instance.spec);
+    let raw = config.iter().filter(|(key, _)| key.starts_with("raw."));
+    let words = raw.flat_map(|(_, lines)| lines.split(|c: char| c.is_whitespace() || c == ','));
+    let values = devices.values().flat_map(BTreeMap::values).map(String::as_str);
+    // Some have a word before them, as in `unix:/run/web.sock`.
+    let paths = words.chain(values).filter_map(|text| text.find('/').map(|start| &text[start..]));
+    // Everything is below the root.
+    paths.filter(|path| Path::new(path).parent().is_some()).map(str::to_owned).collect()
+}
+
+/// Replaces failed commands by the names of their programs.
+fn without_commands(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((start, quoted)) = rest.split_once('`') {
+        out.push_str(start);
+        match quoted.split_once('`') {
+            Some((command, end)) if FAILED.iter().any(|failed| end.starts_with(failed)) => {
+                out.push_str(last_name(command.split(' ').next().unwrap_or_default()));
+                rest = end;
+            }
+            Some(_) | None => {
+                out.push('`');
+                rest = quoted;
+            }
+        }
+    }
+    out + rest
+}
+
+/// The path that `text` begins with, if one can begin after the character `before`.
+fn path(text: &str, before: char) -> Option<&str> {
+    if !before.is_whitespace() && !"\"'(=:[<,".contains(before) {
+        return None;
+    }
+    let quoted = matches!(before, '"' | '\'').then(|| text.split_once(before)).flatten().map(|(quoted, _)| quoted);
+    if let Some(dataset) = quoted.filter(|_| before == '\'').filter(|quoted| is_dataset(quoted)) {
+        return Some(dataset);
+    }
+    let found = match quoted {
+        Some(quoted) => quoted,
+        None => {
+            let end = |c: char| c.is_whitespace() || "\"'`),;]>".contains(c);
+            text[..text.find(end).unwrap_or(text.len())].trim_end_matches([':', '.'])
+        }
+    };
+    let inner = found.strip_prefix('/')?;
+    // Not `https://…`. A single name, or the `/64` of a network, says nothing that its last part does not.
+    (!inner.starts_with('/') && inner.trim_end_matches('/').contains('/')).then_some(found)
+}
+
+/// Whether it is a dataset, as ZFS quotes them: `'tank/basalt/c1'`.
+fn is_dataset(quoted: &str) -> bool {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.@%".contains(c);
+    quoted.starts_with(|c: char| c.is_ascii_alphabetic()) && quoted.contains('/') && quoted.chars().all(plain)
+}
+
+fn last_name(path: &str) -> &str {
+    path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
+}
+
+fn is_known(path: &str, own: &[String]) -> bool {
+    let mut trees = COMMON_TREES.into_iter().chain(own.iter().map(String::as_str));
+    let path = Path::new(path);
+    let folder = path.parent();
+    COMMON.iter().any(|known| path == Path::new(known))
+        || COMMON_FILES.iter().any(|known| folder == Some(Path::new(known)))
+        || trees.any(|tree| path.starts_with(tree))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    #[test]
+    fn users_are_told_no_paths_of_the_host() {
+        for (text, told) in [
+            (
+                "lxc-start c1 20240611093012.417 ERROR    conf - ../src/lxc/conf.c:mount_entry:2446 - Permission denied - \
+                 Failed to mount \"/var/lib/basalt/x y/rootfs\" on \"/usr/lib/x86_64-linux-gnu/lxc/rootfs/\"",
+                "lxc-start c1 20240611093012.417 ERROR    conf - ../src/lxc/conf.c:mount_entry:2446 - Permission denied - \
+                 Failed to mount \"rootfs\" on \"rootfs\"",
+            ),
+            (
+                "pool default: clone: `/sbin/zfs clone -o x=/srv tank/basalt/i/1@s tank/basalt/v/2` failed (exit status: \
+                 1): cannot create 'tank/basalt/v/2': dataset already exists",
+                "pool default: clone: zfs failed (exit status: 1): cannot create '2': dataset already exists",
+            ),
+            ("`mkfs.ext4 /dev/zvol/t/1` did not end within 60s", "mkfs.ext4 did not end within 60s"),
+            (
+                "qemu: -drive file=/var/lib/basalt/disk.raw,if=none: Could not open /var/lib/basalt/disk.raw: No space",
+                "qemu: -drive file=disk.raw,if=none: Could not open disk.raw: No space",
+            ),
+            ("cannot connect to unix:/run/basalt/x.sock", "cannot connect to unix:x.sock"),
+            ("/srv/basalt/pool/1: prepare disk: Input/output error", "1: prepare disk: Input/output error"),
+        ] {
+            assert_eq!(plain(text, &[]), told);
+        }
+    }
+
+    #[test]
+    fn paths_that_the_user_has_written_stay() {
+        let mut instance = testing::instance("c1");
+        instance.spec.config = map(&[("raw.lxc", "lxc.mount.entry = /srv/my opt/my none bind")]);
+        instance.spec.devices = [("web".to_owned(), map(&[("listen", "unix:/run/web.sock")]))].into();
+        let own = own_paths(&ClusterState::default(), &instance);
+        let text = "the line lxc.mount.entry = /srv/my/a opt/my: no; unix:/run/web.sock: Address already in use";
+        assert_eq!(plain(text, &own), text);
+        assert_eq!(plain("/srv/pool/1", &own), "1");
+        let missing = "device cd: /srv/iso/Windows 11 (x64).iso: No such file or directory";
+        assert_eq!(plain(missing, &["/srv/iso/Windows 11 (x64).iso".into()]), missing);
+    }
+
+    #[test]
+    fn other_text_stays_as_it_is() {
+        for text in [
+            "device data: /srv/data/sub: No such file or directory",
+            "https://images.example/streams/v1/index.json: 10.0.0.0/24 and fd00::/64 don't answer/reply",
+            "no access to /dev/kvm: run `basalt info`, or ask in/out; images:debian/12 isn't 'images:debian/12'",
+            "limits.memory: 1 / 2, ` and ü; limits.cpu.allowance=25ms/100ms; a /64 at /data, or at \"/mnt\"",
+            "/1.0/exec: no valid answer; cannot set x=1; where /proc/sys is read-only, neither /dev/zfs nor /dev/fuse",
+            "",
+        ] {
+            assert_eq!(plain(text, &["/srv/data".into()]), text);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Default snapshot names (`snapshots.pattern`) and expiry (`snapshots.expiry`), from the configuration of the instance
+//! or the storage volume. Used by requests and by the node's schedule.
+//!
+//! `%d` becomes the number after the highest one in use. `{{ creation_date }}` becomes the time in UTC, and
+//! `{{ creation_date|date:'2006-01-02_15-04-05' }}` the time in that layout (Go's reference time).
+
+use basalt_model::instance::Instance;
+use basalt_model::keys::parse::{fill_dates, parse_span};
+use basalt_model::keys::{instance, volume};
+use basalt_model::volume::Volume;
+use basalt_model::{ClusterState, SnapshotName, Timestamp};
+use time::OffsetDateTime;
+
+use crate::calendar;
+
+/// Returns the next name for a snapshot of an instance.
+///
+/// # Errors
+/// `snapshots.pattern` is not understood or produces an invalid name; the text says why.
+pub fn name(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result<SnapshotName, String> {
+    let config = view.expanded_config(&instance.project, &instance.spec);
+    let pattern = instance::SNAPSHOTS_PATTERN.of(&config);
+    let held = view.snapshots_of(instance.id).filter(|s| s.holds_name());
+    named(&pattern, at, held.map(|s| s.name.to_string()).collect())
+}
+
+/// Returns the next name for a snapshot of a storage volume.
+///
+/// # Errors
+/// Same as [`name`].
+pub fn name_for_volume(view: &ClusterState, volume: &Volume, at: Timestamp) -> Result<SnapshotName, String> {
+    let held = view.snapshots_of_volume(volume.id).filter(|s| s.holds_name());
+    let taken = held.map(|s| s.name.to_string()).collect();
+    named(&volume::SNAPSHOTS_PATTERN.of(&volume.config), at, taken)
+}
+
+fn named(pattern: &str, at: Timestamp, taken: Vec<String>) -> Result<SnapshotName, String> {
+    SnapshotName::new(next(pattern, at, &taken)?).map_err(|e| e.to_string())
+}
+
+/// Returns when a snapshot taken at `at` expires.
+///
+/// # Errors
+/// `snapshots.expiry` is not understood; the text says why.
+pub fn expiry(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result<Timestamp, String> {
+    let config = view.expanded_config(&instance.project, &instance.spec);
+    expires(instance::SNAPSHOTS_EXPIRY.text(&config), at)
+}
+
+/// Returns when a snapshot of a storage volume expires that is taken at `at`.
+///
+/// # Errors
+/// Same as [`expiry`].
+pub fn expiry_for_volume(volume: &Volume, at: Timestamp) -> Result<Timestamp, String> {
+    expires(volume::SNAPSHOTS_EXPIRY.text(&volume.config), at)
+}
+
+fn expires(after: Option<&str>, at: Timestamp) -> Result<Timestamp, String> {
+    match after {
+        None => Ok(Timestamp::NEVER),
+        Some(text) => Ok(calendar::after(at, &parse_span(text)?)),
+    }
+}
+
+/// Returns the next name by `pattern` that is not in `taken`.
+///
+/// # Errors
+/// The pattern is not understood; the text says why.
+fn next(pattern: &str, at: Timestamp, taken: &[String]) -> Result<String, String> {
+    let mut name = fill_dates(pattern, |layout| date(layout, at))?;
+    if !name.contains("%d") {
+        if !taken.contains(&name) {
+            return Ok(name);
+        }
+        name.push_str("-%d");
+    }
+    let (before, after) = name.split_once("%d").unwrap_or((&name, ""));
+    let number = |held: &String| held.strip_prefix(before)?.strip_suffix(after)?.parse::<u64>().ok();
+    let next = taken.iter().filter_map(number).max().map_or(0, |highest| highest.saturating_add(1));
+    Ok(format!("{before}{next}{after}"))
+}
+
+fn date(layout: &str, at: Timestamp) -> String {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1000).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let parts = [
+        ("2006", format!("{:04}", time.year())),
+        ("01", format!("{:02}", u8::from(time.month()))),
+        ("02", format!("{:02}", time.day())),
+        ("15", format!("{:02}", time.hour())),
+        ("04", format!("{:02}", time.minute())),
+        ("05", format!("{:02}", time.second())),
+    ];
+    let mut text = String::new();
+    let mut rest = layout;
+    while let Some(first) = rest.chars().next() {
+        match parts.iter().find(|(token, _)| rest.starts_with(token)) {
+            Some((token, value)) => {
+                text.push_str(value);
+                rest = &rest[token.len()..];
+            }
+            None => {
+                text.push(first);
+                rest = &rest[first.len_utf8()..];
+            }
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_go_on_after_the_highest() {
+        let next = |pattern: &str, taken: &[&str]| {
+            next(pattern, Timestamp(0), &taken.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
+        };
+        assert_eq!(next(instance::SNAPSHOTS_PATTERN.entry.default, &[]), "snap0");
+        assert_eq!(next(instance::SNAPSHOTS_PATTERN.entry.default, &["snap0", "snap7", "snapx", "other9"]), "snap8");
+        assert_eq!(next("x-%d-y", &["x-1-y", "x-5"]), "x-2-y");
+        assert_eq!(next("daily", &[]), "daily");
+        assert_eq!(next("daily", &["daily", "daily-0"]), "daily-1");
+    }
+
+    #[test]
+    fn dates_are_written_as_the_layout_says() {
+        let at = Timestamp(1_700_000_000_000_000);
+        let next = |pattern: &str| next(pattern, at, &[]);
+        assert_eq!(next("{{ creation_date }}").unwrap(), "2023-11-14_22-13-20");
+        assert_eq!(next("at-{{ creation_date|date:'20060102T1504' }}-%d").unwrap(), "at-20231114T2213-0");
+        for bad in ["{{ creation_date", "{{ name }}", "{{ creation_date|time:'x' }}", "{{ creation_date|date:2006 }}"] {
+            assert!(next(bad).is_err(), "{bad}");
+        }
+    }
+}

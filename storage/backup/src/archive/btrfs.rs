@@ -1,0 +1,264 @@
+//! Follows a stream of `btrfs send` in any folder: the volume of an optimized backup.
+//!
+//! A stream is a list of commands on files, complete or against the state before it. The program `btrfs receive` would
+//! need a pool of the same kind, and the rights of the host for what a stranger has written. Here each command goes through
+//! [`basalt_storage::beneath`], in the folder of a state that nobody else knows. In a pool on Btrfs, [`apply`] has the state before
+//! beside the one that it changes. Here there is only one, so what has changed in it is noted: no command may need that.
+//!
+//! ```text
+//!  stream of an instance:  rootfs/ metadata.yaml templates/      as here; anything else is put aside, and removed at the end
+//!  stream of a volume:     the files themselves                  in rootfs/
+//!  stream with a disk:     root.img
+//! ```
+
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use basalt_storage::Attached;
+use basalt_storage::beneath::{NodeKind, Tree, Visit};
+use basalt_storage::btrfs::apply;
+use basalt_storage::btrfs::stream::{Attribute as A, Command, Head, Kind as K, Stream, bad};
+use basalt_storage::disk::DISK;
+use basalt_storage::image::rules::{METADATA, TEMPLATES};
+use basalt_storage::image::unpack::is_harmless;
+use basalt_storage::shift::Ids;
+use basalt_storage::volume::ROOTFS;
+use uuid::Uuid;
+
+use super::layout::Subject;
+
+/// What the names begin with that mean nothing here. New files have such names, too, until they get their own.
+const ASIDE: &str = "stream.";
+/// A part of a file that is copied at once.
+const PIECE: usize = 256 << 10;
+
+/// Follows one stream.
+pub(super) struct Player<'a> {
+    tree: &'a Tree,
+    ids: &'a Ids,
+    /// The folder of a user's files: there are no others.
+    within: Option<&'static str>,
+    /// Names that have a meaning at the top.
+    known: [&'static str; 3],
+    /// The file that was written last, by the path in the stream.
+    open: Option<(Vec<u8>, File)>,
+    /// Whether the state began as that of the stream before.
+    is_increment: bool,
+    /// Names and files that an increment has changed: they are no longer as in the state before.
+    renamed: HashSet<PathBuf>,
+    written: HashSet<(u64, u64)>,
+}
+
+impl<'a> Player<'a> {
+    /// For the state in `tree`, which is attached as that.
+    pub(super) fn new(tree: &'a Tree, (subject, ids): (Subject, &'a Ids), attached: &Attached) -> Self {
+        let (within, root) = match attached {
+            Attached::Folder(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
+            Attached::Device { .. } => (None, DISK),
+        };
+        let (renamed, written) = (HashSet::new(), HashSet::new());
+        let known = [root, METADATA, TEMPLATES];
+        Player { tree, ids, within, known, open: None, is_increment: false, renamed, written }
+    }
+
+    /// Follows all commands. The state is that after the stream `before`, if there was one. Returns the name of the new one.
+    pub(super) fn play(&mut self, input: &mut dyn Read, before: Option<Uuid>) -> io::Result<Uuid> {
+        let mut stream = Stream::new(input);
+        let Head { state, parent } = stream.begin()?;
+        match parent {
+            None => self.clear()?,
+            Some(_) if parent == before => self.is_increment = true,
+            Some(_) => return Err(bad("is an increment to another state than the one before it")),
+        }
+        loop {
+            let command = stream.next()?;
+            if command.kind == K::End {
+                return Ok(state);
+            }
+            self.follow(&command, state).map_err(|error| named(&command, error))?;
+        }
+    }
+
+    /// Checks what there is now: the host relies on the top of a volume. After the last stream, removes what was put aside.
+    pub(super) fn finish(&mut self, is_last: bool) -> io::Result<()> {
+        self.open = None;
+        for entry in self.tree.read_dir("")?.iter().filter(|_| is_last) {
+            if entry.name.as_bytes().starts_with(ASIDE.as_bytes()) {
+                self.tree.remove_all(&entry.name)?;
+            }
+        }
+        let [root, metadata, templates] = self.known;
+        let root_kind = if root == DISK { NodeKind::File } else { NodeKind::Dir };
+        for (name, kind, is_required) in
+            [(root, root_kind, true), (metadata, NodeKind::File, false), (templates, NodeKind::Dir, false)]
+        {
+            match self.tree.exists(name)? {
+                true if self.tree.stat(name)?.kind != kind => {
+                    return Err(bad(&format!("has something else as {name}")));
+                }
+                false if is_required => return Err(bad(&format!("has no {name}"))),
+                true | false => {}
+            }
+        }
+        if !self.tree.exists(templates)? {
+            return Ok(());
+        }
+        self.tree.subtree(templates)?.walk(&mut |_, node, _: Visit| match node.attributes().kind {
+            NodeKind::Dir | NodeKind::File => Ok(()),
+            _ => Err(bad("has a template that is no file")),
+        })
+    }
+
+    /// Makes the state empty.
+    fn clear(&self) -> io::Result<()> {
+        if let Some(within) = self.within {
+            return self.tree.subtree(within)?.clear();
+        }
+        for entry in self.tree.read_dir("")? {
+            let is_known = self.known.iter().any(|known| entry.name == *known);
+            if is_known || entry.name.as_bytes().starts_with(ASIDE.as_bytes()) {
+                self.tree.remove_all(&entry.name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The place of a path; `None` for the volume's own folder, which is not the stream's.
+    fn place(&self, path: &[u8]) -> Option<PathBuf> {
+        let path = Path::new(OsStr::from_bytes(path));
+        if let Some(within) = self.within {
+            return Some(Path::new(within).join(path).components().collect());
+        }
+        let mut parts = path.components().map(|part| part.as_os_str());
+        let top = parts.next()?;
+        match self.known.iter().any(|known| top == *known) {
+            true => Some(path.to_owned()),
+            false => {
+                let mut aside = OsStr::new(ASIDE).to_owned();
+                aside.push(top);
+                Some(std::iter::once(aside.as_os_str()).chain(parts).collect())
+            }
+        }
+    }
+
+    /// The place of an entry, which the top of a volume is not.
+    fn entry(&self, path: &[u8]) -> io::Result<PathBuf> {
+        match self.place(path).filter(|_| !path.is_empty()) {
+            Some(place) => Ok(place),
+            None => Err(bad("would replace the volume")),
+        }
+    }
+
+    fn follow(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
+        let path = command.value(A::Path)?;
+        let tree = self.tree;
+        match command.kind {
+            K::Write => {
+                let (at, data) = (command.number(A::Offset)?, command.value(A::Data)?);
+                self.file(path)?.write_all_at(data, at)
+            }
+            K::Clone => self.clone_range(command, me),
+            K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),
+            K::File => tree.create(self.new_entry(path)?, 0o600).map(drop),
+            K::Folder => tree.mkdir(self.new_entry(path)?, 0o700),
+            K::Fifo => tree.mkfifo(self.new_entry(path)?, 0o600),
+            K::Socket => tree.mknod(self.new_entry(path)?, NodeKind::Socket, 0o600, 0),
+            K::Device => {
+                let is_character = command.number(A::Mode)? & 0o170_000 == 0o020_000;
+                let found = Some(command.number(A::Device)?).filter(|_| is_character);
+                // Any other node stays as the mark of a deleted file, which nobody can open.
+                let device = found.filter(|device| is_harmless((NodeKind::CharDevice, *device))).unwrap_or(0);
+                tree.mknod(self.new_entry(path)?, NodeKind::CharDevice, 0o600, device)
+            }
+            K::Symlink => tree.symlink(OsStr::from_bytes(command.value(A::PathLink)?), self.new_entry(path)?),
+            K::Link => tree.hard_link(self.entry(command.value(A::PathLink)?)?, self.new_entry(path)?),
+            K::Rename => {
+                self.open = None;
+                let (from, to) = (self.new_entry(path)?, self.new_entry(command.value(A::PathTo)?)?);
+                tree.rename(from, to)
+            }
+            K::Unlink | K::RemoveFolder => {
+                self.open = None;
+                tree.remove(self.new_entry(path)?)
+            }
+            K::SetXattr | K::RemoveXattr | K::Mode | K::Owner | K::Times => match self.place(path) {
+                Some(place) => self.dress(&place, command),
+                None => Ok(()),
+            },
+            K::Subvolume | K::Snapshot | K::End => Err(bad("is not a whole volume")),
+        }
+    }
+
+    fn dress(&self, place: &Path, command: &Command<'_>) -> io::Result<()> {
+        let node = self.tree.node(place)?;
+        match command.kind {
+            K::Owner => apply::owner(&node, *command, self.ids),
+            K::Mode => node.chmod(command.small(A::Mode)? & 0o7777),
+            K::Times => node.set_modified(command.time(A::Modified)?),
+            _ => apply::xattr(&node, *command),
+        }
+    }
+
+    /// The place of an entry that is about to change.
+    fn new_entry(&mut self, path: &[u8]) -> io::Result<PathBuf> {
+        let place = self.entry(path)?;
+        if self.is_increment {
+            self.renamed.insert(place.clone());
+        }
+        Ok(place)
+    }
+
+    /// Opens a file for writing. Many commands in a row are for the same one.
+    fn file(&mut self, path: &[u8]) -> io::Result<&File> {
+        if self.open.as_ref().is_none_or(|(open, _)| open != path) {
+            let place = self.entry(path)?;
+            if self.is_increment {
+                self.written.insert(self.tree.stat(&place)?.identity);
+            }
+            self.open = Some((path.to_owned(), self.tree.open_for_write(place)?));
+        }
+        self.open.as_ref().map(|(_, file)| file).ok_or_else(|| bad("names no file"))
+    }
+
+    /// Copies a part of another file, of this state or of the one before.
+    fn clone_range(&mut self, command: &Command<'_>, me: Uuid) -> io::Result<()> {
+        let source = self.entry(command.value(A::ClonePath)?)?;
+        let from = self.tree.open_file(&source)?;
+        if command.uuid(A::CloneUuid)? != me {
+            let is_renamed = source.ancestors().any(|above| self.renamed.contains(above));
+            if is_renamed || self.written.contains(&self.tree.stat(&source)?.identity) {
+                return Err(bad("needs a file that has changed since: export it again without --optimized-storage"));
+            }
+        }
+        let (mut at, mut to) = (command.number(A::CloneOffset)?, command.number(A::Offset)?);
+        let mut left = command.number(A::CloneLength)?;
+        let file = self.file(command.value(A::Path)?)?;
+        let mut piece = vec![0; PIECE];
+        while left > 0 {
+            let want = PIECE.min(usize::try_from(left).unwrap_or(PIECE));
+            let got = from.read_at(&mut piece[..want], at)?;
+            if got == 0 {
+                return Err(bad("copies more than there is"));
+            }
+            file.write_all_at(&piece[..got], to)?;
+            (at, to, left) = (at + got as u64, to + got as u64, left - got as u64);
+        }
+        Ok(())
+    }
+}
+
+/// Says which file it was.
+fn named(command: &Command<'_>, error: io::Error) -> io::Error {
+    let Ok(path) = command.value(A::Path) else { return error };
+    let path: String = String::from_utf8_lossy(path).chars().take(200).collect();
+    match error.raw_os_error() {
+        // Its code says who is at fault.
+        Some(_) => error,
+        None => io::Error::new(error.kind(), format!("{path:?}: {error}")),
+    }
+}

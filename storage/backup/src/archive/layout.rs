@@ -1,0 +1,252 @@
+//! Where things are in a backup file. Pure.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use basalt_model::instance::{MACHINE_HARDWARE, MACHINE_TPM};
+use basalt_storage::disk::STATE;
+use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
+use basalt_storage::image::tarball::{Member, MemberKind};
+use basalt_storage::volume::ROOTFS;
+
+/// Longest path, and most folders in one.
+const PATH: usize = 1 << 15;
+const DEPTH: usize = 512;
+const TARGET: usize = 4095;
+
+/// What a backup is of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    Container,
+    Machine,
+    /// A storage volume of a user.
+    Volume,
+}
+
+impl Subject {
+    /// Name of the volume as it was when the backup was made.
+    pub(super) fn main(self) -> &'static str {
+        match self {
+            Subject::Container => "container",
+            Subject::Machine => "virtual-machine",
+            Subject::Volume => "volume",
+        }
+    }
+
+    /// The folder of its snapshots.
+    pub(super) fn snapshots(self) -> &'static str {
+        match self {
+            Subject::Container => "snapshots",
+            Subject::Machine => "virtual-machine-snapshots",
+            Subject::Volume => "volume-snapshots",
+        }
+    }
+
+    /// The folder of a snapshot, or of the volume itself, which has no name.
+    pub(super) fn top(self, snapshot: &str) -> String {
+        match snapshot {
+            "" => format!("backup/{}", self.main()),
+            name => format!("backup/{}/{name}", self.snapshots()),
+        }
+    }
+}
+
+/// A state of the volume: one of the snapshots, by its number, or the volume itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Snapshot(usize),
+    Main,
+}
+
+/// What a member is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Place<'a> {
+    /// Part of the tree of a state.
+    Tree(State, Vec<&'a [u8]>),
+    /// The disk of a state.
+    Disk(State),
+    /// A whole state, as a stream of its file system.
+    Stream(State),
+    /// Means nothing here.
+    Other,
+}
+
+/// The layout of one backup.
+#[derive(Debug, Clone)]
+pub(super) struct Layout {
+    pub(super) subject: Subject,
+    /// Names of the snapshots.
+    pub(super) snapshots: Vec<String>,
+}
+
+impl Layout {
+    /// Says what the member of this name is.
+    pub(super) fn locate<'a>(&self, path: &'a [u8]) -> Result<Place<'a>, &'static str> {
+        let parts = parts(path)?;
+        let (top, rest) = match parts.as_slice() {
+            [b"backup", top, rest @ ..] => (*top, rest),
+            _ => return Ok(Place::Other),
+        };
+        if top != self.subject.snapshots().as_bytes() {
+            return self.state(top, rest, |name| (name == self.subject.main().as_bytes()).then_some(State::Main));
+        }
+        let [name, rest @ ..] = rest else { return Ok(Place::Other) };
+        let number = |name: &[u8]| self.snapshots.iter().position(|known| known.as_bytes() == name);
+        match self.state(name, rest, |name| number(name).map(State::Snapshot))? {
+            Place::Other => Err("is of a snapshot that the index does not name"),
+            found => Ok(found),
+        }
+    }
+
+    fn state<'a>(
+        &self,
+        name: &'a [u8],
+        rest: &[&'a [u8]],
+        known: impl Fn(&[u8]) -> Option<State>,
+    ) -> Result<Place<'a>, &'static str> {
+        if let Some(state) = known(name) {
+            return Ok(Place::Tree(state, rest.to_vec()));
+        }
+        let file = |ending: &[u8]| name.strip_suffix(ending).filter(|_| rest.is_empty());
+        if let Some(state) = file(b".img").and_then(&known) {
+            return Ok(Place::Disk(state));
+        }
+        let Some(stream) = file(b".bin") else { return Ok(Place::Other) };
+        if let Some(state) = known(stream) {
+            return Ok(Place::Stream(state));
+        }
+        let is_nested = (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && known(&stream[..at]).is_some());
+        match is_nested {
+            true => {
+                Err("is a part of a volume that only its own file system can put together: export it again without \
+                         --optimized-storage")
+            }
+            false => Ok(Place::Other),
+        }
+    }
+
+    /// Says what to create for a member in the tree of a state.
+    pub(super) fn action(&self, state: State, inner: &[&[u8]], member: &Member) -> Result<Action, &'static str> {
+        let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
+        let is_top = path.components().count() == 1;
+        if is_top && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
+            // As a link, the root would be a folder of the host.
+            return Err("is not a folder");
+        }
+        let is_plain = matches!(member.kind, MemberKind::Dir | MemberKind::File | MemberKind::HardLink);
+        if !path.starts_with(ROOTFS) && !is_plain || path == Path::new(METADATA) && member.kind != MemberKind::File {
+            return Err("is neither a file nor a folder");
+        }
+        Ok(match member.kind {
+            MemberKind::Dir => Action::Dir(path),
+            MemberKind::File => Action::File(path),
+            MemberKind::Fifo => Action::Fifo(path),
+            MemberKind::Device => Action::Device(path),
+            MemberKind::Symlink if member.link.is_empty() || member.link.len() > TARGET || member.link.contains(&0) => {
+                return Err("is a link with an invalid target");
+            }
+            MemberKind::Symlink => Action::Symlink(path),
+            MemberKind::HardLink => {
+                let outside = "is a hard link to something else than a file of the same volume";
+                let existing = match self.locate(&member.link).map_err(|_| outside)? {
+                    Place::Tree(of, inner) if of == state => self.path(&inner),
+                    Place::Tree(..) | Place::Disk(_) | Place::Stream(_) | Place::Other => None,
+                };
+                let same_top = |existing: &PathBuf| existing.components().next() == path.components().next();
+                match existing.filter(same_top) {
+                    // This is how `tar` stores a file that it was given twice.
+                    Some(existing) if existing == path => Action::Skip,
+                    Some(existing) => Action::HardLink { path, existing },
+                    None => return Err(outside),
+                }
+            }
+        })
+    }
+
+    /// The path in the volume's folder; `None` for what is not kept.
+    fn path(&self, inner: &[&[u8]]) -> Option<PathBuf> {
+        let inner_path = || inner.iter().map(|part| OsStr::from_bytes(part)).collect::<PathBuf>();
+        match (self.subject, inner) {
+            (Subject::Volume, _) => Some(Path::new(ROOTFS).join(inner_path()).components().collect()),
+            (Subject::Container | Subject::Machine, []) => None,
+            (Subject::Machine, [name]) if *name == MACHINE_HARDWARE.as_bytes() => {
+                Some(Path::new(STATE).join(MACHINE_HARDWARE))
+            }
+            (Subject::Machine, [top, rest @ ..]) if is_tpm(top) && !rest.is_empty() => {
+                let rest = rest.iter().map(|part| OsStr::from_bytes(part));
+                Some(Path::new(STATE).join(MACHINE_TPM).join(rest.collect::<PathBuf>()))
+            }
+            (Subject::Container | Subject::Machine, [top, ..]) => {
+                let is_kept = *top == TEMPLATES.as_bytes()
+                    || *top == METADATA.as_bytes() && inner.len() == 1
+                    || *top == ROOTFS.as_bytes() && self.subject == Subject::Container;
+                is_kept.then(inner_path)
+            }
+        }
+    }
+}
+
+/// Whether a folder has what the machine's TPM remembers. LXD and Incus add the name of the device.
+fn is_tpm(folder: &[u8]) -> bool {
+    folder.strip_prefix(MACHINE_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
+}
+
+fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
+    if path.len() > PATH {
+        return Err("has a name that is too long");
+    }
+    let parts: Vec<_> = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".").collect();
+    if parts.contains(&&b".."[..]) {
+        return Err("has .. in its name");
+    }
+    if parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
+        return Err("has an invalid name");
+    }
+    match parts.len() > DEPTH {
+        true => Err("is nested too deeply"),
+        false => Ok(parts),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout(subject: Subject) -> Layout {
+        Layout { subject, snapshots: vec!["snap0".into(), "a.b".into()] }
+    }
+
+    #[test]
+    fn members_have_their_place() {
+        let container = layout(Subject::Container);
+        let tree =
+            |state, inner: &[&'static str]| Ok(Place::Tree(state, inner.iter().map(|part| part.as_bytes()).collect()));
+        assert_eq!(container.locate(b"backup/index.yaml"), Ok(Place::Other));
+        assert_eq!(container.locate(b"backup/snapshots/"), Ok(Place::Other));
+        assert_eq!(container.locate(b"./backup//container/rootfs/x"), tree(State::Main, &["rootfs", "x"]));
+        assert_eq!(container.locate(b"backup/snapshots/a.b/rootfs"), tree(State::Snapshot(1), &["rootfs"]));
+        assert_eq!(container.locate(b"backup/container.bin"), Ok(Place::Stream(State::Main)));
+        assert!(container.locate(b"backup/container_rootfs-var.bin").unwrap_err().contains("--optimized-storage"));
+        assert!(container.locate(b"backup/snapshots/other/rootfs").is_err());
+        assert!(container.locate(b"backup/container/../../etc").is_err());
+        let machine = layout(Subject::Machine);
+        assert_eq!(machine.locate(b"backup/virtual-machine.img"), Ok(Place::Disk(State::Main)));
+        assert_eq!(machine.locate(b"backup/virtual-machine-snapshots/snap0.img"), Ok(Place::Disk(State::Snapshot(0))));
+        assert!(machine.locate(b"backup/virtual-machine-config.bin").is_err());
+        let volume = layout(Subject::Volume);
+        assert_eq!(volume.locate(b"backup/volume"), tree(State::Main, &[]));
+        assert_eq!(volume.path(&[]), Some("rootfs".into()));
+        assert_eq!(volume.path(&[b"backup.yaml"]), Some("rootfs/backup.yaml".into()));
+        assert_eq!(container.path(&[b"backup.yaml"]), None);
+        assert_eq!(container.path(&[b"volume.json"]), None);
+        assert_eq!(machine.path(&[b"rootfs"]), None);
+        assert_eq!(machine.path(&[b"hardware.json"]), Some("state/hardware.json".into()));
+        assert_eq!((machine.path(&[b"state", b"x"]), container.path(&[b"hardware.json"])), (None, None));
+        for folder in [&b"tpm"[..], b"tpm.vtpm"] {
+            assert_eq!(machine.path(&[folder, b"tpm2-00.permall"]), Some("state/tpm/tpm2-00.permall".into()));
+            assert_eq!((machine.path(&[folder]), container.path(&[folder, b"x"])), (None, None));
+        }
+        assert_eq!(machine.path(&[b"tpms", b"x"]), None);
+    }
+}

@@ -1,0 +1,252 @@
+//! Reads a backup file from a stream: first its index, then state by state.
+
+use std::fmt::{self, Debug};
+use std::io::{self, BufReader, Cursor, Read};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use basalt_runtime::spawn_blocking;
+use basalt_storage::Error;
+use basalt_storage::feed::{self, Chunk, Feed};
+use basalt_storage::image::codec::{self, Format};
+use basalt_storage::image::rules::Action;
+use basalt_storage::image::scan::broken;
+use basalt_storage::image::tarball::{Member, MemberKind, TarReader};
+use tokio::io::AsyncRead;
+use tokio::sync::mpsc;
+use uuid::Uuid;
+
+use super::layout::{Layout, Place, State};
+use super::{CONFIG, INDEX, WHAT};
+
+/// Largest index: that of an instance with a thousand snapshots has some megabytes.
+const MAX_INDEX: u64 = 8 << 20;
+/// Most small files next to the disk of a virtual machine, and their size together.
+const MAX_SMALL: usize = 1024;
+const MAX_SMALL_BYTES: u64 = 16 << 20;
+/// A stream may unpack to this, and to so many times what has arrived: disks are full of zeros.
+const ROOM: u64 = 1 << 40;
+const RATIO: u64 = 1000;
+
+/// A backup file that is being received. Its index has been read, the rest is still on its way.
+pub struct BackupFile {
+    pub(super) input: Box<dyn AsyncRead + Send + Unpin>,
+    pub(super) chunks: mpsc::Sender<Chunk>,
+    pub(super) reader: Reader,
+    index: Vec<u8>,
+}
+
+impl Debug for BackupFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupFile").finish_non_exhaustive()
+    }
+}
+
+impl BackupFile {
+    /// Reads the beginning of a file, up to its index. The first bytes decide on the compression, never a name.
+    pub async fn open(mut input: Box<dyn AsyncRead + Send + Unpin>) -> Result<Self, Error> {
+        let (chunks, feed) = feed::feed();
+        let begin = spawn_blocking("read backup", move || {
+            let mut reader = Reader::begin(feed)?;
+            let index = reader.index()?;
+            Ok::<_, Error>((reader, index))
+        });
+        let (reader, index) = tokio::select! {
+            begun = begin => begun??,
+            never = feed::pump(&mut *input, &chunks, |_| {}) => match never {},
+        };
+        Ok(BackupFile { input, chunks, reader, index })
+    }
+
+    /// `backup/index.yaml`.
+    pub fn index(&self) -> &[u8] {
+        &self.index
+    }
+
+    /// The first copy of the configuration in the file. Old exports have it only there. It is that of the oldest
+    /// snapshot, if there is one.
+    pub async fn config(mut self) -> Result<(Self, Vec<u8>), Error> {
+        let mut reader = self.reader;
+        let search = spawn_blocking("read backup", move || reader.config().map(|config| (reader, config)));
+        let (reader, config) = tokio::select! {
+            found = search => found??,
+            never = feed::pump(&mut *self.input, &self.chunks, |_| {}) => match never {},
+        };
+        self.reader = reader;
+        Ok((self, config))
+    }
+}
+
+/// A state that begins with the next member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Begun {
+    pub(super) state: State,
+    pub(super) form: Form,
+}
+
+/// What a state consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Files,
+    /// A disk of this length.
+    Disk(u64),
+    Stream,
+}
+
+/// A file that was read ahead: its path in the tree of the state, and its content.
+pub(super) type Small = (PathBuf, Vec<u8>);
+
+/// The blocking end.
+pub(super) struct Reader {
+    pub(super) tar: TarReader<Box<dyn Read + Send>>,
+    /// A member whose data were not read yet.
+    pub(super) next: Option<Member>,
+    /// Files next to the disk that follows.
+    pub(super) small: Vec<Small>,
+    /// The last stream of a file system, which the next one goes on from.
+    pub(super) played: Option<Uuid>,
+}
+
+impl Reader {
+    fn begin(mut feed: Feed) -> Result<Self, Error> {
+        let received = feed.received.clone();
+        let mut head = Vec::with_capacity(512);
+        (&mut feed).take(512).read_to_end(&mut head).map_err(|error| broken(WHAT, &error))?;
+        let compression = match codec::classify(&head) {
+            Ok(Format::Tar(compression)) => compression,
+            Ok(Format::Squashfs) => {
+                let why = "is a squashfs, which cannot be read as it arrives: make a tarball of it with `sqfs2tar`";
+                return Err(Error::invalid(WHAT, why));
+            }
+            Ok(Format::Qcow2) => return Err(Error::invalid(WHAT, "is a disk: import it as an image")),
+            Err(why) => return Err(Error::invalid(WHAT, why)),
+        };
+        let stream = BufReader::with_capacity(128 << 10, Cursor::new(head).chain(feed));
+        let stream = codec::decoder(compression, stream).map_err(|error| broken(WHAT, &error))?;
+        let bounded: Box<dyn Read + Send> = Box::new(Bounded { inner: stream, unpacked: 0, received });
+        Ok(Reader { tar: TarReader::new(bounded), next: None, small: Vec::new(), played: None })
+    }
+
+    pub(super) fn member(&mut self) -> Result<Option<Member>, Error> {
+        match self.next.take() {
+            Some(member) => Ok(Some(member)),
+            None => self.tar.next().map_err(|error| broken(WHAT, &error)),
+        }
+    }
+
+    fn index(&mut self) -> Result<Vec<u8>, Error> {
+        while let Some(member) = self.member()? {
+            if normal(&member.path) == INDEX.as_bytes() {
+                return self.content(&member, MAX_INDEX);
+            }
+            if member.kind != MemberKind::Dir {
+                let why = "Backup is missing at \"backup/index.yaml\", which must come first: unpack the file, and pack \
+                           it again with `tar -cf NEW.tar backup/index.yaml backup`";
+                return Err(Error::invalid(WHAT, why));
+            }
+        }
+        Err(Error::invalid(WHAT, "Backup is missing at \"backup/index.yaml\""))
+    }
+
+    fn config(&mut self) -> Result<Vec<u8>, Error> {
+        while let Some(member) = self.member()? {
+            if normal(&member.path).ends_with(format!("/{CONFIG}").as_bytes()) {
+                return self.content(&member, MAX_INDEX);
+            }
+            if member.kind != MemberKind::Dir {
+                break;
+            }
+        }
+        let why = "Backup file is missing required information: neither its index nor its first files say what the \
+                   instance is like";
+        Err(Error::invalid(WHAT, why))
+    }
+
+    /// Reads a small file whole.
+    fn content(&mut self, member: &Member, most: u64) -> Result<Vec<u8>, Error> {
+        let name = String::from_utf8_lossy(&member.path);
+        if member.kind != MemberKind::File {
+            return Err(Error::invalid(WHAT, format!("{name} is not a file")));
+        }
+        if member.size > most {
+            return Err(Error::invalid(WHAT, format!("{name} is larger than {most} bytes")));
+        }
+        let mut content = vec![0; usize::try_from(member.size).unwrap_or(0)];
+        let copied = self.tar.data(member, &mut |offset, run| {
+            let at = usize::try_from(offset).unwrap_or(usize::MAX);
+            let place = content.get_mut(at..at.saturating_add(run.len()));
+            place.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?.copy_from_slice(run);
+            Ok(())
+        });
+        copied.map_err(|error| broken(WHAT, &error))?;
+        Ok(content)
+    }
+
+    /// Moves to the beginning of the next state; `None` at the end of the file.
+    pub(super) fn advance(&mut self, layout: &Layout) -> Result<Option<Begun>, Error> {
+        let mut bytes = 0;
+        while let Some(member) = self.member()? {
+            let (state, form) = match layout.locate(&member.path).map_err(|why| refused(&member, why))? {
+                Place::Other => continue,
+                Place::Disk(state) => (state, Form::Disk(member.size)),
+                Place::Stream(state) => (state, Form::Stream),
+                // The disk must be made before them, and only its own member says how large it is.
+                Place::Tree(_, inner) if layout.subject == super::Subject::Machine => {
+                    let action = layout.action(State::Main, &inner, &member).map_err(|why| refused(&member, why))?;
+                    if let Action::File(path) = action {
+                        bytes += member.size;
+                        if self.small.len() >= MAX_SMALL || bytes > MAX_SMALL_BYTES {
+                            return Err(refused(&member, "is one file too many, or too large, beside a disk"));
+                        }
+                        let content = self.content(&member, MAX_SMALL_BYTES)?;
+                        self.small.push((path, content));
+                    }
+                    continue;
+                }
+                Place::Tree(state, _) => (state, Form::Files),
+            };
+            self.next = Some(member);
+            return Ok(Some(Begun { state, form }));
+        }
+        Ok(None)
+    }
+
+    /// Reads the rest of the stream, so that the checksum of its compression is verified.
+    pub(super) fn finish(self) -> Result<(), Error> {
+        self.tar.finish().map_err(|error| broken(WHAT, &error))
+    }
+}
+
+/// The path as this product writes it.
+fn normal(path: &[u8]) -> &[u8] {
+    path.strip_prefix(b"./").unwrap_or(path)
+}
+
+/// The refusal of a member.
+pub(super) fn refused(member: &Member, why: &str) -> Error {
+    let name: String = String::from_utf8_lossy(&member.path).chars().take(200).collect();
+    Error::invalid("backup refused", format!("{name:?} {why}"))
+}
+
+/// Ends a stream that unpacks to far more than can be meant.
+struct Bounded {
+    inner: Box<dyn Read + Send>,
+    unpacked: u64,
+    received: Arc<AtomicU64>,
+}
+
+impl Read for Bounded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let got = self.inner.read(buffer)?;
+        self.unpacked = self.unpacked.saturating_add(got as u64);
+        let most = self.received.load(Ordering::Relaxed).saturating_mul(RATIO).saturating_add(ROOM);
+        match self.unpacked <= most {
+            true => Ok(got),
+            false => {
+                let why = "it unpacks to far more bytes than a file of its size should";
+                Err(io::Error::new(io::ErrorKind::InvalidData, why))
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! An instance in a pool on Btrfs, as streams of its file system: each state holds only what it changes in the one before.
+//!
+//! A file in an archive begins with its length. So that nothing has to be kept beside the volume, each stream is made twice,
+//! the first time only to measure it.
+
+use std::io::{self, Read};
+use std::sync::atomic::Ordering;
+
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::spawn_blocking;
+use basalt_storage::btrfs::stream::{Attribute, HEAD, Kind, Stream, encode};
+use basalt_storage::feed::{self, Feed};
+use basalt_storage::image::archive::Entry;
+use basalt_storage::image::pack::dense;
+use basalt_storage::{Error, Native, Point, Progress, Store};
+
+use super::write::Out;
+use super::{BTRFS, CONFIG, Part};
+
+/// Bytes between the pool and the archive.
+const BUFFER: usize = 1 << 20;
+/// Bytes of a file in one command, as the kernel writes them.
+const PIECE: usize = 48 << 10;
+
+/// The streams of a volume that can be exported as such.
+#[derive(Debug, Clone)]
+pub struct Streams {
+    /// Their lengths, in the order of the parts.
+    lengths: Vec<u64>,
+}
+
+/// A state, with the one that it is told by if there is one.
+type State = (VolumeId, Option<SnapshotId>, SnapshotId);
+
+impl Streams {
+    /// Measures the streams of an instance. `None` if its pool has none that other servers can read.
+    pub async fn measure(store: &Store, volume: VolumeId, parts: &[Part]) -> Result<Option<Self>, Error> {
+        let Some(native) = native(store) else { return Ok(None) };
+        let (mut lengths, mut base) = (Vec::new(), None);
+        for part in parts {
+            let Point::Snapshot(point) = part.point else { return Ok(None) };
+            let Some(length) = read(native, (volume, base, point), measured).await? else { return Ok(None) };
+            lengths.push(length);
+            base = Some(point);
+        }
+        Ok(Some(Streams { lengths }))
+    }
+
+    /// Adds the stream of part `number` to the archive. The copy of the configuration is a file in the volume.
+    pub(super) async fn write(
+        &self,
+        (store, volume): (&Store, VolumeId),
+        (parts, number): (&[Part], usize),
+        (entry, mut archive): (Entry, Out),
+        progress: &Progress,
+    ) -> Result<Out, Error> {
+        let point = |number: usize| match parts.get(number).map(|part| part.point) {
+            Some(Point::Snapshot(point)) => Some(point),
+            Some(Point::Now) | None => None,
+        };
+        let (Some(native), Some(state), Some(length)) = (native(store), point(number), self.lengths.get(number)) else {
+            return Err(Error::unsupported("backup", "its streams are gone"));
+        };
+        let base = number.checked_sub(1).and_then(point);
+        let config = parts[number].config.as_deref().map(config_commands).unwrap_or_default();
+        let length = *length;
+        progress.add(length);
+        read(native, (volume, base, state), move |mut feed| {
+            archive.file(&entry, &dense(length + config.len() as u64), &mut |out| {
+                let before = io::copy(&mut (&mut feed).take(length.saturating_sub(HEAD as u64)), out)?;
+                out.write_all(&config)?;
+                let after = io::copy(&mut feed, out)?;
+                match before + after == length {
+                    true => Ok(()),
+                    false => Err(io::Error::other("the second stream of a snapshot differs from the first")),
+                }
+            })?;
+            Ok(archive)
+        })
+        .await
+    }
+}
+
+fn native(store: &Store) -> Option<&dyn Native> {
+    store.native.as_deref().filter(|native| native.format() == BTRFS)
+}
+
+/// Length of a stream; `None` if another one follows it, for a subvolume that a guest has made.
+fn measured(mut feed: Feed) -> io::Result<Option<u64>> {
+    let mut stream = Stream::new(&mut feed);
+    stream.begin()?;
+    while stream.next()?.kind != Kind::End {}
+    let is_alone = io::copy(&mut feed, &mut io::sink())? == 0;
+    Ok(is_alone.then(|| feed.received.load(Ordering::Relaxed)))
+}
+
+/// The commands that add the copy of the configuration to a volume.
+fn config_commands(content: &[u8]) -> Vec<u8> {
+    let path = (Attribute::Path, CONFIG.as_bytes());
+    // `btrfs receive` insists on an inode number, and ignores it.
+    let mut commands = encode(Kind::File, &[path, (Attribute::Inode, &[0; 8])]);
+    let mut at = 0u64;
+    for piece in content.chunks(PIECE) {
+        let offset = at.to_le_bytes();
+        commands.extend(encode(Kind::Write, &[path, (Attribute::Offset, &offset), (Attribute::Data, piece)]));
+        at += piece.len() as u64;
+    }
+    commands.extend(encode(Kind::Mode, &[path, (Attribute::Mode, &0o400u64.to_le_bytes())]));
+    commands
+}
+
+/// Calls `work`, which may block, with the stream of a state.
+async fn read<T: Send + 'static>(
+    native: &dyn Native,
+    (volume, base, point): State,
+    work: impl FnOnce(Feed) -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let (mut to, mut from) = tokio::io::duplex(BUFFER);
+    let (chunks, feed) = feed::feed();
+    let broken = async move {
+        let sent = native.send(volume, (base, point), &mut to, &Progress::new()).await;
+        // Now the reader finds the end.
+        drop(to);
+        match sent {
+            Err(error) => error,
+            Ok(()) => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        // The reader fails too when a stream breaks off, but only the sender knows why.
+        biased;
+        error = broken => Err(error),
+        done = spawn_blocking("read stream", move || work(feed)) => {
+            done?.map_err(|error| Error::io(format!("volume {volume}"), "export as streams", error))
+        }
+        never = feed::pump(&mut from, &chunks, |_| {}) => match never {},
+    }
+}

@@ -1,0 +1,182 @@
+//! Writes a backup file: the index, then each state as a tree or a disk.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+use std::time::Duration;
+
+use basalt_model::image::Compression;
+use basalt_model::instance::{MACHINE_HARDWARE, MACHINE_TPM};
+use basalt_model::{Timestamp, VolumeId};
+use basalt_runtime::spawn_blocking;
+use basalt_storage::beneath::Tree;
+use basalt_storage::image::archive::{Archive, Entry, Kind};
+use basalt_storage::image::pack::{Fidelity, Packer, dense, sparse};
+use basalt_storage::image::publish::output::{ChunkWriter, Compressor};
+use basalt_storage::image::rules::{METADATA, TEMPLATES};
+use basalt_storage::shift::Unshift;
+use basalt_storage::volume::ROOTFS;
+use basalt_storage::{Error, Point, Progress, Store, TreeView, disk};
+use tokio::sync::mpsc;
+
+use super::{CONFIG, INDEX, Streams, Subject, WHOLE};
+
+/// Chunks that wait for the receiver.
+const DEPTH: usize = 8;
+/// A receiver that takes nothing for so long is gone. Until then, the volume can neither be restored nor deleted.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// Nobody can make a larger one. That of the hardware is much smaller.
+const MAX_METADATA: u64 = 4 << 20;
+
+/// A state of the volume in the file.
+#[derive(Debug, Clone)]
+pub struct Part {
+    /// The state.
+    pub point: Point,
+    /// Name of the snapshot; empty for the volume itself.
+    pub name: String,
+    /// Configuration at that time, for instances: LXD and Incus look for it next to the root.
+    pub config: Option<Vec<u8>>,
+}
+
+/// A backup file to be written.
+#[derive(Debug, Clone)]
+pub struct Export {
+    /// The volume.
+    pub volume: VolumeId,
+    /// What it is.
+    pub subject: Subject,
+    /// `backup/index.yaml`.
+    pub index: Vec<u8>,
+    /// Snapshots, oldest first, and the volume itself as the last.
+    pub parts: Vec<Part>,
+    /// Streams of the parts, to write these instead of files.
+    pub streams: Option<Streams>,
+    /// When the backup was made.
+    pub created_at: Timestamp,
+    /// Compression of the file.
+    pub compression: Compression,
+}
+
+pub(super) type Out = Archive<Compressor>;
+
+impl Export {
+    /// Writes the file to `out`, chunk by chunk. Nobody may change the volume meanwhile, apart from what is written to its
+    /// present state if that is no part of the file. `progress` counts bytes of its files.
+    pub async fn write(self, store: &Store, out: mpsc::Sender<Vec<u8>>, progress: &Progress) -> Result<(), Error> {
+        let (chunks, made) = mpsc::channel(DEPTH);
+        let write = self.parts(store, chunks, progress);
+        let (written, passed) = tokio::join!(write, pass(made, out));
+        // Without a receiver, writing fails as well: report the cause.
+        passed.map_err(|error| Error::io("backup", "send file", error))?;
+        written
+    }
+
+    async fn parts(self, store: &Store, chunks: mpsc::Sender<Vec<u8>>, progress: &Progress) -> Result<(), Error> {
+        let failed = |error| Error::io(format!("volume {}", self.volume), "write backup", error);
+        let (index, compression) = (self.index, self.compression);
+        let modified = (i64::try_from(self.created_at.secs()).unwrap_or(0), 0);
+        let begin = move || {
+            let mut archive = Archive::new(Compressor::new(compression, ChunkWriter::new(chunks))?);
+            put(&mut archive, INDEX, 0o644, modified, &index)?;
+            io::Result::Ok(archive)
+        };
+        let mut archive = spawn_blocking("write backup", begin).await?.map_err(failed)?;
+        for (number, part) in self.parts.iter().enumerate() {
+            if let Some(streams) = &self.streams {
+                let path = format!("{}.bin", self.subject.top(&part.name)).into();
+                let entry = Entry { mode: 0o600, modified, ..Entry::new(path, Kind::File) };
+                archive =
+                    streams.write((store, self.volume), (&self.parts, number), (entry, archive), progress).await?;
+                continue;
+            }
+            let view = store.snapshots.view(self.volume, part.point).await?;
+            let state = State { subject: self.subject, modified, part: part.clone(), progress: progress.clone() };
+            let write = move || state.write(&view, archive);
+            archive = spawn_blocking("write backup", write).await?.map_err(failed)?;
+        }
+        let finish = move || archive.finish()?.finish()?.finish();
+        spawn_blocking("write backup", finish).await?.map_err(failed)
+    }
+}
+
+/// Passes the chunks on. Ends with an error when the receiver is gone.
+async fn pass(mut made: mpsc::Receiver<Vec<u8>>, out: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+    while let Some(chunk) = made.recv().await {
+        match tokio::time::timeout(PATIENCE, out.send(chunk)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
+            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver takes nothing any more")),
+        }
+    }
+    Ok(())
+}
+
+/// Writes a small file of ours.
+fn put(archive: &mut Out, path: &str, mode: u32, modified: (i64, u32), content: &[u8]) -> io::Result<()> {
+    let entry = Entry { mode, modified, ..Entry::new(path.into(), Kind::File) };
+    archive.file(&entry, &dense(content.len() as u64), &mut |out| out.write_all(content))
+}
+
+/// One part, for the blocking thread.
+struct State {
+    subject: Subject,
+    modified: (i64, u32),
+    part: Part,
+    progress: Progress,
+}
+
+impl State {
+    fn write(self, view: &TreeView, mut archive: Out) -> io::Result<Out> {
+        let volume = Tree::open(view.volume())?;
+        let top = self.subject.top(&self.part.name);
+        let ids = Unshift::of(view.shifted());
+        if self.subject != Subject::Volume {
+            self.surroundings(&volume, &top, &mut archive)?;
+        }
+        let mut packer = Packer::new(&mut archive, &self.progress, WHOLE, ids);
+        match disk::image(view)? {
+            None if self.subject == Subject::Volume => packer.tree(&volume, ROOTFS, &top)?,
+            None => packer.tree(&volume, ROOTFS, &format!("{top}/{ROOTFS}"))?,
+            Some((path, size)) => {
+                let disk = File::open(path)?;
+                let entry = Entry {
+                    mode: 0o600,
+                    modified: self.modified,
+                    ..Entry::new(format!("{top}.img").into(), Kind::File)
+                };
+                packer.file(&entry, &disk, &sparse(&disk, size)?)?;
+            }
+        }
+        Ok(archive)
+    }
+
+    /// What an instance has besides its root.
+    fn surroundings(&self, volume: &Tree, top: &str, archive: &mut Out) -> io::Result<()> {
+        let folder = Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
+        archive.bare(&folder)?;
+        if let Some(config) = &self.part.config {
+            put(archive, &format!("{top}/{CONFIG}"), 0o400, self.modified, config)?;
+        }
+        let hardware = Path::new(disk::STATE).join(MACHINE_HARDWARE);
+        for (from, name) in [(Path::new(METADATA), METADATA), (hardware.as_path(), MACHINE_HARDWARE)] {
+            match volume.open_file(from) {
+                Ok(file) => {
+                    let mut content = Vec::new();
+                    file.take(MAX_METADATA).read_to_end(&mut content)?;
+                    put(archive, &format!("{top}/{name}"), 0o644, self.modified, &content)?;
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let tpm = format!("{}/{MACHINE_TPM}", disk::STATE);
+        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), MACHINE_TPM)] {
+            if volume.exists(from)? {
+                let mut packer = Packer::new(archive, &self.progress, Fidelity::IMAGE, Unshift::of(None));
+                packer.tree(volume, from, &format!("{top}/{name}"))?;
+            }
+        }
+        Ok(())
+    }
+}

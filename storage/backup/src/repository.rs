@@ -1,0 +1,209 @@
+//! Backups of volumes in another place: encrypted, each with only what has changed since an earlier one.
+//!
+//! ```text
+//!  basalt-vault                                   the first object: proves the key
+//!  data/SERIES/GUID/c000000, c000001, ...         changes since the state that the backup builds on
+//!                  /d000000, ...                  description of the state, for the next ones to compare with
+//!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: only now is there a backup
+//!
+//!  save --compare with the description of a base--> changes --parts, compressed, sealed--> Shelf
+//!  restore --the whole one, then what builds on it--> Build
+//! ```
+//!
+//! **Chains** follow the calendar: the first backup of a month is whole, the first of a week builds on that one, the first of
+//! a day on that of the week, and any other on that of the day. So each restore reads four at most, and the backups that
+//! retention keeps longest are those that others build on. States are known by their [`Guid`], which moves with a volume.
+//! A description is enough to find the changes, so no snapshot is kept in the pool between two backups.
+//!
+//! **Invariants.** A backup is whole, or it does not exist. What others build on is never removed before them. An object
+//! can only be opened with the key, and under its own name: altered, exchanged and missing ones are found. Every format
+//! carries a version.
+//!
+//! **Failure.** Each call can be repeated. What a killed one has left is removed by the next one for the same series, of
+//! which only one may run at a time. An object that is lost or damaged harms the backups that consist of it, and no others: new
+//! ones do not build on those.
+//!
+//! **Not here.** When backups are made, and how a place is reached: both are the node's.
+
+mod chain;
+mod key;
+mod manifest;
+mod parts;
+mod restore;
+mod save;
+
+use std::sync::Arc;
+
+use basalt_model::VolumeId;
+use basalt_model::vault::Keep;
+use basalt_storage::{Error, ErrorKind, Guid};
+
+use crate::store::Shelf;
+use chain::expired;
+pub use key::Key;
+pub use manifest::{Manifest, Saved};
+pub use save::{Draft, Source};
+
+/// What the place is called in errors.
+pub(crate) const WHAT: &str = "backup target";
+/// The first object.
+const HEAD: &str = "basalt-vault";
+const OTHER_KEY: &str = "was made with another key: use the one that these backups were begun with";
+/// Number of series whose newest manifest is tried if the first object does not prove the key.
+const TRIED: usize = 8;
+
+/// A place with backups, and the key to them. Clones are the same place.
+#[derive(Debug, Clone)]
+pub struct Vault {
+    shelf: Arc<dyn Shelf>,
+    key: Key,
+}
+
+impl Vault {
+    /// Opens a place that holds backups. A folder whose disk is not mounted does not count as an empty one.
+    pub async fn open(shelf: Arc<dyn Shelf>, key: Key) -> Result<Self, Error> {
+        let vault = Vault { shelf, key };
+        match vault.is_begun().await? {
+            true => Ok(vault),
+            false => {
+                let why = "nothing of Basalt is there: was it emptied, or is its disk not mounted?";
+                Err(Error::invalid(WHAT, why))
+            }
+        }
+    }
+
+    /// Opens a place that holds backups of this key, or begins to use an empty one.
+    pub async fn begin(shelf: Arc<dyn Shelf>, key: Key) -> Result<Self, Error> {
+        let vault = Vault { shelf, key };
+        if vault.is_begun().await? {
+            return Ok(vault);
+        }
+        vault.mark().await?;
+        // Somebody else may have begun at the same time, with another key.
+        Vault::open(vault.shelf, vault.key).await
+    }
+
+    /// Whether the place is in use, with this key. If the first object is lost or damaged, the manifests prove the key: a
+    /// restore needs nothing else.
+    async fn is_begun(&self) -> Result<bool, Error> {
+        let head = match self.shelf.get(HEAD).await {
+            Ok(head) => self.key.open(HEAD, head).await,
+            Err(error) => Err(error),
+        };
+        let error = match head {
+            Ok(_) => return Ok(true),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Invalid) => error,
+            Err(error) => return Err(error),
+        };
+        match (self.opens_manifests().await?, error.kind()) {
+            (Some(true), _) => {
+                // The place may be read-only, as after a disaster.
+                if let Err(error) = self.mark().await {
+                    tracing::warn!(error = basalt_runtime::chain(&error), "cannot mend a backup target");
+                }
+                Ok(true)
+            }
+            (None, ErrorKind::NotFound) => Ok(false),
+            (Some(false), ErrorKind::NotFound) => Err(Error::invalid(WHAT, format!("what is there {OTHER_KEY}"))),
+            (Some(false) | None, _) => Err(error),
+        }
+    }
+
+    async fn mark(&self) -> Result<(), Error> {
+        self.shelf.put(HEAD, self.key.seal(HEAD, Vec::new()).await?).await
+    }
+
+    /// Whether the key opens one of the newest manifests; `None` if there are no backups.
+    async fn opens_manifests(&self) -> Result<Option<bool>, Error> {
+        let mut found = None;
+        for series in self.series().await?.into_iter().take(TRIED) {
+            if let Some(newest) = self.saved(series).await?.last() {
+                match self.manifest(series, newest).await {
+                    Ok(_) => return Ok(Some(true)),
+                    Err(error) if error.kind() == ErrorKind::Invalid => found = Some(false),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The series that have backups.
+    pub async fn series(&self) -> Result<Vec<VolumeId>, Error> {
+        let names = self.shelf.list("backups").await?;
+        Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// The backups of a series, oldest first.
+    pub async fn saved(&self, series: VolumeId) -> Result<Vec<Saved>, Error> {
+        let names = self.shelf.list(&manifest::folder(series)).await?;
+        let mut all: Vec<Saved> = names.iter().filter_map(|name| Saved::parse(name)).collect();
+        all.sort_by_key(|saved| (saved.at, saved.guid));
+        Ok(all)
+    }
+
+    /// What a backup says of itself.
+    pub async fn manifest(&self, series: VolumeId, saved: &Saved) -> Result<Manifest, Error> {
+        let name = saved.object(series);
+        let manifest = Manifest::decode(&self.read(&name).await?)?;
+        match manifest.saved == *saved {
+            true => Ok(manifest),
+            false => Err(Error::invalid(WHAT, format!("{name} is the manifest of another backup"))),
+        }
+    }
+
+    /// Removes one backup; a missing one is a success. [`Error::Busy`] if others build on it.
+    pub async fn remove(&self, series: VolumeId, guid: Guid) -> Result<(), Error> {
+        let all = self.saved(series).await?;
+        let user = all.iter().find(|saved| saved.base == Some(guid));
+        if let Some(user) = user {
+            let why = format!("backup {} builds on it: remove that one first", user.guid);
+            return Err(Error::Busy { what: format!("backup {guid}"), why });
+        }
+        match all.iter().find(|saved| saved.guid == guid) {
+            Some(saved) => self.discard(series, saved).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes what need not be kept any more.
+    pub async fn prune(&self, series: VolumeId, keep: Keep) -> Result<(), Error> {
+        let all = self.saved(series).await?;
+        for saved in expired(&all, keep) {
+            self.discard(series, saved).await?;
+        }
+        Ok(())
+    }
+
+    /// The manifest goes first: without it there is no backup, whatever is left of the rest.
+    async fn discard(&self, series: VolumeId, saved: &Saved) -> Result<(), Error> {
+        self.shelf.remove(&saved.object(series)).await?;
+        self.shelf.clear(&manifest::data(series, saved.guid)).await
+    }
+
+    /// Whether the place can be reached.
+    async fn answers(&self) -> bool {
+        self.shelf.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
+    }
+
+    /// Reads an object. One that should be there, and is not, is damage; and so is one that cannot be read while others can:
+    /// a disk may have lost only that part.
+    async fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
+        let error = match self.shelf.get(name).await {
+            Ok(object) => return self.key.open(name, object).await,
+            Err(error) => error,
+        };
+        Err(match error.kind() {
+            ErrorKind::NotFound => Error::invalid(WHAT, format!("{name} is missing")),
+            ErrorKind::Host if self.answers().await => {
+                Error::invalid(WHAT, format!("{name} cannot be read: {}", basalt_runtime::chain(&error)))
+            }
+            ErrorKind::NoSpace | ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Busy | ErrorKind::Host => {
+                error
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,191 @@
+//! Which backup builds on which, and which are kept. Pure. Periods are those of the calendar, in UTC.
+//!
+//! ```text
+//!  month   1st ------------------------------------- whole
+//!  week     |<--- Mon --------- Mon
+//!  day      |      |<-- Tue      |<-- Tue   Wed -->| (that of its Monday)
+//!  other           |<- 10:00, 11:00
+//! ```
+//! Retention keeps the first backup of each period, and so just what others build on.
+
+use std::collections::BTreeSet;
+
+use basalt_model::Timestamp;
+use basalt_model::vault::Keep;
+use basalt_storage::{Error, Guid};
+use time::OffsetDateTime;
+
+use super::WHAT;
+use super::manifest::Saved;
+
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+
+/// The number of the hour, day, week or month that a time is in.
+type Period = fn(Timestamp) -> u64;
+
+fn hour(at: Timestamp) -> u64 {
+    at.secs() / HOUR
+}
+
+fn day(at: Timestamp) -> u64 {
+    at.secs() / DAY
+}
+
+/// Weeks begin on Monday; 1970 began on a Thursday.
+fn week(at: Timestamp) -> u64 {
+    (day(at) + 3) / 7
+}
+
+fn month(at: Timestamp) -> u64 {
+    let date = i64::try_from(at.secs()).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok());
+    date.map_or(0, |date| u64::from(date.year().unsigned_abs()) * 12 + u64::from(u8::from(date.month())))
+}
+
+/// The backups that one made at this time can build on, the best first. Without any, it has to be whole.
+pub(super) fn bases(all: &[Saved], at: Timestamp) -> Vec<&Saved> {
+    let first = |same: &dyn Fn(Timestamp) -> bool| all.iter().find(|saved| same(saved.at) && saved.at < at);
+    // Each month begins anew, even in the middle of a week.
+    let this_month = |other: Timestamp| month(other) == month(at);
+    let mut bases = vec![
+        first(&|other| day(other) == day(at)),
+        first(&|other| week(other) == week(at) && this_month(other)),
+        first(&this_month),
+    ];
+    bases.dedup();
+    bases.into_iter().flatten().collect()
+}
+
+/// The backups that make up one, the whole one first.
+pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
+    let mut chain: Vec<Saved> = Vec::new();
+    let mut next = Some(guid);
+    while let Some(guid) = next {
+        let found = all.iter().find(|saved| saved.guid == guid && !chain.contains(saved));
+        let found = found.ok_or_else(|| match chain.is_empty() {
+            true => Error::not_found(format!("backup {guid}")),
+            false => Error::invalid(WHAT, format!("backup {guid} is missing, on which others build")),
+        })?;
+        next = found.base;
+        chain.push(*found);
+    }
+    chain.reverse();
+    Ok(chain)
+}
+
+/// The backups that can go, in an order in which none ever lacks what it builds on. `all` are ordered by age.
+pub(super) fn expired(all: &[Saved], keep: Keep) -> Vec<&Saved> {
+    let mut kept: BTreeSet<Guid> = all.last().map(|newest| newest.guid).into_iter().collect();
+    let rules: [(Period, usize); 4] =
+        [(hour, keep.hourly), (day, keep.daily), (week, keep.weekly), (month, keep.monthly)];
+    for (period, count) in rules {
+        let first = |at: &usize| *at == 0 || period(all[*at - 1].at) != period(all[*at].at);
+        kept.extend((0..all.len()).rev().filter(first).take(count).map(|at| all[at].guid));
+    }
+    let mut users: Vec<Guid> = kept.iter().copied().collect();
+    while let Some(user) = users.pop() {
+        let base = all.iter().find(|saved| saved.guid == user).and_then(|saved| saved.base);
+        users.extend(base.filter(|base| kept.insert(*base)));
+    }
+    all.iter().rev().filter(|saved| !kept.contains(&saved.guid)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    /// 2024-01-01, a Monday.
+    const MONDAY: u64 = 1_704_067_200;
+
+    fn at(days: u64, hours: u64) -> Timestamp {
+        Timestamp((MONDAY + days * DAY + hours * HOUR) * 1_000_000)
+    }
+
+    fn guid(number: usize) -> Guid {
+        Guid(Uuid::from_u128(number as u128))
+    }
+
+    /// Backups made at these times, each with what it builds on.
+    fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<Saved> {
+        let mut all: Vec<Saved> = Vec::new();
+        for (number, at) in times.into_iter().enumerate() {
+            let base = bases(&all, at).first().map(|base| base.guid);
+            all.push(Saved { at, guid: guid(number), base, bytes: 1 });
+        }
+        all
+    }
+
+    /// Removes what retention does not keep, and says what is left: the days since that Monday.
+    fn left(all: &[Saved], keep: Keep) -> Vec<u64> {
+        let gone: Vec<Saved> = expired(all, keep).into_iter().copied().collect();
+        let mut rest = all.to_vec();
+        for saved in gone {
+            assert!(rest.iter().all(|other| other.base != Some(saved.guid)), "something builds on {saved}");
+            rest.retain(|other| *other != saved);
+        }
+        for saved in &rest {
+            assert!(chain(&rest, saved.guid).is_ok(), "{saved} has lost its base");
+        }
+        rest.iter().map(|saved| day(saved.at) - MONDAY / DAY).collect()
+    }
+
+    #[test]
+    fn backups_build_on_the_first_of_their_period() {
+        let all = made([at(0, 2), at(0, 3), at(1, 2), at(1, 3), at(6, 2), at(7, 2), at(8, 2), at(31, 2), at(32, 2)]);
+        let bases: Vec<Option<Guid>> = all.iter().map(|saved| saved.base).collect();
+        // The 1st of February is a Thursday.
+        let expected = [None, Some(0), Some(0), Some(2), Some(0), Some(0), Some(5), None, Some(7)];
+        assert_eq!(bases, expected.map(|base| base.map(guid)));
+        assert!(all.iter().all(|saved| chain(&all, saved.guid).unwrap().len() <= 4));
+        assert_eq!(chain(&all, guid(6)).unwrap(), [all[0], all[5], all[6]]);
+    }
+
+    #[test]
+    fn a_chain_with_a_gap_is_no_backup() {
+        let all = made([at(0, 2), at(1, 2)]);
+        assert!(chain(&all[1..], guid(1)).unwrap_err().to_string().contains("on which others build"));
+        assert_eq!(chain(&all, guid(9)).unwrap_err().kind(), basalt_storage::ErrorKind::NotFound);
+        let circle = [Saved { base: Some(guid(1)), ..all[0] }, all[1]];
+        assert!(chain(&circle, guid(1)).is_err());
+    }
+
+    #[test]
+    fn what_is_kept() {
+        let none = Keep::default();
+        let daily = || (0..70).map(|day| at(day, 2));
+        let weekly = |weekly| Keep { weekly, ..none };
+        for (times, keep, expected) in [
+            // The newest one is always kept, with what it builds on: that of the Monday, and that of the month.
+            (made(daily()), none, vec![60, 63, 69]),
+            (made(daily()), Keep { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
+            (made(daily()), weekly(2), vec![31, 56, 60, 63, 69]),
+            (made(daily()), Keep { monthly: 2, ..none }, vec![31, 60, 63, 69]),
+            (made(daily()), Keep { monthly: 9, daily: 1, ..none }, vec![0, 31, 60, 63, 69]),
+            // Periods without a backup do not count.
+            (made([at(0, 2), at(9, 2), at(20, 2)]), Keep { daily: 2, ..none }, vec![0, 9, 20]),
+            (made((0..30).map(|hour| at(0, hour))), Keep { hourly: 2, ..none }, vec![0, 1, 1, 1]),
+            (made((0..30).map(|hour| at(0, hour))), Keep { daily: 7, ..none }, vec![0, 1, 1]),
+            (Vec::new(), Keep { daily: 7, ..none }, vec![]),
+        ] {
+            assert_eq!(left(&times, keep), expected, "{keep:?}");
+        }
+    }
+
+    /// As it is used: after each backup.
+    #[test]
+    fn retention_settles() {
+        let keep = Keep { hourly: 0, daily: 7, weekly: 4, monthly: 6 };
+        let mut all: Vec<Saved> = Vec::new();
+        for number in 0..400 {
+            let at = at(number as u64, 2);
+            let base = bases(&all, at).first().map(|base| base.guid);
+            all.push(Saved { at, guid: guid(number), base, bytes: 1 });
+            let gone: Vec<Guid> = expired(&all, keep).iter().map(|saved| saved.guid).collect();
+            all.retain(|saved| !gone.contains(&saved.guid));
+            assert!(all.iter().all(|saved| chain(&all, saved.guid).is_ok()));
+        }
+        assert!((15..=20).contains(&all.len()), "{}", all.len());
+    }
+}

@@ -1,0 +1,163 @@
+//! The key of a backup target, and objects that are sealed with it.
+//!
+//! ```text
+//! object  "basalt-vault" | version u16 | salt (32) | ChaCha20-Poly1305 of what zstd has made of the content | tag (16)
+//! ```
+//! Each object has a key of its own, derived (HKDF-SHA256) from that of the operator and the salt, so no nonce is used
+//! twice. The name is authenticated with the content: no object can take the place of another one.
+
+use std::fmt::{self, Debug};
+use std::sync::Arc;
+
+use basalt_runtime::spawn_blocking;
+use basalt_storage::Error;
+use bytes::Bytes;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::error::Unspecified;
+use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::rand::{SecureRandom, SystemRandom};
+
+use super::parts::PART;
+use super::{HEAD, OTHER_KEY, WHAT};
+
+const MAGIC: &[u8; 12] = b"basalt-vault";
+/// Raised when earlier versions can no longer read the objects.
+const VERSION: u16 = 1;
+const SALT: usize = 32;
+const HEADER: usize = MAGIC.len() + 2 + SALT;
+/// Of zstd: little effort, as the content has to keep up with a disk.
+const LEVEL: i32 = 1;
+
+/// The operator's key. Clones are the same key.
+#[derive(Clone)]
+pub struct Key(Arc<[u8; 32]>);
+
+impl Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Key")
+    }
+}
+
+impl Key {
+    /// Reads a key from the text of its file: 64 hexadecimal digits.
+    ///
+    /// # Errors
+    /// It is something else. The error does not repeat it.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        let text = text.trim();
+        let mut key = [0; 32];
+        let wrong = || Error::invalid("key", "is not 64 hexadecimal digits, as `basalt backup key` writes them");
+        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(wrong());
+        }
+        for (at, byte) in key.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).map_err(|_| wrong())?;
+        }
+        Ok(Key(Arc::new(key)))
+    }
+
+    /// Compresses and encrypts the content of an object.
+    pub(super) async fn seal(&self, name: &str, content: Vec<u8>) -> Result<Bytes, Error> {
+        if content.len() > PART {
+            return Err(Error::invalid(WHAT, format!("{name} would be too large to be opened again")));
+        }
+        let (key, name) = (self.clone(), name.to_owned());
+        let sealed = spawn_blocking("encrypt backup", move || key.seal_now(&name, &content)).await?;
+        sealed.map(Bytes::from).ok_or_else(|| Error::invalid(WHAT, "cannot be encrypted"))
+    }
+
+    fn seal_now(&self, name: &str, content: &[u8]) -> Option<Vec<u8>> {
+        let mut body = zstd::bulk::compress(content, LEVEL).ok()?;
+        let mut object = Vec::with_capacity(HEADER + body.len() + CHACHA20_POLY1305.tag_len());
+        object.extend_from_slice(MAGIC);
+        object.extend_from_slice(&VERSION.to_le_bytes());
+        let mut salt = [0; SALT];
+        SystemRandom::new().fill(&mut salt).ok()?;
+        object.extend_from_slice(&salt);
+        let aad = Aad::from([&object[..], name.as_bytes()].concat());
+        self.derive(&salt).ok()?.seal_in_place_append_tag(once(), aad, &mut body).ok()?;
+        object.extend_from_slice(&body);
+        Some(object)
+    }
+
+    /// Decrypts an object that should have this name.
+    pub(super) async fn open(&self, name: &str, object: Bytes) -> Result<Vec<u8>, Error> {
+        let (key, name) = (self.clone(), name.to_owned());
+        spawn_blocking("decrypt backup", move || key.open_now(&name, &object)).await?
+    }
+
+    fn open_now(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Error> {
+        let wrong = |why: &str| Error::invalid(WHAT, format!("{name} {why}"));
+        let (head, body) = object.split_at_checked(HEADER).ok_or_else(|| wrong("is damaged: it is too short"))?;
+        let (magic, rest) = head.split_at(MAGIC.len());
+        let (version, salt) = rest.split_at(2);
+        if magic != MAGIC {
+            return Err(wrong("is not an object of Basalt"));
+        }
+        if version != VERSION.to_le_bytes() {
+            return Err(wrong("was written by a newer release"));
+        }
+        let aad = Aad::from([head, name.as_bytes()].concat());
+        let mut body = body.to_vec();
+        let opened =
+            self.derive(salt).and_then(|key| key.open_in_place(once(), aad, &mut body).map(|plain| plain.len()));
+        let length = opened.map_err(|Unspecified| match name {
+            HEAD => wrong(OTHER_KEY),
+            _ => wrong("is damaged, or was made with another key"),
+        })?;
+        zstd::bulk::decompress(&body[..length], PART).map_err(|_| wrong("is damaged: it cannot be unpacked"))
+    }
+
+    fn derive(&self, salt: &[u8]) -> Result<LessSafeKey, Unspecified> {
+        let derived = Salt::new(HKDF_SHA256, salt).extract(&*self.0);
+        let key: UnboundKey = derived.expand(&[b"object"], &CHACHA20_POLY1305)?.into();
+        Ok(LessSafeKey::new(key))
+    }
+}
+
+/// Each key seals one object.
+fn once() -> Nonce {
+    Nonce::assume_unique_for_key([0; 12])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(digit: &str) -> Key {
+        Key::parse(&format!("{}\n", digit.repeat(64))).unwrap()
+    }
+
+    #[test]
+    fn keys_are_digits() {
+        for bad in ["", "abc", &"g".repeat(64), &"é".repeat(32), &"0".repeat(63), &"0".repeat(65)] {
+            let refused = Key::parse(bad).unwrap_err().to_string();
+            assert!(refused.contains("basalt backup key") && (bad.is_empty() || !refused.contains(bad)), "{refused}");
+        }
+        assert_eq!(format!("{:?}", key("7")), "Key");
+    }
+
+    #[test]
+    fn only_the_same_object_opens() {
+        let (key, other) = (key("a"), key("b"));
+        let object = key.seal_now("x", b"hello").unwrap();
+        assert_eq!(key.open_now("x", &object).unwrap(), b"hello");
+        assert_ne!(object, key.seal_now("x", b"hello").unwrap(), "nobody sees what is the same");
+        assert!(other.open_now("x", &object).is_err() && key.open_now("y", &object).is_err());
+        for at in 0..object.len() {
+            assert!(key.open_now("x", &object[..at]).is_err(), "cut at {at}");
+            let mut altered = object.clone();
+            altered[at] ^= 1;
+            assert!(key.open_now("x", &altered).is_err(), "altered at {at}");
+        }
+    }
+
+    #[test]
+    fn an_object_cannot_unpack_to_more_than_a_part() {
+        let key = key("a");
+        let object = key.seal_now("x", &vec![0; PART + 1]).unwrap();
+        assert!(key.open_now("x", &object).is_err());
+        let object = key.seal_now("x", &vec![0; PART]).unwrap();
+        assert_eq!(key.open_now("x", &object).unwrap().len(), PART);
+    }
+}

@@ -1,0 +1,145 @@
+//! Names and manifests of backups. The name of a manifest says what has to be known of all backups at once, so that a list
+//! is enough to choose a base, and to see what can go.
+
+use std::fmt::{self, Display};
+
+use basalt_model::{Timestamp, VolumeId};
+use basalt_storage::{Error, Guid};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::WHAT;
+use super::parts::Parts;
+
+/// Format of new manifests. All lower ones can be read.
+const FORMAT: u32 = 1;
+/// In place of a base.
+const WHOLE: &str = "whole";
+
+/// A backup, as its name describes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Saved {
+    /// When the volume was in this state.
+    pub at: Timestamp,
+    /// The state.
+    pub guid: Guid,
+    /// The backup that has the rest; `None` for a whole one.
+    pub base: Option<Guid>,
+    /// Bytes that it takes in its place.
+    pub bytes: u64,
+}
+
+impl Display for Saved {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let base = self.base.map_or_else(|| WHOLE.to_owned(), |base| base.to_string());
+        write!(f, "{:016}.{}.{base}.{}", self.at.0, self.guid, self.bytes)
+    }
+}
+
+impl Saved {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let mut words = name.split('.');
+        let (at, guid, base, bytes) = (words.next()?, words.next()?, words.next()?, words.next()?);
+        let base = if base == WHOLE { None } else { Some(base.parse().ok()?) };
+        let saved =
+            Saved { at: Timestamp(at.parse().ok()?), guid: guid.parse().ok()?, base, bytes: bytes.parse().ok()? };
+        // Other names for the same backup would count it twice.
+        (saved.to_string() == name).then_some(saved)
+    }
+
+    /// The object with its manifest.
+    pub(super) fn object(&self, series: VolumeId) -> String {
+        format!("{}/{self}", folder(series))
+    }
+}
+
+/// The folder with the manifests of a series.
+pub(super) fn folder(series: VolumeId) -> String {
+    format!("backups/{series}")
+}
+
+/// The folder with all data.
+pub(super) const DATA: &str = "data";
+
+/// The folder with the data of all backups of a series.
+pub(super) fn all_data(series: VolumeId) -> String {
+    format!("{DATA}/{series}")
+}
+
+/// The folder with the data of a backup.
+pub(super) fn data(series: VolumeId, guid: Guid) -> String {
+    format!("{}/{guid}", all_data(series))
+}
+
+/// What a backup says of itself. It is encrypted like all the rest.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    format: u32,
+    /// As in its name.
+    pub saved: Saved,
+    /// What the volume belongs to, as the caller describes it.
+    pub subject: Value,
+    /// Size of the disk or ISO image.
+    pub(super) disk: Option<u64>,
+    pub(super) changes: Parts,
+    pub(super) description: Parts,
+}
+
+impl Manifest {
+    pub(super) fn new(saved: Saved, subject: Value) -> Self {
+        let (disk, changes, description) = Default::default();
+        Manifest { format: FORMAT, saved, subject, disk, changes, description }
+    }
+
+    pub(super) fn encode(&self) -> Result<Vec<u8>, Error> {
+        serde_json::to_vec(self).map_err(|error| Error::invalid(WHAT, error.to_string()))
+    }
+
+    pub(super) fn decode(text: &[u8]) -> Result<Self, Error> {
+        #[derive(Deserialize)]
+        struct Format {
+            format: u32,
+        }
+        let bad = |error: serde_json::Error| Error::invalid(WHAT, format!("a manifest cannot be read: {error}"));
+        let Format { format } = serde_json::from_slice(text).map_err(bad)?;
+        match format {
+            0..=FORMAT => serde_json::from_slice(text).map_err(bad),
+            _ => Err(Error::invalid(WHAT, "a backup was made by a newer release")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_name_is_a_backup() {
+        let guid = |number| Guid(Uuid::from_u128(number));
+        for base in [None, Some(guid(2))] {
+            let saved = Saved { at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
+            assert_eq!(Saved::parse(&saved.to_string()), Some(saved));
+        }
+        let (one, two) = (guid(1).to_string(), guid(2).to_string());
+        for bad in [
+            String::new(),
+            format!("1.{one}.whole.42"),
+            format!("0000000000000001.{one}.whole"),
+            format!("0000000000000001.{one}.{two}.+42"),
+            format!("0000000000000001.{}.whole.42", guid(10).to_string().to_uppercase()),
+        ] {
+            assert_eq!(Saved::parse(&bad), None, "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn later_formats_are_refused_by_name() {
+        let saved = Saved { at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
+        let manifest = Manifest::new(saved, Value::Null);
+        assert_eq!(Manifest::decode(&manifest.encode().unwrap()).unwrap(), manifest);
+        let later = Manifest { format: FORMAT + 1, ..manifest };
+        assert!(Manifest::decode(&later.encode().unwrap()).unwrap_err().to_string().contains("newer release"));
+    }
+}

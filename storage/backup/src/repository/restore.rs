@@ -1,0 +1,84 @@
+//! Makes a volume of a backup.
+
+use basalt_model::VolumeId;
+use basalt_storage::delta::{self, Before, State};
+use basalt_storage::{Attached, Built, Error, Guid, NewVolume, Progress, Store, TreeView};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::manifest::{self, Saved};
+use super::save::{CHANGES, DESCRIPTION};
+use super::{Vault, WHAT, chain};
+
+const BUFFER: usize = 1 << 20;
+/// What a volume is restored to, in errors.
+const PLACE: &str = "the storage pool";
+
+impl Vault {
+    /// Makes a new volume of a backup. With `check`, the result is compared with the description of the backup, if that is
+    /// still there: that of the newest one always is. `progress` counts bytes of the volume.
+    pub async fn restore(
+        &self,
+        (series, guid): (VolumeId, Guid),
+        (store, to): (&Store, &NewVolume),
+        check: bool,
+        progress: &Progress,
+    ) -> Result<(), Error> {
+        let chain = chain::chain(&self.saved(series).await?, guid)?;
+        let mut build = match store.streams.build(to, None).await? {
+            Built::Already(_) => return Ok(()),
+            Built::New(build) => build,
+        };
+        for (number, saved) in chain.iter().enumerate() {
+            let manifest = self.manifest(series, saved).await?;
+            let attached = build.state(number > 0, manifest.disk).await?;
+            // If nothing has changed, nothing was written.
+            if manifest.changes.count > 0 {
+                let (near, mut far) = tokio::io::duplex(BUFFER);
+                let name = format!("{}/{CHANGES}", manifest::data(series, saved.guid));
+                let applied = async move {
+                    delta::receive_changes(PLACE, &attached, &mut far, progress).await?;
+                    is_over(&mut far).await
+                };
+                let (loaded, applied) = tokio::join!(self.load(&name, manifest.changes, near), applied);
+                loaded?;
+                applied?;
+            }
+        }
+        if check && let Some(newest) = chain.last() {
+            let attached = build.state(true, None).await?;
+            self.check((series, newest), &attached).await?;
+        }
+        build.finish().await?;
+        Ok(())
+    }
+
+    /// Compares a restored state with the description of its backup.
+    async fn check(&self, (series, saved): (VolumeId, &Saved), attached: &Attached) -> Result<(), Error> {
+        let manifest = self.manifest(series, saved).await?;
+        if !self.is_described(series, &manifest).await? {
+            return Ok(());
+        }
+        let state = State { view: TreeView::of(attached).into(), live: false };
+        let (near, mut far) = tokio::io::duplex(BUFFER);
+        let name = format!("{}/{DESCRIPTION}", manifest::data(series, saved.guid));
+        let (mut out, mut differences) = tokio::io::duplex(BUFFER);
+        let compared = async move { delta::send_changes(Before::Described(&mut far), &state, &mut out).await };
+        let mut nowhere = tokio::io::sink();
+        let counted = tokio::io::copy(&mut differences, &mut nowhere);
+        let (loaded, compared, counted) = tokio::join!(self.load(&name, manifest.description, near), compared, counted);
+        loaded?;
+        compared?;
+        match counted {
+            Ok(0) => Ok(()),
+            Ok(_) | Err(_) => Err(Error::invalid(WHAT, "what was restored differs from what was saved")),
+        }
+    }
+}
+
+/// Checks that nothing follows: a stream that was read only in part would hide what is wrong with the rest.
+async fn is_over(input: &mut (impl AsyncRead + Unpin)) -> Result<(), Error> {
+    match input.read(&mut [0]).await {
+        Ok(0) => Ok(()),
+        Ok(_) | Err(_) => Err(Error::invalid(WHAT, "a backup goes on after its end")),
+    }
+}

@@ -1,0 +1,240 @@
+//! Makes a backup: compares the state with the description of an earlier one, and stores what has changed.
+
+use basalt_model::{Timestamp, VolumeId};
+use basalt_storage::delta::{self, Before, State};
+use basalt_storage::{Error, ErrorKind, Guid, Progress};
+use serde_json::Value;
+
+use super::chain::{bases, chain};
+use super::manifest::{self, Manifest, Saved};
+use super::parts::Parts;
+use super::{Vault, WHAT};
+
+/// Bytes between those who read the volume and those who store it.
+const BUFFER: usize = 1 << 20;
+/// The longest time in seconds that a run may take: two weeks.
+const LONGEST_RUN: u64 = 14 * 86_400;
+/// What the names of parts begin with: of changes, and of a description.
+pub(super) const CHANGES: char = 'c';
+pub(super) const DESCRIPTION: char = 'd';
+
+/// A state of a volume that is to be kept.
+#[derive(Debug, Clone)]
+pub struct Source {
+    /// The series that it belongs to.
+    pub series: VolumeId,
+    /// The name of the state.
+    pub guid: Guid,
+    /// When the volume was in this state.
+    pub at: Timestamp,
+    /// Its content. Nobody changes it. Unless the volume has [remembered](delta::remember) its files, all of them are read.
+    pub state: State,
+    /// What the volume belongs to, for whoever restores it.
+    pub subject: Value,
+}
+
+/// A backup of which everything is stored but its manifest.
+#[derive(Debug)]
+pub struct Draft {
+    series: VolumeId,
+    manifest: Manifest,
+}
+
+impl Vault {
+    /// Stores all of a state that the series does not have. `None` if this backup is complete already. `progress` counts the
+    /// bytes that were stored, before they were compressed.
+    pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
+        let all = self.saved(source.series).await?;
+        if all.iter().any(|saved| saved.guid == source.guid) {
+            return Ok(None);
+        }
+        self.sweep(source.series, |_| true).await?;
+        let folder = manifest::data(source.series, source.guid);
+        let (base, changes) = self.changes(source, &all, &folder, progress).await?;
+        let described = self.describe(source, &folder, progress).await?;
+        let saved = Saved {
+            at: source.at,
+            guid: source.guid,
+            base: base.map(|base| base.saved.guid),
+            bytes: changes.stored + described.stored,
+        };
+        let mut manifest = Manifest::new(saved, source.subject.clone());
+        manifest.disk = delta::disk_size(source.state.clone()).await?;
+        (manifest.changes, manifest.description) = (changes, described);
+        Ok(Some(Draft { series: source.series, manifest }))
+    }
+
+    /// Makes a draft a backup, at once. The caller has made sure that it is still wanted: if somebody else has removed parts of
+    /// it meanwhile, this is an error.
+    pub async fn complete(&self, draft: Draft) -> Result<Saved, Error> {
+        let Draft { series, manifest } = draft;
+        let (saved, all) = (manifest.saved, self.saved(series).await?);
+        let mut is_whole = saved.base.is_none_or(|base| chain(&all, base).is_ok());
+        for (kind, parts) in [(CHANGES, manifest.changes), (DESCRIPTION, manifest.description)] {
+            is_whole &= self.count(series, &manifest, kind).await? == parts.count as usize;
+        }
+        if !is_whole {
+            let why = "the new backup, or one that it builds on, was removed by somebody else: make it again";
+            return Err(Error::invalid(WHAT, why));
+        }
+        let name = saved.object(series);
+        let object = self.key.seal(&name, manifest.encode()?).await?;
+        self.shelf.put(&name, object).await?;
+        if let Err(error) = self.forget_descriptions(series, saved.guid).await {
+            // They only take space, until their backups go.
+            tracing::warn!(%series, %error, "cannot remove descriptions that no backup needs any more");
+        }
+        Ok(saved)
+    }
+
+    /// Removes a draft that is not wanted any more.
+    pub async fn abandon(&self, draft: Draft) -> Result<(), Error> {
+        self.shelf.clear(&manifest::data(draft.series, draft.manifest.saved.guid)).await
+    }
+
+    /// Removes what killed runs have left of series that no run will come to again: data without a manifest, of states that
+    /// nobody can be sending any more.
+    pub async fn tidy(&self, now: Timestamp, is_over: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
+        let names = self.shelf.list(manifest::DATA).await?;
+        let series: Vec<VolumeId> =
+            names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_over(*id)).collect();
+        for series in series {
+            self.sweep(series, |guid| now.secs().saturating_sub(begun(guid)) > LONGEST_RUN).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores what has changed since the best base that can be used; without one, everything.
+    async fn changes(
+        &self,
+        source: &Source,
+        all: &[Saved],
+        folder: &str,
+        progress: &Progress,
+    ) -> Result<(Option<Manifest>, Parts), Error> {
+        for base in bases(all, source.at) {
+            let failed = match self.base(source.series, all, base.guid).await {
+                Ok(found) => match self.compare(source, Some(&found), folder, progress).await? {
+                    Ok(changes) => return Ok((Some(found), changes)),
+                    Err(error) => error,
+                },
+                Err(error) if error.kind() == ErrorKind::Invalid => error,
+                Err(error) => return Err(error),
+            };
+            let error = basalt_runtime::chain(&failed);
+            tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can build on this one");
+            self.shelf.clear(folder).await?;
+        }
+        Ok((None, self.compare(source, None, folder, progress).await??))
+    }
+
+    /// Returns the manifest of a backup on which others can build. If anything of it or below it is missing, they cannot: nobody
+    /// could restore them either.
+    async fn base(&self, series: VolumeId, all: &[Saved], guid: Guid) -> Result<Manifest, Error> {
+        let mut last = None;
+        for saved in chain(all, guid)? {
+            let manifest = self.manifest(series, &saved).await?;
+            if self.count(series, &manifest, CHANGES).await? != manifest.changes.count as usize {
+                return Err(Error::invalid(WHAT, format!("parts of backup {} are missing", saved.guid)));
+            }
+            last = Some(manifest);
+        }
+        match last {
+            Some(base) if self.is_described(series, &base).await? => Ok(base),
+            Some(_) | None => Err(Error::invalid(WHAT, format!("backup {guid} is not described any more"))),
+        }
+    }
+
+    /// Stores how the state differs from the base. The inner error says that the base may be the reason why that fails.
+    async fn compare(
+        &self,
+        source: &Source,
+        base: Option<&Manifest>,
+        folder: &str,
+        progress: &Progress,
+    ) -> Result<Result<Parts, Error>, Error> {
+        let (mut changes, stored) = tokio::io::duplex(BUFFER);
+        let (described, mut description) = tokio::io::duplex(BUFFER);
+        let compared = async move {
+            let before = match base {
+                None => Before::Nothing,
+                Some(_) => Before::Described(&mut description),
+            };
+            // Dropping the stream ends it.
+            delta::send_changes(before, &source.state, &mut changes).await
+        };
+        let loaded = async {
+            match base {
+                None => Ok(()),
+                Some(base) => {
+                    let name = format!("{}/{DESCRIPTION}", manifest::data(source.series, base.saved.guid));
+                    self.load(&name, base.description, described).await
+                }
+            }
+        };
+        let name = format!("{folder}/{CHANGES}");
+        let (stored, loaded, compared) = tokio::join!(self.store(&name, stored, progress), loaded, compared);
+        // Whichever fails first takes the others along: the cause is what the place says.
+        let parts = stored?;
+        match loaded {
+            Err(error) if error.kind() != ErrorKind::Invalid => Err(error),
+            loaded => Ok(loaded.and(compared).map(|()| parts)),
+        }
+    }
+
+    async fn describe(&self, source: &Source, folder: &str, progress: &Progress) -> Result<Parts, Error> {
+        let (mut description, stored) = tokio::io::duplex(BUFFER);
+        let described = async move { delta::describe(source.state.clone(), &mut description).await };
+        let name = format!("{folder}/{DESCRIPTION}");
+        let (stored, described) = tokio::join!(self.store(&name, stored, progress), described);
+        let parts = stored?;
+        described?;
+        Ok(parts)
+    }
+
+    /// Whether the description of a backup is still there.
+    pub(super) async fn is_described(&self, series: VolumeId, manifest: &Manifest) -> Result<bool, Error> {
+        let found = self.count(series, manifest, DESCRIPTION).await?;
+        Ok(found == manifest.description.count as usize && found > 0)
+    }
+
+    /// Counts the parts of a backup that are there.
+    async fn count(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
+        let there = self.shelf.list(&manifest::data(series, manifest.saved.guid)).await?;
+        Ok(there.iter().filter(|name| name.starts_with(kind)).count())
+    }
+
+    /// Removes what killed runs have left: data that no manifest names. One with another name counts, too: a later release may
+    /// have written it, or a program that copies files has renamed it.
+    async fn sweep(&self, series: VolumeId, is_over: impl Fn(Guid) -> bool) -> Result<(), Error> {
+        let names = self.shelf.list(&manifest::all_data(series)).await?;
+        let manifests = self.shelf.list(&manifest::folder(series)).await?;
+        let is_named = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
+        let there = names.iter().filter_map(|name| name.parse().ok());
+        let left: Vec<Guid> = there.filter(|guid| is_over(*guid) && !is_named(guid)).collect();
+        for guid in left {
+            self.shelf.clear(&manifest::data(series, guid)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the descriptions that the newest backup has made useless: the next ones build on what that builds on, or on it.
+    async fn forget_descriptions(&self, series: VolumeId, newest: Guid) -> Result<(), Error> {
+        let all = self.saved(series).await?;
+        let of = |guid| chain(&all, guid).unwrap_or_default();
+        let needed = of(newest);
+        let before = all.iter().rfind(|saved| saved.guid != newest).map(|saved| of(saved.guid)).unwrap_or_default();
+        for saved in before.iter().filter(|saved| !needed.contains(saved)) {
+            let folder = manifest::data(series, saved.guid);
+            for name in self.shelf.list(&folder).await?.iter().filter(|name| name.starts_with(DESCRIPTION)) {
+                self.shelf.remove(&format!("{folder}/{name}")).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The second in which a state was named: the ids of snapshots begin with the time.
+fn begun(guid: Guid) -> u64 {
+    guid.0.get_timestamp().map_or(0, |at| at.to_unix().0)
+}

@@ -1,0 +1,406 @@
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use basalt_model::pool::PoolKind;
+use basalt_model::{Epoch, Timestamp};
+use basalt_storage::delta::{self, State};
+use basalt_storage::fake::FakeStore;
+use basalt_storage::{Content, NewVolume, Progress, Store, TreeView, copy};
+use bytes::Bytes;
+use serde_json::json;
+use uuid::Uuid;
+
+use super::*;
+use crate::store::dir::Folder;
+
+const SERIES: VolumeId = VolumeId(Uuid::from_u128(7));
+const DAY: u64 = 86_400_000_000;
+/// 2024-01-01, a Monday.
+const MONDAY: u64 = 1_704_067_200_000_000;
+
+fn key(digit: &str) -> Key {
+    Key::parse(&digit.repeat(64)).unwrap()
+}
+
+fn guid(day: usize) -> Guid {
+    Guid(Uuid::from_u128(day as u128 + 1))
+}
+
+fn state(volume: &Path) -> State {
+    State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), live: false }
+}
+
+/// What cannot be compressed.
+fn noise(size: usize) -> Vec<u8> {
+    let mut state = 1u64;
+    let mut next = || {
+        for shift in [13, 7, 17] {
+            state ^= if shift == 7 { state >> shift } else { state << shift };
+        }
+        state.to_le_bytes()[0]
+    };
+    (0..size).map(|_| next()).collect()
+}
+
+/// The states of a volume on some days, and a place for its backups.
+struct Bed {
+    dir: tempfile::TempDir,
+    days: Vec<PathBuf>,
+    store: Store,
+}
+
+impl Bed {
+    /// A file of this size stays as it is, and others come and go.
+    fn new(days: usize, size: usize) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut made: Vec<PathBuf> = Vec::new();
+        for day in 0..days {
+            let volume = dir.path().join(format!("day{day}"));
+            std::fs::create_dir(&volume).unwrap();
+            match made.last() {
+                Some(before) => copy::volume(before, &volume, &[], &mut |_| {}).unwrap(),
+                None => {
+                    std::fs::create_dir(volume.join("rootfs")).unwrap();
+                    std::fs::write(volume.join("rootfs/large"), noise(size)).unwrap();
+                }
+            }
+            let root = volume.join("rootfs");
+            let _ = std::fs::remove_file(root.join(format!("of-day{}", day.wrapping_sub(1))));
+            std::fs::write(root.join(format!("of-day{day}")), format!("it is day {day}")).unwrap();
+            made.push(volume);
+        }
+        let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
+        std::fs::create_dir(dir.path().join("target")).unwrap();
+        Bed { dir, days: made, store }
+    }
+
+    fn target(&self) -> PathBuf {
+        self.dir.path().join("target")
+    }
+
+    fn shelf(&self) -> Arc<dyn Shelf> {
+        Arc::new(Folder::new(self.target()))
+    }
+
+    async fn vault(&self) -> Vault {
+        Vault::begin(self.shelf(), key("a")).await.unwrap()
+    }
+
+    fn source(&self, day: usize) -> Source {
+        let at = Timestamp(MONDAY + day as u64 * DAY);
+        let (state, subject) = (state(&self.days[day]), json!({"day": day}));
+        Source { series: SERIES, guid: guid(day), at, state, subject }
+    }
+
+    async fn save(&self, vault: &Vault, day: usize) -> Result<(), Error> {
+        match vault.save(&self.source(day), &Progress::new()).await? {
+            Some(draft) => vault.complete(draft).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Restores the backup of a day, and says whether all is as it was.
+    async fn restored(&self, vault: &Vault, day: usize) -> Result<bool, Error> {
+        let volume = self.made(vault, day).await?;
+        delta::is_same(state(&self.days[day]), state(&volume)).await
+    }
+
+    /// Makes a volume of the backup of a day. An error must leave none.
+    async fn made(&self, vault: &Vault, day: usize) -> Result<PathBuf, Error> {
+        let id = VolumeId(Uuid::new_v4());
+        let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
+        let done = vault.restore((SERIES, guid(day)), (&self.store, &to), true, &Progress::new()).await;
+        let made = self.store.volumes.open(id).await.unwrap();
+        assert_eq!(made.is_some(), done.is_ok());
+        done.map(|()| made.unwrap().volume().to_owned())
+    }
+
+    /// All files of the target.
+    fn objects(&self) -> Vec<PathBuf> {
+        fn below(folder: &Path) -> Vec<PathBuf> {
+            let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+            entries.flat_map(|path| if path.is_dir() { below(&path) } else { vec![path] }).collect()
+        }
+        let mut objects = below(&self.target());
+        objects.sort();
+        objects
+    }
+}
+
+#[tokio::test]
+async fn folders_are_shelves() {
+    let dir = tempfile::tempdir().unwrap();
+    crate::store::conformance::shelf(&Folder::new(dir.path())).await;
+    let gone = Folder::new(dir.path().join("gone")).get("a").await.unwrap_err();
+    assert!(gone.to_string().contains("there is no folder"), "{gone}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_state_comes_back() {
+    let bed = Bed::new(10, 3_000_000);
+    let vault = bed.vault().await;
+    for day in 0..10 {
+        bed.save(&vault, day).await.unwrap();
+        bed.save(&vault, day).await.unwrap();
+    }
+    let saved = vault.saved(SERIES).await.unwrap();
+    assert_eq!(saved.len(), 10);
+    assert!(saved[0].base.is_none() && saved[0].bytes > 1_000_000);
+    assert!(saved[1..].iter().all(|saved| saved.base.is_some() && saved.bytes < 100_000), "{saved:?}");
+    for (day, saved) in saved.iter().enumerate() {
+        assert!(bed.restored(&vault, day).await.unwrap(), "day {day}");
+        assert_eq!(vault.manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
+    }
+    assert_eq!(vault.series().await.unwrap(), [SERIES]);
+    // What others build on stays until they go.
+    assert_eq!(vault.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
+    vault.prune(SERIES, Keep { daily: 2, ..Keep::default() }).await.unwrap();
+    let left: Vec<Guid> = vault.saved(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
+    assert_eq!(left, [guid(0), guid(7), guid(8), guid(9)]);
+    assert!(bed.restored(&vault, 9).await.unwrap() && bed.restored(&vault, 8).await.unwrap());
+    for day in [9, 8, 7, 0, 0] {
+        vault.remove(SERIES, guid(day)).await.unwrap();
+    }
+    assert_eq!(bed.objects(), [bed.target().join(HEAD)]);
+}
+
+#[tokio::test]
+async fn only_its_key_opens_a_target() {
+    let bed = Bed::new(1, 9);
+    let empty = Vault::open(bed.shelf(), key("a")).await.unwrap_err();
+    assert!(empty.to_string().contains("not mounted"), "{empty}");
+    bed.save(&bed.vault().await, 0).await.unwrap();
+    for opened in [Vault::open(bed.shelf(), key("b")).await, Vault::begin(bed.shelf(), key("b")).await] {
+        let refused = opened.unwrap_err();
+        assert!(refused.to_string().contains("another key"), "{refused}");
+    }
+    let words = ["it is day 0", "rootfs"];
+    for object in bed.objects() {
+        let bytes = std::fs::read(&object).unwrap();
+        let shows = |word: &&str| bytes.windows(word.len()).any(|found| found == word.as_bytes());
+        assert_eq!(words.iter().find(|word| shows(word)), None, "{}", object.display());
+    }
+}
+
+/// As after a disaster: all that a restore needs is there, but not the object that comes first.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_manifests_prove_the_key_as_well() {
+    let bed = Bed::new(1, 9);
+    bed.save(&bed.vault().await, 0).await.unwrap();
+    let head = bed.target().join(HEAD);
+    let whole = std::fs::read(&head).unwrap();
+    for content in [None, Some(&whole[..whole.len() - 1])] {
+        match content {
+            Some(content) => std::fs::write(&head, content).unwrap(),
+            None => std::fs::remove_file(&head).unwrap(),
+        }
+        for opened in [Vault::open(bed.shelf(), key("b")).await, Vault::begin(bed.shelf(), key("b")).await] {
+            assert!(opened.unwrap_err().to_string().contains("another key"));
+        }
+        let vault = Vault::open(bed.shelf(), key("a")).await.unwrap();
+        assert!(bed.restored(&vault, 0).await.unwrap());
+        assert!(key("a").open(HEAD, std::fs::read(&head).unwrap().into()).await.is_ok(), "it is there again");
+    }
+}
+
+/// Parts are missing, or a manifest has got another name.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_builds_on_half_a_backup() {
+    let bed = Bed::new(4, 50_000);
+    let vault = bed.vault().await;
+    for day in 0..2 {
+        bed.save(&vault, day).await.unwrap();
+    }
+    let first = bed.target().join(manifest::data(SERIES, guid(0)));
+    std::fs::remove_file(first.join("c000000")).unwrap();
+    bed.save(&vault, 2).await.unwrap();
+    let saved = vault.saved(SERIES).await.unwrap();
+    assert_eq!(saved[2].base, None);
+    assert!(bed.restored(&vault, 2).await.unwrap());
+    let manifest = bed.target().join(saved[2].object(SERIES));
+    let renamed = manifest.with_file_name(format!("{} (conflicted copy)", saved[2]));
+    std::fs::rename(&manifest, &renamed).unwrap();
+    bed.save(&vault, 3).await.unwrap();
+    std::fs::rename(&renamed, &manifest).unwrap();
+    assert!(bed.restored(&vault, 2).await.unwrap() && bed.restored(&vault, 3).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn altered_and_missing_objects_are_found() {
+    let bed = Bed::new(2, 50_000);
+    let vault = bed.vault().await;
+    for day in 0..2 {
+        bed.save(&vault, day).await.unwrap();
+    }
+    let objects = bed.objects();
+    assert!(objects.len() >= 7, "{objects:?}");
+    for object in objects.iter().filter(|object| !object.ends_with(HEAD)) {
+        let whole = std::fs::read(object).unwrap();
+        let name = object.file_name().unwrap().to_string_lossy().into_owned();
+        // The first backup need not be described any more.
+        let matters = !(name.starts_with('d') && object.to_string_lossy().contains(&guid(0).to_string()));
+        let mut altered = whole.clone();
+        altered[whole.len() / 2] ^= 1;
+        for content in [Some(altered), Some(whole[..whole.len() - 1].to_vec()), None] {
+            match &content {
+                Some(content) => std::fs::write(object, content).unwrap(),
+                None => std::fs::remove_file(object).unwrap(),
+            }
+            let outcome = bed.restored(&vault, 1).await;
+            // Without its description, there is nothing to compare the result with.
+            let may_pass = !matters || (name.starts_with('d') && content.is_none());
+            assert!(outcome.is_err() || may_pass, "{name} {:?}", content.map(|content| content.len()));
+        }
+        std::fs::write(object, &whole).unwrap();
+    }
+    assert!(bed.restored(&vault, 1).await.unwrap());
+    // Two objects that have changed places.
+    let parts: Vec<&PathBuf> = objects.iter().filter(|object| object.ends_with("c000000")).collect();
+    std::fs::copy(parts[0], parts[1]).unwrap();
+    assert!(bed.restored(&vault, 1).await.is_err());
+}
+
+/// A target with the backups of two days, as the first release writes it. It has to open for ever: backups are needed when
+/// nothing else is left. `BASALT_BLESS=1` makes it anew, which is right only before that release.
+const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples/vault");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_the_first_release_can_be_restored() {
+    if !nix::unistd::geteuid().is_root() {
+        return basalt_facility::skip(module_path!(), "the files in it belong to root");
+    }
+    let bed = Bed::new(2, 3_000);
+    if std::env::var_os("BASALT_BLESS").is_some() {
+        let vault = bed.vault().await;
+        for day in 0..2 {
+            bed.save(&vault, day).await.unwrap();
+        }
+        let _ = std::fs::remove_dir_all(SAMPLE);
+        for object in bed.objects() {
+            let copy = Path::new(SAMPLE).join(object.strip_prefix(bed.target()).unwrap());
+            std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+            std::fs::copy(object, copy).unwrap();
+        }
+    }
+    let vault = Vault::open(Arc::new(Folder::new(SAMPLE)), key("a")).await.unwrap();
+    for day in 0..2 {
+        let root = bed.made(&vault, day).await.unwrap().join("rootfs");
+        assert!(std::fs::read(root.join("large")).unwrap() == noise(3_000));
+        assert_eq!(std::fs::read_to_string(root.join(format!("of-day{day}"))).unwrap(), format!("it is day {day}"));
+        assert_eq!(std::fs::read_dir(root).unwrap().count(), 2);
+    }
+    let saved = vault.saved(SERIES).await.unwrap();
+    assert_eq!(vault.manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
+}
+
+/// A place that cannot be reached any more after so many calls. The last one may have been carried out all the same.
+#[derive(Debug)]
+struct Cut {
+    inner: Folder,
+    left: AtomicUsize,
+    loses_reply: bool,
+}
+
+impl Cut {
+    async fn call<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let left = self.left.load(Ordering::SeqCst);
+        self.left.store(left.saturating_sub(1), Ordering::SeqCst);
+        if left > 1 {
+            return work.await;
+        }
+        if left == 1 && self.loses_reply {
+            let _ = work.await;
+        }
+        Err(Error::Host { place: "target".into(), step: "answer".into(), source: "cut off".into() })
+    }
+}
+
+#[async_trait]
+impl Shelf for Cut {
+    async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
+        self.call(self.inner.put(name, object)).await
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, Error> {
+        self.call(self.inner.get(name)).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
+        self.call(self.inner.list(folder)).await
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.call(self.inner.remove(name)).await
+    }
+
+    async fn clear(&self, folder: &str) -> Result<(), Error> {
+        self.call(self.inner.clear(folder)).await
+    }
+}
+
+/// As if the member had been killed, or the place had gone, at each step of a backup with its clean-up.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_whole_backups_are_ever_visible() {
+    let keep = Keep { daily: 1, ..Keep::default() };
+    for loses_reply in [false, true] {
+        let (mut calls, mut done) = (2, false);
+        while !done {
+            let bed = Bed::new(4, 50_000);
+            let vault = bed.vault().await;
+            for day in 0..3 {
+                bed.save(&vault, day).await.unwrap();
+            }
+            let cut = Cut { inner: Folder::new(bed.target()), left: AtomicUsize::new(calls), loses_reply };
+            let run = async {
+                let vault = Vault::open(Arc::new(cut), key("a")).await?;
+                bed.save(&vault, 3).await?;
+                vault.prune(SERIES, keep).await
+            };
+            done = run.await.is_ok();
+            for saved in vault.saved(SERIES).await.unwrap() {
+                let day = (0..4).find(|day| guid(*day) == saved.guid).unwrap();
+                assert!(bed.restored(&vault, day).await.unwrap(), "{calls} calls, day {day}");
+            }
+            // The next run finishes, and removes what this one has left.
+            bed.save(&vault, 3).await.unwrap();
+            vault.prune(SERIES, keep).await.unwrap();
+            let left = vault.saved(SERIES).await.unwrap();
+            assert_eq!(left.iter().map(|saved| saved.guid).collect::<Vec<_>>(), [guid(0), guid(3)], "{calls} calls");
+            assert!(bed.restored(&vault, 3).await.unwrap());
+            calls += 1;
+        }
+        assert!(calls > 15, "{calls}");
+    }
+}
+
+/// Another member, which had lost its connection to the cluster, goes on with a backup that nobody waits for.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_manifest_makes_no_backup() {
+    let bed = Bed::new(2, 50_000);
+    let vault = bed.vault().await;
+    let draft = vault.save(&bed.source(0), &Progress::new()).await.unwrap().unwrap();
+    bed.save(&vault, 1).await.unwrap();
+    assert!(vault.complete(draft).await.unwrap_err().to_string().contains("removed by somebody else"));
+    assert_eq!(vault.saved(SERIES).await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_stays_of_runs_without_an_end() {
+    let bed = Bed::new(3, 50_000);
+    let vault = bed.vault().await;
+    bed.save(&vault, 0).await.unwrap();
+    let (before, long_after) = (bed.objects().len(), Timestamp(MONDAY));
+    let abandoned = vault.save(&bed.source(1), &Progress::new()).await.unwrap().unwrap();
+    assert!(bed.objects().len() > before);
+    vault.abandon(abandoned).await.unwrap();
+    assert_eq!(bed.objects().len(), before);
+    // As of a killed member: nobody comes back to a series whose volume was deleted.
+    drop(vault.save(&bed.source(2), &Progress::new()).await.unwrap());
+    vault.tidy(long_after, |_| false).await.unwrap();
+    vault.tidy(Timestamp(1), |_| true).await.unwrap();
+    assert!(bed.objects().len() > before);
+    vault.tidy(long_after, |series| series == SERIES).await.unwrap();
+    assert_eq!(bed.objects().len(), before);
+    assert!(bed.restored(&vault, 0).await.unwrap());
+}

@@ -1,0 +1,282 @@
+//! Sends the backups of this member's instances and storage volumes to their targets.
+//!
+//! ```text
+//!  Series { current } --> hidden backup: Wanted --agent--> Ready --save--> target --End--> Series { last, newest }
+//!                                           '---> Failed, or gone --------------^    the agent removes the snapshot
+//! ```
+//! **Invariants.** Only the home of a volume sends it. A backup appears in its target only after a quorum has confirmed that
+//! it is still wanted. Each run ends with a report, and the leader requests the next one.
+//!
+//! **Failure.** A killed member begins again with the same snapshot, and a backup that was complete already is only
+//! reported. If the volume moves away meanwhile, the run has failed.
+
+mod checksums;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::backup::Backup;
+use basalt_model::command::VaultCommand;
+use basalt_model::snapshot::Stage;
+use basalt_model::{
+    Cluster, Command, InstanceId, NodeId, PoolName, ProposeError, SnapshotId, StateView, Timestamp, VaultName, VolumeId,
+};
+use basalt_pools::Pools;
+use basalt_runtime::clock::Clock;
+use basalt_runtime::{Backoff, Shutdown, chain};
+use basalt_storage::delta::State;
+use basalt_storage::{Error, ErrorKind, Guid, Point, Progress};
+use basalt_types::backup_file::Index;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+
+use crate::leftovers::leftovers;
+use crate::metrics::BackupMetrics;
+use crate::repository::{Saved, Source, Vault};
+use crate::targets::Vaults;
+
+/// Number of backups that are sent at the same time.
+const AT_ONCE: usize = 2;
+/// Minimum time between two looks at the state.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often a backup is begun if its target cannot be reached.
+const TRIES: u32 = 3;
+
+/// A volume, and the target that it is sent to.
+type Key = (VolumeId, VaultName);
+
+/// The task of this member.
+#[derive(Debug)]
+pub struct Sender {
+    pub cluster: Arc<dyn Cluster>,
+    pub pools: Arc<Pools>,
+    pub vaults: Arc<Vaults>,
+    pub clock: Clock,
+    pub metrics: BackupMetrics,
+    /// Describes the instance or volume of a backup as the API does. `None` if it no longer exists.
+    pub describe: fn(&StateView, &Backup) -> Option<Index>,
+}
+
+/// A backup whose snapshot was taken, and the volume that it is of.
+#[derive(Debug)]
+struct Wanted<'a> {
+    /// Names it in the target.
+    series: VolumeId,
+    backup: &'a Backup,
+    pool: PoolName,
+}
+
+impl<'a> Wanted<'a> {
+    /// Returns the backup, unless the run is over, or its snapshot is not here any more.
+    fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
+        let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
+        let backup = view.backups.get(&(key.0, id)).filter(|backup| backup.is_ready())?;
+        let pool = view.pool_of(key.0).filter(|_| home(view, key.0) == Some(me))?;
+        Some(Wanted { series, backup, pool })
+    }
+}
+
+impl Sender {
+    /// Runs until shutdown.
+    pub async fn run(self, shutdown: Shutdown) {
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            () = self.work() => {}
+        }
+    }
+
+    async fn work(&self) {
+        self.clean_up().await;
+        let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            let view = self.cluster.view();
+            self.metrics.tell(&view);
+            for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
+                if busy.len() < AT_ONCE && busy.insert(key.clone()) {
+                    runs.push(self.finish(key, id, snapshot).boxed());
+                }
+            }
+            let news = async {
+                tokio::time::sleep(PAUSE).await;
+                self.cluster.changed_since(view.version).await
+            };
+            // Cancelling any arm loses nothing: backups on their way stay in `runs`.
+            tokio::select! {
+                Some(key) = runs.next() => {
+                    busy.remove(&key);
+                }
+                _ = news => {}
+            }
+        }
+    }
+
+    /// Deletes what this member tried backups with before it was restarted.
+    async fn clean_up(&self) {
+        let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
+        loop {
+            if let Ok(view) = self.cluster.linearizable().await {
+                let me = self.cluster.standing().me;
+                let is_left = |member: NodeId, created_at: Timestamp| member == me && created_at < self.vaults.since;
+                let mut is_done = true;
+                for command in leftovers(&view, is_left, self.clock.now()) {
+                    match self.cluster.propose(command).await {
+                        Ok(_) | Err(ProposeError::Rejected(_)) => {}
+                        Err(_) => is_done = false,
+                    }
+                }
+                if is_done {
+                    return;
+                }
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Brings a run to its end, and reports that.
+    async fn finish(&self, key: Key, id: SnapshotId, snapshot: Result<(), String>) -> Key {
+        let outcome = match snapshot {
+            Ok(()) => self.try_to_send(&key, id).await.map_err(|error| chain(&error)),
+            Err(why) => Err(why),
+        };
+        self.metrics.runs.inc();
+        let failed = outcome.err();
+        if let Some(why) = &failed {
+            self.metrics.failures.inc();
+            tracing::warn!(volume = %key.0, vault = %key.1, why, "a backup has failed");
+        }
+        let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
+        loop {
+            let (vault, at, failed) = (key.1.clone(), self.clock.now(), failed.clone());
+            let end = VaultCommand::End { vault, volume: key.0, id, at, failed };
+            match self.cluster.propose(Command::Vault(end)).await {
+                Ok(_) => break,
+                Err(error) => tracing::debug!(%error, "cannot report the end of a backup yet"),
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        if failed.is_none() {
+            checksums::keep(&self.pools, &self.cluster.view(), key.0).await;
+        }
+        key
+    }
+
+    async fn try_to_send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
+        let mut backoff = Backoff::new(10 * PAUSE, 60 * PAUSE);
+        let mut tries = 1;
+        loop {
+            match self.send(key, id).await {
+                Err(error) if error.kind() == ErrorKind::Host && tries < TRIES => {
+                    tracing::info!(volume = %key.0, vault = %key.1, error = chain(&error), "trying to back up again");
+                }
+                ended => return ended,
+            }
+            tries += 1;
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
+        let vault = self.vaults.open(&key.1).await?;
+        let view = self.cluster.view();
+        let source = self.source(&view, key, id).await?;
+        let progress = Progress::new();
+        let draft = tokio::select! {
+            draft = vault.save(&source, &progress) => draft?,
+            () = self.given_up(key, id) => return Err(over(key)),
+        };
+        // `None`: this member was killed right after it had completed the backup.
+        let Some(draft) = draft else { return Ok(()) };
+        let fresh = self.cluster.linearizable().await.map_err(|error| Error::Host {
+            place: "the cluster".into(),
+            step: "confirm that the backup is still wanted".into(),
+            source: error.into(),
+        })?;
+        if Wanted::find(&fresh, key, id, self.cluster.standing().me).is_none() {
+            vault.abandon(draft).await?;
+            return Err(over(key));
+        }
+        let saved = vault.complete(draft).await?;
+        self.metrics.bytes.inc_by(saved.bytes);
+        if let Err(error) = self.tidy(&fresh, &vault, key, &saved).await {
+            tracing::warn!(vault = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
+        }
+        Ok(())
+    }
+
+    /// Opens the snapshot of a backup.
+    async fn source(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<Source, Error> {
+        let wanted = Wanted::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
+        let failed = |step: &str, source| Error::Host { place: format!("volume {}", key.0), step: step.into(), source };
+        let store = self.pools.get(&wanted.pool).map_err(|why| failed("open its pool", why.into()))?;
+        let subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
+        let subject = serde_json::to_value(subject).map_err(|error| failed("describe it", error.into()))?;
+        // Held only meanwhile: a backup may take hours, in which the volume can be changed, and deleted. Then it is given up.
+        let held = self.pools.lock(key.0).read().await;
+        let tree = store.snapshots.view(key.0, Point::Snapshot(id)).await?;
+        drop(held);
+        Ok(Source {
+            series: wanted.series,
+            guid: Guid::from(id),
+            at: wanted.backup.created_at,
+            state: State { view: Arc::new(tree), live: false },
+            subject,
+        })
+    }
+
+    /// Waits until a backup is not wanted any more, or has to be sent by another member.
+    async fn given_up(&self, key: &Key, id: SnapshotId) {
+        let mut view = self.cluster.view();
+        while Wanted::find(&view, key, id, self.cluster.standing().me).is_some() {
+            tokio::time::sleep(PAUSE).await;
+            view = self.cluster.changed_since(view.version).await;
+        }
+    }
+
+    /// Removes what need not be kept any more, and with each whole backup what is left of volumes that are gone.
+    async fn tidy(&self, view: &StateView, vault: &Vault, key: &Key, saved: &Saved) -> Result<(), Error> {
+        if let (Some(series), Some(target)) = (view.series.get(key), view.vaults.get(&key.1)) {
+            vault.prune(series.id, target.keep()).await?;
+        }
+        match saved.base {
+            Some(_) => Ok(()),
+            None => {
+                let is_over = |series: VolumeId| !view.series.values().any(|known| known.id == series);
+                vault.tidy(self.clock.now(), is_over).await
+            }
+        }
+    }
+}
+
+/// Returns the runs that this member has to bring to their end, the oldest first, and whether their snapshots were taken.
+fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>)> {
+    let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
+    let ours = current.filter(|(key, _)| home(view, key.0) == Some(me));
+    let mut due: Vec<_> = ours
+        .filter_map(|(key, id)| {
+            let stage = view.backups.get(&(key.0, id)).map(|backup| &backup.stage);
+            let snapshot = match stage {
+                Some(Stage::Wanted) => return None,
+                Some(Stage::Ready) => Ok(()),
+                Some(Stage::Failed { reason }) => Err(format!("cannot take a snapshot: {reason}")),
+                Some(Stage::Doomed | Stage::Coming | Stage::Former) | None => Err(over(key).to_string()),
+            };
+            Some((key.clone(), id, snapshot))
+        })
+        .collect();
+    // Ids begin with the time.
+    due.sort_by_key(|(_, id, _)| *id);
+    due
+}
+
+fn home(view: &StateView, volume: VolumeId) -> Option<NodeId> {
+    match view.instances.get(&InstanceId(volume.0)) {
+        Some(instance) => instance.placement.home().map(|(node, _)| node),
+        None => view.volumes.get(&volume).map(|volume| volume.home),
+    }
+}
+
+fn over(key: &Key) -> Error {
+    let why = "has moved, was replaced or deleted, or the target was, before the backup was complete";
+    Error::Invalid { what: format!("volume {}", key.0), why: why.into() }
+}

@@ -1,0 +1,37 @@
+//! The port to a place that keeps objects under names: a folder, a store on the network.
+
+#[cfg(test)]
+pub(crate) mod conformance;
+pub mod dir;
+pub mod s3;
+
+use std::fmt::Debug;
+
+use async_trait::async_trait;
+use basalt_storage::Error;
+use bytes::Bytes;
+
+/// Largest object, in bytes.
+pub const LARGEST: usize = 9 << 20;
+
+/// A place for objects. `conformance` defines its behaviour.
+///
+/// Names are relative paths of letters, digits, dots and hyphens. Calls for different names may run at the same time, and
+/// each can be repeated: a reply that was lost does no harm.
+#[async_trait]
+pub trait Shelf: Send + Sync + Debug {
+    /// Stores an object, in place of the one that has this name. All or nothing, and it survives a crash.
+    async fn put(&self, name: &str, object: Bytes) -> Result<(), Error>;
+
+    /// Reads an object of at most [`LARGEST`] bytes. A missing one is [`Error::NotFound`].
+    async fn get(&self, name: &str) -> Result<Bytes, Error>;
+
+    /// Names in a folder, of objects and further folders. A missing folder is an empty one.
+    async fn list(&self, folder: &str) -> Result<Vec<String>, Error>;
+
+    /// Removes an object; a missing one is a success.
+    async fn remove(&self, name: &str) -> Result<(), Error>;
+
+    /// Removes a folder with everything in it; a missing one is a success.
+    async fn clear(&self, folder: &str) -> Result<(), Error>;
+}

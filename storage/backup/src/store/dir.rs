@@ -1,0 +1,121 @@
+//! Objects as files in a folder of this host.
+
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use basalt_runtime::spawn_blocking;
+use basalt_storage::Error;
+use basalt_storage::beneath::Tree;
+use bytes::Bytes;
+
+use super::{LARGEST, Shelf};
+use crate::repository::WHAT;
+
+/// Only the agent needs the files.
+const FOLDER_MODE: u32 = 0o700;
+const FILE_MODE: u32 = 0o600;
+
+/// A folder that exists. Whatever it contains, nothing outside of it is touched.
+#[derive(Debug, Clone)]
+pub struct Folder {
+    path: PathBuf,
+}
+
+impl Folder {
+    /// The folder is opened anew by each call: its disk may come and go.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Folder { path: path.into() }
+    }
+
+    async fn work<T: Send + 'static>(
+        &self,
+        step: &'static str,
+        name: &str,
+        work: impl FnOnce(&Tree, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (path, name) = (self.path.clone(), PathBuf::from(name));
+        let (place, object) = (path.display().to_string(), name.display().to_string());
+        let done = spawn_blocking(step, move || {
+            let tree = Tree::open(&path).map_err(|error| (true, error))?;
+            work(&tree, &name).map_err(|error| (false, error))
+        });
+        done.await?.map_err(|(is_folder, error)| match error.kind() {
+            ErrorKind::NotFound if is_folder => Error::invalid(WHAT, format!("there is no folder {place}")),
+            ErrorKind::NotFound => Error::not_found(object),
+            _ => Error::io(place, step, error),
+        })
+    }
+}
+
+/// Makes the folders that an object is in. Each is durable before anything is put into it.
+fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
+    let above: Vec<&Path> = name.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).collect();
+    for folder in above.into_iter().rev() {
+        match tree.mkdir(folder, FOLDER_MODE) {
+            Ok(()) => sync(tree, folder)?,
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Makes the entry of a file or folder durable.
+fn sync(tree: &Tree, name: &Path) -> io::Result<()> {
+    match name.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        Some(parent) => tree.subtree(parent)?.sync(),
+        None => tree.sync(),
+    }
+}
+
+/// What is not there cannot be removed, and need not be.
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        result => result,
+    }
+}
+
+#[async_trait]
+impl Shelf for Folder {
+    async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
+        self.work("store backup", name, move |tree, name| {
+            make_parents(tree, name)?;
+            tree.replace(name, &object, FILE_MODE)?;
+            sync(tree, name)
+        })
+        .await
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, Error> {
+        self.work("read backup", name, |tree, name| {
+            let mut object = Vec::new();
+            tree.open_file(name)?.take(LARGEST as u64 + 1).read_to_end(&mut object)?;
+            match object.len() > LARGEST {
+                true => Err(io::Error::new(ErrorKind::InvalidData, "an object is too large")),
+                false => Ok(Bytes::from(object)),
+            }
+        })
+        .await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
+        self.work("list backups", folder, |tree, folder| {
+            let entries = unless_missing(tree.read_dir(folder))?;
+            let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
+            // Files that are being written have a dot in front.
+            Ok(names.filter(|name| !name.starts_with('.')).collect())
+        })
+        .await
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.work("remove backup", name, |tree, name| unless_missing(tree.remove(name).and_then(|()| sync(tree, name))))
+            .await
+    }
+
+    async fn clear(&self, folder: &str) -> Result<(), Error> {
+        self.work("remove backup", folder, |tree, folder| unless_missing(tree.remove_all(folder))).await
+    }
+}

@@ -1,0 +1,312 @@
+//! S3 stores: buckets that backups are kept in. `rusty-s3` signs the URLs; the requests are sent like all others here, so the
+//! addresses of a store are checked, too.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::body::Body;
+use basalt_model::Cluster;
+use basalt_model::instance::Config;
+use basalt_model::keys::{cluster, vault as keys};
+use basalt_model::vault::Vault;
+use basalt_remote::error::Error;
+use basalt_remote::fetch::{Answer, Fetcher, ServerAccess};
+use basalt_remote::proxy::Proxies;
+use basalt_remote::url::Url;
+use basalt_runtime::{Backoff, chain};
+use basalt_storage::Error as StorageError;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, StatusCode};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+
+use crate::store::{LARGEST, Shelf};
+
+/// How long a signed URL is valid: the clocks of both sides may differ.
+const VALID: Duration = Duration::from_secs(900);
+/// Time limit for one object, over the slowest connection that is of any use.
+const PATIENCE: Duration = Duration::from_secs(900);
+/// How often a request is sent if the store cannot be reached, or is overloaded.
+const TRIES: usize = 5;
+/// Number of objects that are removed at once.
+const AT_ONCE: usize = 16;
+
+/// Access to S3 stores from this node.
+#[derive(Debug, Clone)]
+pub struct Stores {
+    cluster: Arc<dyn Cluster>,
+    fetcher: Arc<Fetcher>,
+}
+
+/// A folder in a bucket.
+#[derive(Debug)]
+struct BucketShelf {
+    stores: Stores,
+    bucket: Bucket,
+    credentials: Credentials,
+    /// Ends in a slash, unless it is empty.
+    prefix: String,
+}
+
+/// Login for a store, in the format of AWS's file `credentials`.
+#[derive(Debug)]
+pub(crate) struct Login(Credentials);
+
+impl Login {
+    /// Reads the login from the text of its file.
+    ///
+    /// # Errors
+    /// Names what is missing.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let value = |name: &str| {
+            let mut lines = text.lines().filter_map(|line| line.split_once('='));
+            lines.find_map(|(key, value)| (key.trim() == name).then(|| value.trim().to_owned()))
+        };
+        let needed =
+            |name: &str| value(name).filter(|v| !v.is_empty()).ok_or_else(|| format!("has no line {name} = ..."));
+        let (key, secret) = (needed("aws_access_key_id")?, needed("aws_secret_access_key")?);
+        Ok(Login(match value("aws_session_token") {
+            Some(token) => Credentials::new_with_token(key, secret, token),
+            None => Credentials::new(key, secret),
+        }))
+    }
+}
+
+impl Stores {
+    /// Trusts the same certificate authorities as for image servers.
+    pub fn new(cluster: Arc<dyn Cluster>, ca_file: Option<PathBuf>) -> Self {
+        Stores { cluster, fetcher: Arc::new(Fetcher::new(ca_file)) }
+    }
+
+    /// Returns the place that the configuration of a target describes. Sends nothing.
+    ///
+    /// # Errors
+    /// The endpoint is no URL, or cannot be combined with the bucket.
+    pub(crate) fn shelf(&self, vault: &Vault, login: Login) -> Result<Arc<dyn Shelf>, StorageError> {
+        let config = &vault.config;
+        let bucket = bucket(config)?;
+        let prefix = keys::S3_PREFIX.of(config).unwrap_or_default();
+        let prefix = match prefix.trim_matches('/') {
+            "" => String::new(),
+            folder => format!("{folder}/"),
+        };
+        Ok(Arc::new(BucketShelf { stores: self.clone(), bucket, credentials: login.0, prefix }))
+    }
+
+    async fn access(&self) -> Result<ServerAccess, Error> {
+        let view = self.cluster.view();
+        let allowed = cluster::IMAGES_REMOTE_ALLOWED_ADDRESSES.of(&view.config).unwrap_or_default();
+        Ok(ServerAccess { tls: self.fetcher.tls("").await?, allowed, proxies: Proxies::of(&view.config) })
+    }
+}
+
+impl BucketShelf {
+    /// Sends a request, again if it fails for a reason that may pass: it can be repeated. Returns the body of the answer.
+    async fn call(&self, method: Method, url: impl Fn() -> String, body: Bytes) -> Result<Bytes, StorageError> {
+        let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
+        let mut tries = 1;
+        loop {
+            let once = tokio::time::timeout(PATIENCE, self.once(&method, &url(), body.clone())).await;
+            let failure = match once {
+                Ok(Ok(body)) => return Ok(body),
+                Ok(Err(Failure { error, passes: false })) => return Err(error),
+                Ok(Err(failure)) => failure.error,
+                Err(_) => self.lost("no answer in time"),
+            };
+            if tries == TRIES {
+                return Err(failure);
+            }
+            tries += 1;
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn once(&self, method: &Method, url: &str, body: Bytes) -> Result<Bytes, Failure> {
+        let failed = |error: Error| match error {
+            Error::Unreachable { .. } => Failure { error: self.lost(chain(&error)), passes: true },
+            error => Failure { error: self.invalid(chain(&error)), passes: false },
+        };
+        let url = Url::parse(url).map_err(failed)?;
+        let access = self.stores.access().await.map_err(failed)?;
+        let mut request = Request::builder().method(method.clone()).uri("/");
+        if !body.is_empty() {
+            // With a type, the answer may take as long as the upload.
+            request = request.header(CONTENT_TYPE, "application/octet-stream");
+        }
+        let request = request.body(Body::from(body)).map_err(|error| failed(Error::refused(&url, error)))?;
+        let (status, answer) = self.stores.fetcher.once(&access, &url, request).await.map_err(failed)?;
+        let text = read(answer).await.map_err(|error| Failure { error: self.lost(chain(&error)), passes: true })?;
+        match status.is_success() {
+            true => Ok(text),
+            false => Err(self.refused(status, &String::from_utf8_lossy(&text))),
+        }
+    }
+
+    fn lost(&self, why: impl Into<String>) -> StorageError {
+        let place = format!("bucket {}", self.bucket.name());
+        StorageError::Host { place, step: "ask the store".into(), source: why.into().into() }
+    }
+
+    fn invalid(&self, why: String) -> StorageError {
+        StorageError::Invalid { what: format!("bucket {}", self.bucket.name()), why }
+    }
+
+    /// What an error of the store means. Its text is XML.
+    fn refused(&self, status: StatusCode, text: &str) -> Failure {
+        let part = |name: &str| {
+            let (_, rest) = text.split_once(&format!("<{name}>"))?;
+            Some(rest.split_once('<')?.0.chars().take(300).collect::<String>())
+        };
+        let code = part("Code").unwrap_or_default();
+        let said = [code.clone(), part("Message").unwrap_or_default()].join(" ");
+        let what = format!("bucket {}", self.bucket.name());
+        let why = format!("the store answered {status}: {said}");
+        let error = match status {
+            StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what },
+            StatusCode::INSUFFICIENT_STORAGE => {
+                StorageError::NoSpace { place: what, step: "store backup".into(), source: why.into() }
+            }
+            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+                return Failure { error: self.lost(why), passes: true };
+            }
+            _ => self.invalid(why),
+        };
+        Failure { error, passes: false }
+    }
+
+    /// Names below a prefix: of all objects, or with `flat` of those and the folders right there.
+    async fn names(&self, prefix: &str, flat: bool) -> Result<Vec<String>, StorageError> {
+        let (mut names, mut token): (Vec<String>, Option<String>) = Default::default();
+        loop {
+            let url = || {
+                let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
+                list.with_prefix(prefix);
+                if flat {
+                    list.with_delimiter("/");
+                }
+                if let Some(token) = &token {
+                    list.with_continuation_token(token.as_str());
+                }
+                list.sign(VALID).to_string()
+            };
+            let page = self.call(Method::GET, url, Bytes::new()).await?;
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
+            let page = page.map_err(|error| self.lost(format!("it sent a list that cannot be read: {error}")))?;
+            names.extend(page.contents.into_iter().map(|object| object.key));
+            names.extend(page.common_prefixes.into_iter().map(|folder| folder.prefix));
+            token = page.next_continuation_token;
+            if token.is_none() {
+                // Whatever the store says: with another name, a removal would be that of something else, even of the bucket.
+                names.retain(|name| name.starts_with(prefix) && !name.split('/').any(|part| part == ".."));
+                return Ok(names);
+            }
+        }
+    }
+
+    /// The prefix of what is in a folder.
+    fn inside(&self, folder: &str) -> String {
+        let slash = if folder.is_empty() { "" } else { "/" };
+        format!("{}{folder}{slash}", self.prefix)
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), StorageError> {
+        let url = || self.bucket.delete_object(Some(&self.credentials), key).sign(VALID).to_string();
+        match self.call(Method::DELETE, url, Bytes::new()).await {
+            Ok(_) | Err(StorageError::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the bucket that a configuration names.
+fn bucket(config: &Config) -> Result<Bucket, StorageError> {
+    let invalid = |why: String| StorageError::Invalid { what: keys::S3_ENDPOINT.name().into(), why };
+    let (endpoint, name) = (keys::S3_ENDPOINT.of(config), keys::S3_BUCKET.of(config));
+    let (endpoint, name) = (endpoint.unwrap_or_default(), name.unwrap_or_default());
+    Url::parse(&endpoint).map_err(|error| invalid(error.to_string()))?;
+    let style = if keys::S3_PATH_STYLE.of(config) { UrlStyle::Path } else { UrlStyle::VirtualHost };
+    let parsed = endpoint.parse().map_err(|_| invalid(format!("{endpoint:?} is not a URL")))?;
+    Bucket::new(parsed, style, name, keys::S3_REGION.of(config)).map_err(|_| {
+        let key = keys::S3_PATH_STYLE.name();
+        invalid(format!("does not go together with the name of the bucket: set {key}=true"))
+    })
+}
+
+/// Why a request has failed, and whether it may succeed later.
+struct Failure {
+    error: StorageError,
+    passes: bool,
+}
+
+/// Reads the whole body. Each piece has its deadline.
+async fn read(mut answer: Answer) -> Result<Bytes, Error> {
+    let mut all = Vec::new();
+    while let Some(bytes) = answer.chunk().await? {
+        if all.len() + bytes.len() > LARGEST {
+            return Err(Error::broken(&answer.url, "sends more than was stored"));
+        }
+        all.extend_from_slice(&bytes);
+    }
+    Ok(all.into())
+}
+
+#[async_trait]
+impl Shelf for BucketShelf {
+    async fn put(&self, name: &str, object: Bytes) -> Result<(), StorageError> {
+        let key = format!("{}{name}", self.prefix);
+        let url = || self.bucket.put_object(Some(&self.credentials), &key).sign(VALID).to_string();
+        self.call(Method::PUT, url, object).await.map(drop)
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, StorageError> {
+        let key = format!("{}{name}", self.prefix);
+        let url = || self.bucket.get_object(Some(&self.credentials), &key).sign(VALID).to_string();
+        self.call(Method::GET, url, Bytes::new()).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
+        let prefix = self.inside(folder);
+        let names = self.names(&prefix, true).await?;
+        let names = names.iter().filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned()));
+        Ok(names.filter(|name| !name.is_empty()).collect())
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), StorageError> {
+        self.delete(&format!("{}{name}", self.prefix)).await
+    }
+
+    async fn clear(&self, folder: &str) -> Result<(), StorageError> {
+        let names = self.names(&self.inside(folder), false).await?;
+        let removals = stream::iter(names).map(|name| async move { self.delete(&name).await });
+        removals.buffer_unordered(AT_ONCE).try_collect::<()>().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn the_bucket_is_in_the_path_or_in_the_host_name() {
+        let config = [("s3.endpoint", "https://s3.example.org:9000"), ("s3.bucket", "safe")];
+        let url = |config: &[(&str, &str)]| bucket(&map(config)).unwrap().object_url("a/b").to_string();
+        assert_eq!(url(&config), "https://s3.example.org:9000/safe/a/b");
+        assert_eq!(url(&[config[0], config[1], ("s3.path_style", "false")]), "https://safe.s3.example.org:9000/a/b");
+        assert!(bucket(&map(&[("s3.endpoint", "http://s3.example.org"), config[1]])).is_err(), "it is not encrypted");
+    }
+
+    #[test]
+    fn a_login_is_that_of_other_tools() {
+        let login = Login::parse("[default]\naws_access_key_id = AKID\n# x\naws_secret_access_key=a/b=c\n").unwrap().0;
+        assert_eq!((login.key(), login.secret(), login.token()), ("AKID", "a/b=c", None));
+        let login = Login::parse("aws_access_key_id=a\naws_secret_access_key=b\naws_session_token=t").unwrap().0;
+        assert_eq!(login.token(), Some("t"));
+        assert!(Login::parse("aws_access_key_id = AKID").unwrap_err().contains("aws_secret_access_key"));
+    }
+}

@@ -1,0 +1,74 @@
+//! The operator's files for backup targets: `TARGET.key` encrypts the backups, `TARGET.s3` is the login for a store.
+
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use basalt_model::VaultName;
+use basalt_runtime::spawn_blocking;
+use basalt_storage::Error;
+
+use crate::repository::Key;
+use crate::store::s3::Login;
+
+/// Largest file, in bytes.
+const LARGEST: u64 = 64 << 10;
+
+/// Reads the key of a target.
+pub(super) async fn key(folder: &Path, name: &VaultName) -> Result<Key, Error> {
+    let how = "create it with `basalt backup key`, and copy it to all members";
+    let (what, text) = read(folder, format!("{name}.key"), how).await?;
+    let why = "is not a key: one has 64 hexadecimal digits, as `basalt backup key` writes them";
+    Key::parse(&text).map_err(|_| Error::Invalid { what, why: why.into() })
+}
+
+/// Reads the login for the store of a target.
+pub(super) async fn login(folder: &Path, name: &VaultName) -> Result<Login, Error> {
+    let how = "it has the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
+    let (what, text) = read(folder, format!("{name}.s3"), how).await?;
+    Login::parse(&text).map_err(|why| Error::Invalid { what, why })
+}
+
+/// Returns the path of a file, and its text.
+async fn read(folder: &Path, name: String, how: &str) -> Result<(String, String), Error> {
+    let path = folder.join(name);
+    let what = path.display().to_string();
+    let read = spawn_blocking("read key", move || -> io::Result<(u32, String)> {
+        let file = std::fs::File::open(&path)?;
+        let mode = file.metadata()?.permissions().mode();
+        let mut text = String::new();
+        file.take(LARGEST).read_to_string(&mut text)?;
+        Ok((mode, text))
+    });
+    let invalid = |why: String| Error::Invalid { what: what.clone(), why };
+    match read.await? {
+        Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid("may be read by other users: `chmod 600` it".into())),
+        Ok((_, text)) => Ok((what, text)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(invalid(format!("is missing on this member: {how}"))),
+        Err(error) => Err(invalid(format!("cannot be read: {error}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_key_is_for_the_agent_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (name, path) = (VaultName::new("nas").unwrap(), dir.path().join("nas.key"));
+        let said = async || key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
+        assert!(said().await.unwrap_err().contains("basalt backup key"));
+        std::fs::write(&path, "a".repeat(64)).unwrap();
+        for (mode, word) in [(0o644, Some("chmod 600")), (0o400, None), (0o600, None)] {
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+            match (said().await, word) {
+                (Err(why), Some(word)) => assert!(why.contains(word), "{why}"),
+                (outcome, word) => assert_eq!((outcome, word), (Ok(()), None)),
+            }
+        }
+        std::fs::write(&path, "my secret").unwrap();
+        let refused = said().await.unwrap_err();
+        assert!(refused.contains("64 hexadecimal") && !refused.contains("secret"), "{refused}");
+    }
+}

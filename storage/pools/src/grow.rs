@@ -1,0 +1,107 @@
+//! Changes of an open pool that may fail, made before the cluster learns of them: a larger loop file, mount options.
+
+use std::time::Duration;
+
+use basalt_model::pool::Pool;
+use basalt_model::{ClusterState, NodeId, PoolName, keys};
+use basalt_storage::Error;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+
+use crate::{Pools, Slot, config_of};
+
+/// How long the pool may be busy with being opened or checked.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+impl Pools {
+    /// Enlarges the loop file of an open pool to `size` bytes.
+    ///
+    /// # Errors
+    /// The pool is not on a loop file, or is larger already.
+    pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
+        // Nobody removes the pool meanwhile, and no other size comes between.
+        let _turn = self.exclusive(name).await?;
+        let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else {
+            return Err(Error::NotFound { what: format!("pool {name}") });
+        };
+        let mut config = config_of(&pool, me);
+        config.insert(keys::pool::SIZE.name().to_owned(), size.to_string());
+        basalt_storage::grow_pool(&self.host, name, pool.kind, &config).await
+    }
+
+    /// Mounts an open pool with other options. One that is not open gets them when it is opened.
+    ///
+    /// # Errors
+    /// The kernel refuses the options.
+    pub async fn remount(&self, me: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
+        let _turn = self.exclusive(name).await?;
+        let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else { return Ok(()) };
+        let mut config = config_of(&pool, me);
+        config.insert(keys::pool::BTRFS_MOUNT_OPTIONS.name().to_owned(), options.to_owned());
+        basalt_storage::update_pool(&self.host, name, pool.kind, &config).await
+    }
+
+    async fn exclusive(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
+        timeout(PATIENCE, self.turns_at(name).lock_owned())
+            .await
+            .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
+    }
+}
+
+/// Returns the command that enlarges a pool on a member, if it is on a loop file of Basalt's own there.
+pub fn command(view: &ClusterState, pool: &Pool, me: NodeId) -> Option<String> {
+    let member = view.members.get(&me)?;
+    let version = member.announced.storage_drivers.get(pool.kind.as_str()).map(String::as_str);
+    if !pool.kind.can_grow(version) || keys::pool::SOURCE.text(&config_of(pool, me)).is_some() {
+        return None;
+    }
+    let target = if view.members.len() > 1 { format!(" --target {}", member.name) } else { String::new() };
+    Some(format!("basalt storage set {} size=SIZE{target}", pool.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::pool::{PoolKind, ZFS_FUSE};
+    use basalt_model::testing;
+
+    use super::*;
+    use crate::is_same;
+
+    #[test]
+    fn a_pool_that_has_grown_is_not_opened_again() {
+        let held = testing::pool("fast");
+        let with = |key, value| {
+            let member_config = [(NodeId(1), testing::map(&[(key, value)]))].into();
+            Pool { member_config, ..held.clone() }
+        };
+        assert!(is_same(&held, &with("size", "2GiB")));
+        assert!(!is_same(&held, &with("source", "/srv")));
+    }
+
+    #[test]
+    fn only_pools_on_files_of_their_own_are_told_to_grow() {
+        let mut state = ClusterState::default();
+        let mut first = testing::member(NodeId(1), "node1");
+        first.announced.storage_drivers = testing::map(&[("zfs", "2.2.2-1")]);
+        state.members.insert(NodeId(1), first);
+        let pool =
+            |kind, source: &str| Pool { kind, config: testing::map(&[("source", source)]), ..testing::pool("fast") };
+        let told = |state: &ClusterState, pool: &Pool| command(state, pool, NodeId(1));
+        let plain = Some("basalt storage set fast size=SIZE".to_owned());
+        for (kind, source, expected) in [
+            (PoolKind::Dir, "", &None),
+            (PoolKind::Btrfs, "", &plain),
+            (PoolKind::Btrfs, "/dev/sdb", &None),
+            (PoolKind::Zfs, "", &plain),
+            (PoolKind::Zfs, "tank", &None),
+        ] {
+            assert_eq!(told(&state, &pool(kind, source)), *expected, "{kind:?} {source}");
+        }
+        let mut second = testing::member(NodeId(2), "node2");
+        second.announced.storage_drivers = testing::map(&[("zfs", ZFS_FUSE)]);
+        state.members.insert(NodeId(2), second);
+        let btrfs = pool(PoolKind::Btrfs, "");
+        assert!(told(&state, &btrfs).unwrap().ends_with(" --target node1"));
+        assert_eq!(command(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
+    }
+}

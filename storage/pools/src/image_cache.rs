@@ -1,0 +1,284 @@
+//! Image cache of this host: files are fetched from a member that holds them, and unpacked once into each pool that
+//! needs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use basalt_model::command::ImageCommand;
+use basalt_model::image::Image;
+use basalt_model::{Cluster, Command, Fingerprint, NodeId, PoolName, ProjectName, StateView};
+use basalt_step::StepError;
+use basalt_storage::image::{ImageFiles, ImageStore};
+use basalt_storage::{Origin, Progress, Store};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::Pools;
+
+/// Transport for image files of other members.
+#[async_trait]
+pub trait Fetch: Send + Sync + std::fmt::Debug {
+    /// Fetches the image's files into `store` and verifies them; the error names the member and the reason.
+    async fn fetch(&self, image: &Image, from: NodeId, store: &ImageStore) -> Result<(), String>;
+}
+
+/// Image files of this host.
+#[derive(Debug)]
+pub struct ImageCache {
+    pub store: ImageStore,
+    fetch: Arc<dyn Fetch>,
+    /// One lock per piece of work: a second caller waits, and then finds the work done.
+    busy: Mutex<BTreeMap<Work, Weak<tokio::sync::Mutex<()>>>>,
+    /// Images that were uploaded or fetched but are not in the replicated state yet; the sweep spares them.
+    pending: Mutex<BTreeMap<Fingerprint, Awaited>>,
+}
+
+/// Piece of work: an image's files, or its unpacked copy in a pool.
+type Work = (Fingerprint, Option<PoolName>);
+
+/// Files whose image is not in the replicated state yet.
+#[derive(Debug)]
+struct Awaited {
+    since: Instant,
+    /// Projects that already had an image with these files. The awaited image belongs to another project.
+    had: BTreeSet<ProjectName>,
+}
+
+impl Awaited {
+    fn is_over(&self, fingerprint: &Fingerprint, view: &StateView) -> bool {
+        owners(view, fingerprint).any(|owner| !self.had.contains(owner))
+    }
+}
+
+fn owners<'a>(view: &'a StateView, fingerprint: &'a Fingerprint) -> impl Iterator<Item = &'a ProjectName> {
+    view.images.keys().filter(move |id| id.name == *fingerprint).map(|id| &id.project)
+}
+
+/// How long files wait for their image. An image that is not in the replicated state by then never will be: its
+/// operation has failed.
+const PENDING: Duration = Duration::from_secs(900);
+
+impl ImageCache {
+    /// Creates a cache that keeps images in `store` and gets missing ones through `fetch`.
+    pub fn new(store: ImageStore, fetch: Arc<dyn Fetch>) -> Self {
+        ImageCache { store, fetch, busy: Mutex::default(), pending: Mutex::default() }
+    }
+
+    /// Protects `fingerprint` from the sweep until the image is added to a project that does not have it in `view`.
+    pub fn protect(&self, fingerprint: Fingerprint, view: &StateView) {
+        let had = owners(view, &fingerprint).cloned().collect();
+        self.pending().insert(fingerprint, Awaited { since: Instant::now(), had });
+    }
+
+    /// Ends the protection of files that do not become an image after all: a project already had it, or may have no
+    /// more.
+    pub fn release(&self, fingerprint: &Fingerprint) {
+        self.pending().remove(fingerprint);
+    }
+
+    /// Ends the protection of images that the replicated state now has: they may be swept once they are removed there.
+    pub fn known(&self, view: &StateView) {
+        self.pending().retain(|fingerprint, awaited| !awaited.is_over(fingerprint, view));
+    }
+
+    fn pending(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, Awaited>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the lock to hold while making or removing an image's files, or its copy in `pool`.
+    fn lock(&self, fingerprint: &Fingerprint, pool: Option<&PoolName>) -> Arc<tokio::sync::Mutex<()>> {
+        let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
+        let work = (fingerprint.clone(), pool.cloned());
+        if let Some(held) = busy.get(&work).and_then(Weak::upgrade) {
+            return held;
+        }
+        busy.retain(|_, held| held.strong_count() > 0);
+        let lock = Arc::default();
+        busy.insert(work, Arc::downgrade(&lock));
+        lock
+    }
+
+    /// Takes all locks of an image in order to remove it; `None` if any of them is in use.
+    fn idle(&self, fingerprint: &Fingerprint, pools: &[PoolName]) -> Option<Vec<OwnedMutexGuard<()>>> {
+        let all = std::iter::once(None).chain(pools.iter().map(Some));
+        all.map(|pool| self.lock(fingerprint, pool).try_lock_owned().ok()).collect()
+    }
+
+    /// Returns the files of an image, fetched from another holder if necessary.
+    pub async fn files(
+        &self,
+        me: NodeId,
+        image: &Image,
+        online: impl Fn(NodeId) -> bool,
+    ) -> Result<ImageFiles, StepError> {
+        let fingerprint = &image.fingerprint;
+        let _one = self.lock(fingerprint, None).lock_owned().await;
+        if let Some(files) = self.store.get(fingerprint).await? {
+            return Ok(files);
+        }
+        self.fetch_any(me, image, online).await?;
+        let files = self.store.get(fingerprint).await?;
+        files.ok_or_else(|| StepError::Host(format!("image {fingerprint} vanished after it was fetched")))
+    }
+
+    async fn fetch_any(&self, me: NodeId, image: &Image, online: impl Fn(NodeId) -> bool) -> Result<(), StepError> {
+        let mut reasons = Vec::new();
+        let mut holders: Vec<NodeId> = image.holders.iter().copied().filter(|node| *node != me).collect();
+        holders.sort_by_key(|node| !online(*node));
+        for holder in holders {
+            match self.fetch.fetch(image, holder, &self.store).await {
+                Ok(()) => return Ok(()),
+                Err(why) => reasons.push(why),
+            }
+        }
+        let (image, reasons) = (&image.fingerprint, reasons.join("; "));
+        Err(StepError::PeerGone(format!("image {image} cannot be fetched from any member that holds it: {reasons}")))
+    }
+
+    /// Makes sure that `pool` has the image unpacked; returns the origin for a volume.
+    pub async fn origin<'a>(
+        &self,
+        cluster: &dyn Cluster,
+        view: &StateView,
+        (pool, store): (&PoolName, &Store),
+        fingerprint: &'a Fingerprint,
+    ) -> Result<Origin<'a>, StepError> {
+        if store.images.has(fingerprint).await? {
+            return Ok(Origin::Image(fingerprint));
+        }
+        let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
+        if !store.images.has(fingerprint).await? {
+            let image = view.image_with(fingerprint);
+            let gone = || StepError::Refused(format!("image {fingerprint} no longer exists"));
+            let image = image.ok_or_else(gone)?;
+            let me = cluster.standing().me;
+            let files = self.files(me, image, |node| view.online(node)).await?;
+            tracing::info!(image = %fingerprint, %pool, "unpacking");
+            store.images.ensure(fingerprint, &files, &Progress::new()).await?;
+            if !image.holders.contains(&me) {
+                let command = ImageCommand::AddHolder { fingerprint: fingerprint.clone(), node: me };
+                // Only a hint for the next member that needs the image: not worth failing for.
+                if let Err(error) = cluster.propose(Command::Image(command)).await {
+                    tracing::debug!(%error, "the new copy of the image was not announced");
+                }
+            }
+        }
+        Ok(Origin::Image(fingerprint))
+    }
+
+    /// Removes the unpacked copy of an image from a pool. The next volume that is made from it brings it back.
+    pub async fn discard(
+        &self,
+        (pool, store): (&PoolName, &Store),
+        fingerprint: &Fingerprint,
+    ) -> Result<(), basalt_storage::Error> {
+        let _one = self.lock(fingerprint, Some(pool)).lock_owned().await;
+        store.images.destroy(fingerprint).await
+    }
+
+    /// Removes files and unpacked copies of images that no project has any more. Images that are being fetched or
+    /// unpacked are left for the next sweep.
+    pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
+        let mut here: BTreeSet<Fingerprint> = self.store.list().await.unwrap_or_default().into_iter().collect();
+        for (_, store) in pools.open() {
+            here.extend(store.images.list().await.unwrap_or_default());
+        }
+        {
+            let mut pending = self.pending();
+            pending.retain(|fingerprint, awaited| {
+                !awaited.is_over(fingerprint, view) && awaited.since.elapsed() < PENDING
+            });
+            let known = view.fingerprints();
+            here.retain(|fingerprint| !known.contains(fingerprint) && !pending.contains_key(fingerprint));
+        }
+        if here.is_empty() {
+            return;
+        }
+        let Ok(fresh) = cluster.linearizable().await else { return };
+        let known = fresh.fingerprints();
+        for fingerprint in here.into_iter().filter(|fingerprint| !known.contains(fingerprint)) {
+            let pools = pools.open();
+            let names: Vec<PoolName> = pools.iter().map(|(name, _)| name.clone()).collect();
+            let Some(_idle) = self.idle(&fingerprint, &names) else { continue };
+            // Check again, in this order: an image enters the replicated state before its protection ends.
+            if self.pending().contains_key(&fingerprint) || cluster.view().fingerprints().contains(&fingerprint) {
+                continue;
+            }
+            for (pool, store) in pools {
+                if let Err(error) = store.images.destroy(&fingerprint).await {
+                    tracing::debug!(%pool, %error, "the unpacked image is still in use");
+                }
+            }
+            if let Err(error) = self.store.remove(&fingerprint).await {
+                tracing::warn!(image = %fingerprint, %error, "the image's files could not be removed");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::{ClusterState, Version, testing};
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Nobody;
+
+    #[async_trait]
+    impl Fetch for Nobody {
+        async fn fetch(&self, _: &Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
+            Err("nobody has it".into())
+        }
+    }
+
+    fn fingerprint() -> Fingerprint {
+        testing::fingerprint("a")
+    }
+
+    /// Returns a state in which these projects have the image.
+    fn had_by(projects: &[&str]) -> StateView {
+        let mut state = ClusterState::default();
+        for project in projects {
+            let project = ProjectName::new(*project).unwrap();
+            let image = Image { project, fingerprint: fingerprint(), ..testing::image("a") };
+            state.images.insert(image.id(), image);
+        }
+        StateView::new(Version(1), Arc::new(state))
+    }
+
+    #[test]
+    fn nothing_is_removed_while_somebody_works_on_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
+        let (pool, other) = (PoolName::new("fast").unwrap(), testing::fingerprint("b"));
+        for at_work in [None, Some(&pool)] {
+            let work = image_cache.lock(&fingerprint(), at_work).try_lock_owned().unwrap();
+            assert!(image_cache.idle(&fingerprint(), std::slice::from_ref(&pool)).is_none());
+            assert!(image_cache.idle(&other, std::slice::from_ref(&pool)).is_some(), "another image is not in its way");
+            drop(work);
+            assert!(image_cache.idle(&fingerprint(), std::slice::from_ref(&pool)).is_some());
+        }
+    }
+
+    #[test]
+    fn files_are_kept_for_the_project_that_awaits_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
+        let waits = |before: &[&str], after: &[&str]| {
+            image_cache.pending().clear();
+            image_cache.protect(fingerprint(), &had_by(before));
+            image_cache.known(&had_by(after));
+            !image_cache.pending().is_empty()
+        };
+        assert!(waits(&[], &[]));
+        assert!(!waits(&[], &["default"]));
+        assert!(waits(&["default"], &["default"]), "another project's image is not the one");
+        assert!(waits(&["default"], &[]), "nor is it when that one goes");
+        assert!(!waits(&["default"], &["default", "own"]));
+        assert!(waits(&["default"], &["default"]));
+        image_cache.release(&fingerprint());
+        assert!(image_cache.pending().is_empty(), "it came for nothing");
+    }
+}

@@ -1,0 +1,88 @@
+//! How the volumes of the replicated state are created in a pool, and which of them an instance uses.
+
+use basalt_model::device::{Root, VolumeDisk};
+use basalt_model::instance::{Instance, Kind, Spec};
+use basalt_model::keys::pool::{VOLUME_ZFS_RESERVE_SPACE, VOLUME_ZFS_USE_REFQUOTA};
+use basalt_model::keys::volume::{
+    INITIAL_GID, INITIAL_MODE, INITIAL_UID, ZFS_BLOCKSIZE, ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA,
+};
+use basalt_model::pool::PoolKind;
+use basalt_model::volume::Volume;
+use basalt_model::{ClusterState, Epoch, NodeId, PoolName, ProjectName};
+use basalt_step::StepError;
+use basalt_storage::{Accounting, Content, Initial, NewVolume, Store};
+
+/// Returns the root disk of an instance.
+pub fn root(view: &ClusterState, instance: &Instance) -> Result<Root, StepError> {
+    root_of(view, &instance.project, &instance.spec)
+}
+
+/// Returns the root disk of an instance with this spec. A pool of plain folders cannot limit their size: there, that of a
+/// container is left out, so that it can be created, copied and moved like any other.
+pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Result<Root, StepError> {
+    let root = view.root_disk(project, spec).ok_or("the instance has no root disk")?;
+    let folders = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
+    let size = root.size.filter(|_| !folders || spec.kind == Kind::VirtualMachine);
+    Ok(Root { size, ..root })
+}
+
+/// Returns the content type of an instance's root volume.
+pub fn content(kind: Kind) -> Content {
+    match kind {
+        Kind::Container => Content::Files,
+        Kind::VirtualMachine => Content::Block,
+    }
+}
+
+/// Returns the volume that an instance has on this root disk.
+pub fn root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, root: &Root) -> NewVolume {
+    let volume = NewVolume::root(instance.id, epoch, content(instance.spec.kind), root.size);
+    NewVolume { accounting: accounting(view, &root.pool), ..volume }
+}
+
+/// Returns what the sizes of root volumes mean to a pool. They follow its defaults for storage volumes.
+pub fn accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
+    let Some(pool) = view.pools.get(pool) else { return Accounting::default() };
+    Accounting {
+        counts_snapshots: VOLUME_ZFS_USE_REFQUOTA.of(&pool.config) == Some(false),
+        reserves: VOLUME_ZFS_RESERVE_SPACE.of(&pool.config) == Some(true),
+    }
+}
+
+/// Returns the volumes among the devices of an instance on member `node`, each with the device's name. A machine that
+/// is moved while it runs needs them at its new home before they are at home there.
+pub fn attached_volumes<'a>(
+    state: &'a ClusterState,
+    node: NodeId,
+    instance: &Instance,
+) -> Vec<(String, VolumeDisk, &'a Volume)> {
+    // Most clusters have none, and this is asked often.
+    if state.volumes.is_empty() {
+        return Vec::new();
+    }
+    let found = |(name, disk): (String, VolumeDisk)| {
+        let volume = state.volume_for(node, &instance.project, &disk)?;
+        Some((name, disk, volume))
+    };
+    state.volume_disks(&instance.project, &instance.spec).into_iter().filter_map(found).collect()
+}
+
+/// Returns how a volume is made in its pool.
+pub fn custom_volume(store: &Store, volume: &Volume) -> NewVolume {
+    let config = &volume.config;
+    let initial = Initial { uid: INITIAL_UID.of(config), gid: INITIAL_GID.of(config), mode: INITIAL_MODE.of(config) };
+    let (size, block_size) = (possible(store, volume, volume.size()), ZFS_BLOCKSIZE.of(config));
+    let made = NewVolume::custom(volume.id, volume.epoch, volume.content, size);
+    NewVolume { accounting: volume_accounting(volume), initial, block_size, ..made }
+}
+
+/// Returns what the size of a volume means to its pool.
+pub fn volume_accounting(volume: &Volume) -> Accounting {
+    let config = &volume.config;
+    Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
+}
+
+/// Leaves out the size of a file system in a pool that cannot limit any. Users are told when they choose it.
+fn possible(store: &Store, volume: &Volume, size: Option<u64>) -> Option<u64> {
+    size.filter(|_| volume.content != Content::Files || store.volumes.limits_files())
+}

@@ -1,0 +1,335 @@
+//! The storage pools of this member, with the locks on their volumes, their health, and the images in them.
+//!
+//! ```text
+//!   replicated state --definitions--> Pools --opens--> basalt_storage::Store
+//!          ^-------------status---------'
+//! ```
+//!
+//! **Invariants.** A pool is opened as the replicated state defines it. Changes of its status are reported to the cluster.
+//!
+//! **Failure.** A pool that cannot be opened does not affect the others, and the next pass tries again.
+
+pub mod grow;
+mod growth;
+pub mod health;
+pub mod image_cache;
+pub mod layout;
+mod lock;
+pub mod metrics;
+pub mod space;
+pub mod standby_copies;
+pub mod transfers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use basalt_model::command::PoolCommand;
+use basalt_model::pool::{Pool, PoolStatus};
+use basalt_model::{Cluster, Command, NodeId, PoolName, StateView, VolumeId, keys};
+use basalt_runtime::CommandRunner;
+use basalt_step::user_error::plain;
+use basalt_storage::{ErrorKind, StorageHost, Store};
+use tokio::sync::{OwnedMutexGuard, watch};
+
+use health::Health;
+use lock::Locks;
+pub use lock::{VolumeGuard, VolumeLock};
+use standby_copies::Copies;
+use transfers::Transfers;
+
+/// State of a pool on this host, with the definition it was opened from.
+#[derive(Debug, Clone)]
+enum Slot {
+    Open(Store, Pool),
+    Failed(Failure, Pool),
+}
+
+/// Reason why a pool could not be opened.
+#[derive(Debug, Clone)]
+struct Failure {
+    why: String,
+    /// Whether the attempt may have left parts of the pool. A source that was refused is not ours to remove.
+    begun: bool,
+}
+
+/// The pools of this host.
+#[derive(Debug)]
+pub struct Pools {
+    host: StorageHost,
+    slots: Mutex<BTreeMap<PoolName, Slot>>,
+    locks: Locks,
+    turns: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
+    /// Space of each pool when it was last checked.
+    space: Mutex<BTreeMap<String, (u64, u64)>>,
+    /// Pools whose status this host has reported since it last looked at them.
+    reported: Mutex<BTreeSet<PoolName>>,
+    /// Volumes that are on their way to this host.
+    pub transfers: Transfers,
+    /// Standby copies that are on this host.
+    pub copies: Copies,
+    /// Pools whose disks were looked at, kept current by [`health::PoolWatch`].
+    health: watch::Sender<BTreeMap<PoolName, Health>>,
+}
+
+impl Pools {
+    /// Creates the set with no pool open.
+    pub fn new(host: StorageHost) -> Self {
+        let (slots, locks, turns, space, reported, transfers) = Default::default();
+        let (copies, health) = (Copies::read(host.state_dir.join("standby-copies")), watch::channel(BTreeMap::new()).0);
+        Pools { host, slots, locks, turns, space, reported, transfers, copies, health }
+    }
+
+    /// Returns the runner for programs that work on volumes.
+    pub fn runner(&self) -> &dyn CommandRunner {
+        &*self.host.runner
+    }
+
+    /// Returns the host, for pools that the cluster does not know.
+    pub fn host(&self) -> &StorageHost {
+        &self.host
+    }
+
+    /// Returns the health of each pool that was looked at.
+    pub fn health(&self) -> watch::Receiver<BTreeMap<PoolName, Health>> {
+        self.health.subscribe()
+    }
+
+    /// Says what is wrong with the disks of a pool that still works.
+    pub fn fault(&self, name: &PoolName) -> Option<String> {
+        self.health.borrow().get(name).and_then(|health| health.fault.clone())
+    }
+
+    /// Returns the lock of a volume; the root volume of an instance has the instance's id.
+    pub fn lock(&self, id: impl Into<VolumeId>) -> VolumeLock {
+        self.locks.of(id.into())
+    }
+
+    /// Returns the store of a pool that is ready here; the error says why it is not.
+    pub fn get(&self, name: &PoolName) -> Result<Store, String> {
+        match self.slots().get(name) {
+            Some(Slot::Open(store, _)) => Ok(store.clone()),
+            Some(Slot::Failed(failure, _)) => {
+                let why = plain(&failure.why, &[]);
+                Err(format!("storage pool {name} is not available on this member: {why}"))
+            }
+            None => Err(format!("storage pool {name} is not known on this member")),
+        }
+    }
+
+    /// Returns all pools that are ready here.
+    pub fn open(&self) -> Vec<(PoolName, Store)> {
+        let open = |(name, slot): (&PoolName, &Slot)| match slot {
+            Slot::Open(store, _) => Some((name.clone(), store.clone())),
+            Slot::Failed(..) => None,
+        };
+        self.slots().iter().filter_map(open).collect()
+    }
+
+    /// Returns free bytes and size of each pool when it was last checked, which is before the cluster learns that the
+    /// pool is ready.
+    pub fn space(&self) -> BTreeMap<String, (u64, u64)> {
+        self.measured().clone()
+    }
+
+    fn measured(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
+        self.space.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Whether a pool lacks the status that this host reported: another pool of the same name has replaced it.
+    pub fn replaced(&self, view: &StateView, me: NodeId) -> bool {
+        let reported = self.reported();
+        view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
+    }
+
+    fn reported(&self) -> std::sync::MutexGuard<'_, BTreeSet<PoolName>> {
+        self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    fn slots(&self) -> std::sync::MutexGuard<'_, BTreeMap<PoolName, Slot>> {
+        self.slots.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Whether this host has tried to open the pool with its current definition.
+    pub fn knows(&self, pool: &Pool) -> bool {
+        self.slots().get(&pool.name).is_some_and(|slot| is_same(slot.definition(), pool))
+    }
+
+    /// Returns the names of all pools that are defined or still open here.
+    pub fn concerned(&self, view: &StateView) -> BTreeSet<PoolName> {
+        view.pools.keys().chain(self.slots().keys()).cloned().collect()
+    }
+
+    /// Locks the pool for one pass of `Pools::look`; `None` while another task holds the lock.
+    pub fn turn(&self, name: &PoolName) -> Option<OwnedMutexGuard<()>> {
+        self.turns_at(name).try_lock_owned().ok()
+    }
+
+    fn turns_at(&self, name: &PoolName) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        Arc::clone(turns.entry(name.clone()).or_default())
+    }
+
+    /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.
+    pub async fn look(&self, cluster: &dyn Cluster, me: NodeId, view: &StateView, name: &PoolName) {
+        self.reported().remove(name);
+        let Some(pool) = view.pools.get(name) else { return self.close(cluster, me, name).await };
+        let held = self.slots().get(name).cloned();
+        if let Some(held) = held.filter(|held| elsewhere(held.definition(), pool, me)) {
+            self.clean_up(me, name, &held).await;
+            self.slots().remove(name);
+        }
+        let has_new_config = match self.slots().get_mut(name) {
+            Some(Slot::Open(_, made)) if is_same(made, pool) => {
+                let changed = made.config != pool.config;
+                *made = pool.clone();
+                Some(changed)
+            }
+            Some(_) | None => None,
+        };
+        match has_new_config {
+            None => self.open_one(me, pool).await,
+            Some(true) => self.update(me, pool).await,
+            Some(false) => {}
+        }
+        self.report(cluster, me, pool).await;
+    }
+
+    async fn update(&self, me: NodeId, pool: &Pool) {
+        let config = config_of(pool, me);
+        if let Err(error) = basalt_storage::update_pool(&self.host, &pool.name, pool.kind, &config).await {
+            tracing::warn!(pool = %pool.name, %error, "the storage pool keeps its former options");
+        }
+    }
+
+    async fn open_one(&self, me: NodeId, pool: &Pool) {
+        let config = config_of(pool, me);
+        let slot = match basalt_storage::open_pool(&self.host, &pool.name, pool.kind, &config).await {
+            Ok(store) => Slot::Open(store, pool.clone()),
+            Err(error) => {
+                tracing::warn!(pool = %pool.name, %error, "the storage pool cannot be opened");
+                let begun = match error.kind() {
+                    ErrorKind::NotFound | ErrorKind::Invalid | ErrorKind::Unsupported => false,
+                    ErrorKind::NoSpace | ErrorKind::Busy | ErrorKind::Host => true,
+                };
+                Slot::Failed(Failure { why: basalt_runtime::chain(&error), begun }, pool.clone())
+            }
+        };
+        self.slots().insert(pool.name.clone(), slot);
+    }
+
+    /// Reports the pool's status to the cluster if it changed. Free space is telemetry and does not count as a change.
+    async fn report(&self, cluster: &dyn Cluster, me: NodeId, pool: &Pool) {
+        let slot = self.slots().get(&pool.name).cloned();
+        let status = match slot {
+            Some(Slot::Open(store, _)) => match store.volumes.space().await {
+                Ok(space) => {
+                    let figures = (space.total.saturating_sub(space.used), space.total);
+                    self.measured().insert(pool.name.to_string(), figures);
+                    PoolStatus::Ready { total: space.total }
+                }
+                Err(error) => PoolStatus::Failed { reason: basalt_runtime::chain(&error) },
+            },
+            Some(Slot::Failed(failure, _)) => PoolStatus::Failed { reason: failure.why },
+            None => return,
+        };
+        // Before the check: from here on, `replaced` notices if the pool loses its status.
+        self.reported().insert(pool.name.clone());
+        loop {
+            let view = cluster.view();
+            // If the pool has another definition by now, another pass follows.
+            let now = view.pools.get(&pool.name).filter(|now| is_same(now, pool) && !elsewhere(pool, now, me));
+            let Some(now) = now else { return };
+            if now.status.get(&me).is_some_and(|held| alike(held, &status)) {
+                return;
+            }
+            let command = PoolCommand::Status { name: pool.name.clone(), node: me, status: status.clone() };
+            if let Err(error) = cluster.propose(Command::Pool(command)).await {
+                tracing::warn!(pool = %pool.name, %error, "the pool's state could not be reported; trying again");
+                return;
+            }
+        }
+    }
+
+    /// Removes a pool that is no longer defined: only if it is empty, and only after the quorum has confirmed the
+    /// removal.
+    async fn close(&self, cluster: &dyn Cluster, me: NodeId, name: &PoolName) {
+        let Ok(fresh) = cluster.linearizable().await else { return };
+        if fresh.pools.contains_key(name) {
+            return;
+        }
+        let slot = self.slots().get(name).cloned();
+        if let Some(slot) = slot
+            && !self.clean_up(me, name, &slot).await
+        {
+            return;
+        }
+        self.slots().remove(name);
+        self.measured().remove(name.as_str());
+    }
+
+    /// Removes what a pool has on this host. Returns whether there is nothing more to do.
+    async fn clean_up(&self, me: NodeId, name: &PoolName, slot: &Slot) -> bool {
+        let (pool, opened) = match slot {
+            Slot::Open(_, pool) => (pool, true),
+            Slot::Failed(failure, pool) if failure.begun => (pool, false),
+            Slot::Failed(..) => return true,
+        };
+        let removed = basalt_storage::remove_pool(&self.host, name, pool.kind, &config_of(pool, me)).await;
+        if let Err(error) = &removed {
+            tracing::warn!(pool = %name, %error, "the removed storage pool could not be cleaned up");
+        }
+        // What prevented the opening of a pool usually prevents its removal too.
+        removed.is_ok() || !opened
+    }
+}
+
+impl Slot {
+    /// Returns the definition of the pool when it was opened.
+    fn definition(&self) -> &Pool {
+        match self {
+            Slot::Open(_, made) | Slot::Failed(_, made) => made,
+        }
+    }
+}
+
+/// Whether a pool was removed and defined again with other storage before this host noticed. An update only ever
+/// increases the generation.
+fn elsewhere(held: &Pool, pool: &Pool, me: NodeId) -> bool {
+    let place = |pool: &Pool| {
+        let mut config = config_of(pool, me);
+        config.retain(|key, _| keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.local));
+        (pool.kind, config)
+    };
+    pool.generation <= held.generation && place(held) != place(pool)
+}
+
+fn config_of(pool: &Pool, me: NodeId) -> BTreeMap<String, String> {
+    let mut config = pool.config.clone();
+    config.extend(pool.member_config.get(&me).cloned().unwrap_or_default());
+    config
+}
+
+/// Whether a pool that was opened with one definition need not be opened again for the other: that would end all work on
+/// its volumes.
+fn is_same(held: &Pool, pool: &Pool) -> bool {
+    let is_fixed = |key: &str| !keys::find(keys::pool::TABLE, key).is_some_and(|entry| entry.live);
+    let fixed = |config: &BTreeMap<String, String>| -> BTreeMap<String, String> {
+        config.clone().into_iter().filter(|(key, _)| is_fixed(key)).collect()
+    };
+    let of_members = |pool: &Pool| -> BTreeMap<NodeId, BTreeMap<String, String>> {
+        let all = pool.member_config.iter().map(|(node, config)| (*node, fixed(config)));
+        all.filter(|(_, config)| !config.is_empty()).collect()
+    };
+    held.kind == pool.kind && of_members(held) == of_members(pool) && fixed(&held.config) == fixed(&pool.config)
+}
+
+/// Whether two reports are equivalent. Small changes of the total are ignored: it changes constantly if a pool shares
+/// its disk.
+fn alike(held: &PoolStatus, now: &PoolStatus) -> bool {
+    match (held, now) {
+        (PoolStatus::Ready { total: a }, PoolStatus::Ready { total: b }) => a.abs_diff(*b) <= a / 20,
+        (PoolStatus::Failed { reason: a }, PoolStatus::Failed { reason: b }) => a == b,
+        (PoolStatus::Ready { .. }, PoolStatus::Failed { .. })
+        | (PoolStatus::Failed { .. }, PoolStatus::Ready { .. }) => false,
+    }
+}

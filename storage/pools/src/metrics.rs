@@ -1,0 +1,57 @@
+//! Metrics of the storage pools of this member.
+
+use basalt_model::PoolName;
+use prometheus::{IntGaugeVec, Opts, Registry};
+
+/// Figures of this member's storage pools, by pool.
+#[derive(Debug, Clone)]
+pub struct PoolMetrics {
+    size: IntGaugeVec,
+    free: IntGaugeVec,
+    growth: IntGaugeVec,
+    healthy: IntGaugeVec,
+    unknown: IntGaugeVec,
+}
+
+impl PoolMetrics {
+    /// Creates and registers the metrics.
+    ///
+    /// # Errors
+    /// A name is already registered: two members share one registry.
+    pub fn register(registry: &Registry) -> prometheus::Result<Self> {
+        let gauge = |name: &str, help: &str| -> prometheus::Result<IntGaugeVec> {
+            let gauge = IntGaugeVec::new(Opts::new(name, help), &["pool"])?;
+            registry.register(Box::new(gauge.clone()))?;
+            Ok(gauge)
+        };
+        Ok(PoolMetrics {
+            size: gauge("basalt_storage_pool_size_bytes", "Size of the storage pool on this member.")?,
+            free: gauge("basalt_storage_pool_free_bytes", "Free space of the storage pool on this member.")?,
+            growth: gauge(
+                "basalt_storage_pool_growth_bytes_per_second",
+                "By how much the free space has shrunk in each second of the last hours.",
+            )?,
+            healthy: gauge("basalt_storage_pool_healthy", "1 when the disks of the storage pool have no fault.")?,
+            unknown: gauge("basalt_storage_pool_unknown_volumes", "Volumes that the cluster does not know.")?,
+        })
+    }
+
+    pub fn set_space(&self, pool: &PoolName, (free, total): (u64, u64), growth: u64) {
+        for (gauge, bytes) in [(&self.free, free), (&self.size, total), (&self.growth, growth)] {
+            gauge.with_label_values(&[pool.as_str()]).set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub fn set_health(&self, pool: &PoolName, healthy: bool, unknown: usize) {
+        self.healthy.with_label_values(&[pool.as_str()]).set(healthy.into());
+        self.unknown.with_label_values(&[pool.as_str()]).set(i64::try_from(unknown).unwrap_or(i64::MAX));
+    }
+
+    /// Removes the figures of a pool that is no longer here.
+    pub fn forget(&self, pool: &PoolName) {
+        for gauge in [&self.size, &self.free, &self.growth, &self.healthy, &self.unknown] {
+            // It has none if the pool was never measured.
+            let _ = gauge.remove_label_values(&[pool.as_str()]);
+        }
+    }
+}

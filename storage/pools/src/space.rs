@@ -1,0 +1,114 @@
+//! Free space of this member's pools, measured in the background.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_runtime::Shutdown;
+use basalt_storage::Store;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+
+use crate::Pools;
+
+/// Time between two checks for new pools, and time between two measurements of one pool.
+const POOLS: Duration = Duration::from_secs(1);
+const FIGURES: Duration = Duration::from_secs(5);
+
+/// A running measurement of a pool: free bytes and size, or `None` if the pool cannot report them.
+pub type Measured = BoxFuture<'static, Option<(u64, u64)>>;
+
+/// Last measured free bytes and size of each pool. Neither heartbeats nor metrics scrapes wait for a disk.
+#[derive(Debug, Default)]
+pub struct PoolSpace(std::sync::Mutex<BTreeMap<String, (u64, u64)>>);
+
+impl PoolSpace {
+    /// Measures the pools returned by `open` until shutdown. A pool that hangs keeps its last figures and delays no
+    /// other pool.
+    pub async fn run(self: Arc<Self>, open: impl Fn() -> Vec<(String, Measured)>, shutdown: Shutdown) {
+        let mut tick = tokio::time::interval(POOLS);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut asked = BTreeSet::new();
+        let mut answers = FuturesUnordered::new();
+        loop {
+            // Cancelling any arm loses nothing: pending answers stay in `answers`.
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                Some((name, found)) = answers.next() => {
+                    asked.remove(&name);
+                    match found {
+                        Some(found) => self.lock().insert(name, found),
+                        None => self.lock().remove(&name),
+                    };
+                }
+                _ = tick.tick() => {
+                    let open = open();
+                    self.lock().retain(|name, _| open.iter().any(|(open, _)| open == name));
+                    for (name, measured) in open {
+                        if asked.insert(name.clone()) {
+                            let pause = if self.lock().contains_key(&name) { FIGURES } else { Duration::ZERO };
+                            answers.push(async move {
+                                tokio::time::sleep(pause).await;
+                                (name, measured.await)
+                            });
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns free bytes and size by pool.
+    pub fn all(&self) -> BTreeMap<String, (u64, u64)> {
+        self.lock().clone()
+    }
+
+    /// Returns free bytes by pool.
+    pub fn free(&self) -> BTreeMap<String, u64> {
+        self.lock().iter().map(|(name, (free, _))| (name.clone(), *free)).collect()
+    }
+
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
+/// Returns a measurement for each open pool.
+pub fn measure(pools: &Pools) -> Vec<(String, Measured)> {
+    let space = |store: Store| async move {
+        let found = store.volumes.space().await.ok()?;
+        Some((found.total.saturating_sub(found.used), found.total))
+    };
+    pools.open().into_iter().map(|(name, store)| (name.to_string(), Box::pin(space(store)) as Measured)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Heartbeats and the figures of other pools must continue.
+    #[tokio::test(start_paused = true)]
+    async fn a_pool_that_hangs_holds_up_nothing() {
+        let (space, shutdown) = (Arc::new(PoolSpace::default()), Shutdown::new());
+        let rounds = Arc::new(std::sync::atomic::AtomicU64::new(0));
+        let open = move || -> Vec<(String, Measured)> {
+            let rounds = Arc::clone(&rounds);
+            let first = rounds.load(std::sync::atomic::Ordering::Relaxed) == 0;
+            let well = async move { Some((rounds.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1, 100_u64)) };
+            let ill = async move { if first { Some((7_u64, 10_u64)) } else { std::future::pending().await } };
+            vec![("ill".into(), Box::pin(ill) as Measured), ("well".into(), Box::pin(well) as Measured)]
+        };
+        let seen = async {
+            while space.free().get("well").is_none_or(|free| *free < 4) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            space.free()
+        };
+        let free = tokio::select! {
+            () = Arc::clone(&space).run(open, shutdown) => panic!("nobody told it to end"),
+            free = tokio::time::timeout(Duration::from_secs(60), seen) => free.unwrap(),
+        };
+        assert_eq!(free, BTreeMap::from([("ill".into(), 7), ("well".into(), 4)]));
+    }
+}

@@ -1,0 +1,262 @@
+//! As of when the standby copies on this host are. Each moment is also in a file, so that a restart does not forget it.
+//!
+//! A copy counts only while its instance has the [`Disk`] that it was made of. The state tells that at any later time, so a
+//! member need not have been online when the disk was replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use basalt_driver::host::boot_id;
+use basalt_model::instance::Instance;
+use basalt_model::keys::instance::{VOLATILE_UUID, VOLATILE_UUID_GENERATION};
+use basalt_model::snapshot::Snapshot;
+use basalt_model::{ClusterState, InstanceId, SnapshotId, Timestamp};
+use basalt_runtime::clock::Clock;
+use basalt_runtime::host_info;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use uuid::Uuid;
+
+/// Seconds after which a copy may be sent as a whole once more. If that does not help, it would be in vain each time.
+const DAY: u64 = 24 * 3600;
+
+/// A moment by two clocks: that of the host may be wrong by minutes, and set at any time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moment {
+    pub at: Timestamp,
+    /// Microseconds since the host's boot; negative before that.
+    uptime: i64,
+}
+
+impl Moment {
+    pub fn now(clock: &Clock) -> Self {
+        Moment { at: clock.now(), uptime: i64::try_from(host_info::uptime().as_micros()).unwrap_or(i64::MAX) }
+    }
+
+    /// Returns an earlier moment, of which only the time is known.
+    pub fn earlier(self, at: Timestamp) -> Self {
+        let age = i64::try_from(self.at.0.saturating_sub(at.0)).unwrap_or(i64::MAX);
+        Moment { at, uptime: self.uptime.saturating_sub(age) }
+    }
+}
+
+/// Names the root disk of an instance from one rebuild, refresh or restore to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Disk(Uuid);
+
+impl Disk {
+    /// Returns the present one. An instance keeps it until a restore has succeeded.
+    pub fn of(instance: &Instance) -> Self {
+        let spec = instance.pending.former_spec.as_deref().unwrap_or(&instance.spec);
+        Disk(VOLATILE_UUID_GENERATION.of(&spec.config).unwrap_or_default())
+    }
+
+    /// Returns the one that a snapshot of the instance was taken of.
+    pub fn of_snapshot(instance: &Instance, snapshot: &Snapshot) -> Self {
+        let (present, config) = (Disk::of(instance), &instance.spec.config);
+        // Both begin with the same value. Snapshots that came with a copy have that of their source.
+        let is_first = config.get(VOLATILE_UUID.name()) == config.get(VOLATILE_UUID_GENERATION.name());
+        if is_first { present } else { Disk(VOLATILE_UUID_GENERATION.of(&snapshot.spec.config).unwrap_or_default()) }
+    }
+}
+
+/// The last time that streams of the pool's file system did not fit to a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfit {
+    pub since: Timestamp,
+    /// Whether files have been compared since. Otherwise, the whole copy was sent again.
+    pub is_compared: bool,
+    /// Snapshots that may be the reason: not all of them follow from each other, as after a restore.
+    pub snapshots: BTreeSet<SnapshotId>,
+}
+
+impl Unfit {
+    /// Whether the same would happen again, as far as one can tell.
+    pub fn lasts(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
+        now < self.since.plus_secs(DAY) || !self.snapshots.is_disjoint(snapshots)
+    }
+}
+
+/// What is known of a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Note {
+    /// Everything that the guest had written to the disk by then is in the copy.
+    moment: Moment,
+    /// What was copied. Earlier releases did not note it.
+    #[serde(default)]
+    disk: Option<Disk>,
+    /// The boot of the host in which this was noted.
+    boot: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unfit: Option<Unfit>,
+}
+
+impl Note {
+    fn is_replaced(&self, instance: &Instance) -> bool {
+        self.disk.is_some_and(|disk| disk != Disk::of(instance))
+    }
+}
+
+/// What is known of the copies, by instance.
+#[derive(Debug)]
+pub struct Copies {
+    folder: PathBuf,
+    boot: Option<String>,
+    notes: Mutex<BTreeMap<InstanceId, Note>>,
+    late: watch::Sender<Option<Late>>,
+}
+
+/// Why copies are older than they should be.
+pub type Late = BTreeMap<InstanceId, String>;
+
+impl Copies {
+    /// Reads what an earlier run has noted.
+    pub(super) fn read(folder: PathBuf) -> Self {
+        let note = |file: std::fs::DirEntry| {
+            let note = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+            Some((file.file_name().to_str()?.parse().ok()?, note))
+        };
+        let files = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+        let notes = Mutex::new(files.filter_map(note).collect());
+        Copies { folder, boot: boot_id().ok(), notes, late: watch::channel(None).0 }
+    }
+
+    fn notes(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Note>> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns as of when the copy of an instance is, if it is known to be of its present disk.
+    pub fn at(&self, instance: &Instance) -> Option<Timestamp> {
+        self.notes().get(&instance.id).filter(|note| note.disk == Some(Disk::of(instance))).map(|note| note.moment.at)
+    }
+
+    /// Whether the copy of an instance is of a disk that was replaced since.
+    pub fn is_replaced(&self, instance: &Instance) -> bool {
+        self.notes().get(&instance.id).is_some_and(|note| note.is_replaced(instance))
+    }
+
+    /// Returns when streams did not fit to the copy.
+    pub fn unfit(&self, id: InstanceId) -> Option<Unfit> {
+        self.notes().get(&id)?.unfit.clone()
+    }
+
+    /// Returns the age of each copy, except for those of disks that were replaced.
+    pub fn ages(&self, view: &ClusterState, now: Moment) -> BTreeMap<InstanceId, Duration> {
+        let is_replaced = |id: &InstanceId, note: &Note| view.instances.get(id).is_some_and(|i| note.is_replaced(i));
+        self.notes()
+            .iter()
+            .filter(|(id, note)| !is_replaced(id, note))
+            .map(|(id, note)| (*id, self.age(note, now)))
+            .collect()
+    }
+
+    fn age(&self, note: &Note, now: Moment) -> Duration {
+        let micros = match note.boot.is_some() && note.boot == self.boot {
+            true => u64::try_from(now.uptime.saturating_sub(note.moment.uptime)).unwrap_or(0),
+            false => now.at.0.saturating_sub(note.moment.at.0),
+        };
+        Duration::from_micros(micros)
+    }
+
+    /// Returns the copies that are too old; `None` as long as nobody has looked.
+    pub fn late(&self) -> watch::Receiver<Option<Late>> {
+        self.late.subscribe()
+    }
+
+    pub fn tell_late(&self, late: Late) {
+        self.late.send_if_modified(|held| held.replace(late.clone()) != Some(late));
+    }
+
+    /// Notes that the copy of an instance is complete as of this moment of a disk, and when streams did not fit to it.
+    pub async fn set(&self, id: InstanceId, (disk, moment): (Disk, Moment), unfit: Option<Unfit>) {
+        let note = Note { moment, disk: Some(disk), boot: self.boot.clone(), unfit };
+        let noted = self.write(id, &note).await;
+        self.notes().insert(id, note);
+        if let Err(error) = noted {
+            tracing::warn!(instance = %id, %error, "the age of its standby copy is not known after a restart");
+        }
+    }
+
+    /// Replaces the file at once. Nobody takes over with a copy of unknown age, even if this host has lost its power.
+    async fn write(&self, id: InstanceId, note: &Note) -> io::Result<()> {
+        let (file, next) = (self.folder.join(id.to_string()), self.folder.join(format!("{id}.next")));
+        tokio::fs::create_dir_all(&self.folder).await?;
+        tokio::fs::write(&next, serde_json::to_vec(note)?).await?;
+        tokio::fs::File::open(&next).await?.sync_all().await?;
+        tokio::fs::rename(next, file).await
+    }
+
+    /// Forgets copies that this host does not keep any more.
+    pub fn retain(&self, is_kept: impl Fn(InstanceId) -> bool) {
+        self.notes().retain(|id, _| {
+            let stays = is_kept(*id);
+            if !stays {
+                // One that stays is forgotten after the next restart.
+                let _ = std::fs::remove_file(self.folder.join(id.to_string()));
+            }
+            stays
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    fn moment(at: u64, uptime: i64) -> Moment {
+        Moment { at: Timestamp::default().plus_secs(at), uptime: uptime * SECOND }
+    }
+
+    #[tokio::test]
+    async fn the_age_of_a_copy_survives_restarts_and_wrong_clocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = || dir.path().join("copies");
+        let [web, gone] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
+        let copies = Copies::read(folder());
+        copies.set(web, (Disk::default(), moment(1000, 50)), None).await;
+        copies.set(gone, (Disk::default(), moment(1, 50)), None).await;
+        copies.retain(|id| id == web);
+        let restarted = Copies::read(folder());
+        let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(folder()) };
+        for (copies, now, age) in [
+            (&restarted, moment(1005, 55), 5),
+            // Its clock was set back, or forth.
+            (&restarted, moment(700, 55), 5),
+            (&restarted, moment(1600, 55), 5),
+            (&rebooted, moment(1070, 10), 70),
+            (&rebooted, moment(700, 10), 0),
+        ] {
+            assert_eq!(copies.ages(&ClusterState::default(), now), [(web, Duration::from_secs(age))].into(), "{now:?}");
+        }
+    }
+
+    #[test]
+    fn a_note_without_its_disk_counts_but_is_not_known_to_be_current() {
+        let (dir, web) = (tempfile::tempdir().unwrap(), basalt_model::testing::instance("web"));
+        std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();
+        let (copies, mut state) = (Copies::read(dir.path().to_owned()), ClusterState::default());
+        state.instances.insert(web.id, web.clone());
+        assert!(copies.ages(&state, moment(5, 5)).contains_key(&web.id) && !copies.is_replaced(&web));
+        assert_eq!(copies.at(&web), None);
+    }
+
+    #[test]
+    fn a_moment_may_be_before_the_boot() {
+        assert_eq!(moment(1000, 50).earlier(moment(900, 0).at), moment(900, -50));
+    }
+
+    #[test]
+    fn streams_are_tried_again_once_the_snapshots_have_gone_that_may_prevent_them() {
+        let [a, b] = [1, 2].map(|id| SnapshotId(Uuid::from_u128(id)));
+        let unfit = Unfit { since: Timestamp::default(), is_compared: true, snapshots: [a].into() };
+        let lasts = |at, snapshots: &[SnapshotId]| {
+            unfit.lasts(Timestamp::default().plus_secs(at), &snapshots.iter().copied().collect())
+        };
+        assert!(lasts(DAY - 1, &[]) && lasts(DAY, &[a, b]) && !lasts(DAY, &[b]));
+    }
+}
