@@ -10,7 +10,7 @@
 //!                  '-- a member cannot apply it ----------> error with its reason; a new object is removed again, and
 //!                                                           the change of an instance taken back; others stay saved
 //! ```
-//! Members below [`IN_FORCE_LEVEL`] cannot be asked, so responses do not wait for them.
+//! Members below [`LEVEL_9`] cannot be asked, so responses do not wait for them.
 
 mod instance;
 mod pool;
@@ -24,7 +24,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::keys::bridge;
 use basalt_model::keys::member::CORE_DNS_ADDRESS;
-use basalt_model::level::IN_FORCE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{Command, NetworkKey, NodeId, StateView, Version};
@@ -286,7 +286,7 @@ impl Call {
     /// Whether a member can tell what it has applied. A request that another member sent is not sent on.
     fn can_ask(&self, member: &Member) -> bool {
         let reached = member.id == self.me() || !self.who.from_member;
-        reached && member.announced.feature_level >= IN_FORCE_LEVEL
+        reached && member.announced.feature_level >= LEVEL_9
     }
 
     /// Waits until a member has applied `version`; `None` if it does not answer in time.

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use axum::response::Response;
 use basalt_model::NodeId;
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::port::{Liveness, Load};
 use basalt_port::Telemetry;
 
@@ -27,7 +27,7 @@ impl Call {
     pub(crate) async fn to_leader(&self, request: Request) -> Result<Result<Response, Request>, Error> {
         let standing = self.api.tasks.cluster.standing();
         // A leader of an earlier release does not know the question.
-        let asks = self.view.feature_level >= LIVE_LEVEL && !self.who.from_member;
+        let asks = self.view.feature_level >= LEVEL_9 && !self.who.from_member;
         match standing.leader.filter(|leader| asks && *leader != standing.me) {
             Some(leader) => self.forward(leader, request).await.map(Ok),
             None => Ok(Err(request)),

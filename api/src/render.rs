@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use basalt_model::backup::{Backup, Subject};
 use basalt_model::instance::{Instance, Kind, Phase};
-use basalt_model::level::IN_FORCE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::Health;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId, keys};
@@ -36,7 +36,7 @@ pub(crate) fn status(view: &StateView, instance: &Instance, runs: bool) -> Statu
         Phase::Frozen => Status::Frozen,
         Phase::Stopped => Status::Stopped,
         // Members of earlier releases report a failed change of a running guest like that. For others, `runs` is old.
-        Phase::Failed if runs && view.feature_level < IN_FORCE_LEVEL => Status::Running,
+        Phase::Failed if runs && view.feature_level < LEVEL_9 => Status::Running,
         Phase::Failed if report.made => Status::Stopped,
         Phase::Failed => Status::Error,
     }
@@ -303,7 +303,7 @@ mod tests {
             let state = ClusterState { feature_level, ..ClusterState::default() };
             status(&StateView::new(Version(1), Arc::new(state)), &instance, true)
         };
-        assert_eq!((shown(IN_FORCE_LEVEL), shown(2)), (Status::Stopped, Status::Running));
+        assert_eq!((shown(LEVEL_9), shown(2)), (Status::Stopped, Status::Running));
         let old = LiveState { pid: 7, ..LiveState::default() };
         let pids = [Status::Stopped, Status::Error, Status::Running].map(|status| state(status, Some(&old)).pid);
         assert_eq!(pids, [0, 0, 7]);

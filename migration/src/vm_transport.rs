@@ -33,7 +33,7 @@ pub enum Line {
     Memory,
     /// The root disk.
     Disk,
-    /// Level 6: one of the storage volumes that the machine writes to, counted in the order of their devices.
+    /// Level 9: one of the storage volumes that the machine writes to, counted in the order of their devices.
     Volume(usize),
 }
 

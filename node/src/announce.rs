@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use basalt_model::command::MemberCommand;
 use basalt_model::instance::Kind;
-use basalt_model::level::{FEATURE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, OFFER_LEVEL};
+use basalt_model::level::{FEATURE_LEVEL, LEVEL_9};
 use basalt_model::member::{Announcement, Offer};
 use basalt_model::{Cluster, Command, NodeId};
 use basalt_runtime::host_info::Machine;
@@ -85,7 +85,7 @@ pub async fn run(
         if !tell(&*cluster, me, &abilities, (known, offer), &shutdown).await {
             return;
         }
-        let waits_for_level = level < OFFER_LEVEL;
+        let waits_for_level = level < LEVEL_9;
         if !chassis_may_change && !waits_for_level && offer.is_none() {
             return;
         }
@@ -128,11 +128,11 @@ async fn tell(
             Some((awaited, told)) => {
                 let mut now = abilities.announce(told.api_address.clone(), told.cluster_address.clone());
                 now.chassis = chassis.clone().or_else(|| told.chassis.clone());
-                if view.feature_level < MACHINES_LEVEL {
+                if view.feature_level < LEVEL_9 {
                     now.drivers.remove(Kind::VirtualMachine.as_str());
                 }
-                now.emulates = abilities.emulates && view.feature_level >= LIVE_LEVEL;
-                now.offer = offer.filter(|_| view.feature_level >= OFFER_LEVEL);
+                now.emulates = abilities.emulates && view.feature_level >= LEVEL_9;
+                now.offer = offer.filter(|_| view.feature_level >= LEVEL_9);
                 if now == told && !awaited {
                     return true;
                 }

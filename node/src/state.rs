@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_raft::{NodeIdentity, Options, Replica};
 use basalt_runtime::HostRunner;
@@ -57,7 +57,7 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     let told = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
     // Below it, volumes have no records, and agents remove those that the cluster does not know.
     ensure!(
-        replica.state.feature_level >= VOLUMES_LEVEL,
+        replica.state.feature_level >= LEVEL_9,
         "some members run an earlier release, with which a backup could not be restored: upgrade them first"
     );
     let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_model::instance::{Instance, Intent, Phase, Placement, Report};
-use basalt_model::level::{CARRY_LEVEL, LIVE_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -41,7 +41,7 @@ impl Liveness for World {
 impl World {
     fn of(members: u64) -> Self {
         let mut world = World { members, ..World::default() };
-        world.state.feature_level = LIVE_LEVEL;
+        world.state.feature_level = LEVEL_9;
         let mut status = BTreeMap::new();
         for id in 1..=members {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));
@@ -113,7 +113,7 @@ fn a_guest_moves_if_its_volumes_can() {
     world.change(second, |instance| instance.target = Target::Member(MemberName::new("node1").unwrap()));
     world.change(first, attach);
     assert_eq!(world.plan(), []);
-    world.state.feature_level = CARRY_LEVEL;
+    world.state.feature_level = LEVEL_9;
     assert_eq!(world.plan(), [Step { id: first, from: NodeId(1), to: NodeId(2) }]);
     world.change(second, attach);
     assert_eq!(world.plan(), [], "both use it");

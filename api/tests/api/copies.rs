@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -131,7 +131,7 @@ async fn a_refresh_without_snapshots_deletes_none() {
     client.done(client.post("/1.0/instances", refresh.clone()).await).await;
     client.get("/1.0/instances/b/snapshots/s0").await.ok();
     // Members of earlier releases replace the whole volume.
-    world.set_level(LAST_COPY_LEVEL);
+    world.set_level(LEVEL_9);
     client.patch("/1.0/instances/a", json!({"description": "now the level is known"})).await.ok();
     let why = client.post("/1.0/instances", refresh.clone()).await.error(400);
     assert!(["new name", "delete them", "without --instance-only"].iter().all(|way| why.contains(way)), "{why}");

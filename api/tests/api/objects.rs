@@ -2,7 +2,7 @@
 
 mod in_force;
 
-use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use serde_json::json;
 
 use crate::world::World;
@@ -224,7 +224,7 @@ async fn a_pool_grows_on_one_member() {
     }
     assert_eq!(client.get(&second).await.ok()["config"]["size"], "10GiB");
     // Members of earlier releases would open the pool again.
-    world.set_level(LAST_COPY_LEVEL);
+    world.set_level(LEVEL_9);
     client.patch(POOL, json!({"description": "now the level is known"})).await.ok();
     assert!(client.patch(&second, config("size", "20GiB")).await.error(400).contains("upgrade them first"));
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use basalt_driver::Error;
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Instance, Intent, StopMode};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
@@ -77,7 +77,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
             _ = tick.tick() => {}
         }
         let view = ctx.cluster.view();
-        if view.feature_level < LIVE_LEVEL {
+        if view.feature_level < LEVEL_9 {
             continue;
         }
         if seen != Some(view.version) {

@@ -3,7 +3,7 @@
 //! ```text
 //!   same pool ------------------------------------------> Streams::copy
 //!   another pool, or a refresh --migration::fetch--> Sessions of the home --VolumeSender: checks, locks--> states
-//!   below feature level 4 ------VolumeRequest (POST)--> home ------------- VolumeSender -----------------> one stream
+//!   below feature level 9 ------VolumeRequest (POST)--> home ------------- VolumeSender -----------------> one stream
 //! ```
 //! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
 //! move the guest is down and stays down, because the home's view shows the move before the first byte is sent.
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::keys::pool::transfer_rate;
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::{Cluster, ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
 use basalt_pools::Pools;
@@ -71,10 +71,10 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Opens the stream that the home of the volume sends; the error names the member and the reason.
     async fn open(&self, home: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
 
-    /// Asks the home of a volume how many bytes it takes there; level 6. `None` if that does not say.
+    /// Asks the home of a volume how many bytes it takes there; level 9. `None` if that does not say.
     async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64>;
 
-    /// Returns the way to the sessions of a member; level 4.
+    /// Returns the way to the sessions of a member; level 9.
     fn link(&self, home: NodeId) -> Box<dyn Link>;
 }
 
@@ -103,13 +103,13 @@ pub async fn bring(
         ctx.volume_sender.stays(source.volume)?;
         return Ok(store.streams.copy(source.volume, &source.selection, to, progress).await?);
     }
-    if view.feature_level < VOLUMES_LEVEL {
+    if view.feature_level < LEVEL_9 {
         return whole(ctx, source.node, ask, (store, to), progress).await;
     }
     Ok(fetch(ctx, source, (store, pool), (to, refresh, Way::Any), progress).await?)
 }
 
-/// Fetches a volume, or with `refresh` what it lacks, in a session with its home; level 4.
+/// Fetches a volume, or with `refresh` what it lacks, in a session with its home; level 9.
 pub async fn fetch(
     ctx: &Context,
     source: &Source,

@@ -23,7 +23,7 @@ use basalt_model::command::FailoverCommand;
 use basalt_model::decision::warning;
 use basalt_model::failover::Round;
 use basalt_model::instance::{Instance, Intent, Placement};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, InstanceId, NodeId, ProposeError, StateView, Version, WarningId};
 use futures_util::future::join_all;
@@ -69,7 +69,7 @@ pub trait StandbyAges: Send + Sync + std::fmt::Debug {
 #[async_trait]
 impl Controller for Failover {
     async fn pass(&mut self, view: &StateView) -> Wake {
-        if view.feature_level >= LIVE_LEVEL && self.begin().await {
+        if view.feature_level >= LEVEL_9 && self.begin().await {
             let view = self.cluster.view();
             self.takeovers.follow(&view, &self.heartbeats);
             let (lost, stranded) = (self.lost(&view), stranded::unguarded(&view, self.clock.now()));

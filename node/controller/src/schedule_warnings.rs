@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::Config;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET, SNAPSHOTS_SCHEDULE, SNAPSHOTS_SCHEDULE_STOPPED};
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Stage;
 use basalt_model::warning::{Cause, Kind, Status, Warning};
 use basalt_model::{InstanceId, NodeId, ProjectName, StateView, Timestamp, VolumeId};
@@ -30,7 +30,7 @@ struct Owner<'a> {
 /// Returns the problems with their messages.
 pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String> {
     let mut found = BTreeMap::new();
-    if view.feature_level < VOLUMES_LEVEL {
+    if view.feature_level < LEVEL_9 {
         return found;
     }
     let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use basalt_agent::Networks;
 use basalt_controller::warnings::LEVEL;
 use basalt_model::decision::warning;
-use basalt_model::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::warning::{Cause, Kind};
 use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, WarningId};
 use basalt_pools::grow;
@@ -145,13 +145,13 @@ impl HostWarnings {
             }
         }
         // A leader of an older release would resolve these at once.
-        if view.feature_level >= MACHINES_LEVEL {
+        if view.feature_level >= LEVEL_9 {
             let network = |(name, why): (&NetworkName, &String)| {
                 (cause(Kind::NetworkFailure, format!("/1.0/networks/{name}")), why.clone())
             };
             causes.extend(blocked.into_iter().flatten().map(network));
         }
-        if view.feature_level >= VOLUMES_LEVEL {
+        if view.feature_level >= LEVEL_9 {
             for (name, health) in pools {
                 let Some(pool) = view.pools.get(name) else { continue };
                 let told = told(health, grow::command(view, pool, self.me)).into_iter();

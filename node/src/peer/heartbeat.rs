@@ -16,7 +16,7 @@ use axum::{Json, Router};
 use basalt_controller::health::{Heartbeats, threshold};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::rules::{self, Grant};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::port::Load;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::space::PoolSpace;
@@ -122,7 +122,7 @@ async fn send(
         match granted {
             Some(grant) => leases.renew(grant, asked),
             // The next leader grants some in a moment. Below this level, nobody does.
-            None if view.feature_level >= LIVE_LEVEL => tick.reset_after(RETRY),
+            None if view.feature_level >= LEVEL_9 => tick.reset_after(RETRY),
             None => {}
         }
     }

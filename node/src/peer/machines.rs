@@ -1,4 +1,4 @@
-//! Running virtual machines on their way between members at level 5.
+//! Running virtual machines on their way between members at level 9.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Connections on which volumes travel between members at level 4.
+//! Connections on which volumes travel between members at level 9.
 
 use std::io;
 use std::sync::Arc;

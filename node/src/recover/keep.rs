@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::pool::Pool;
 use basalt_model::{
     Cluster, ClusterState, Generation, InstanceId, NetworkName, NodeId, PoolName, ProjectName, StateView, VolumeId,
@@ -63,7 +63,7 @@ impl Records {
         let (mut seen, mut stored) = (StateView::default(), Instant::now());
         while !shutdown.is_cancelled() {
             let view = self.cluster.view();
-            if view.feature_level >= VOLUMES_LEVEL {
+            if view.feature_level >= LEVEL_9 {
                 self.follow(&seen, &view, &shutdown).await;
                 seen = view.clone();
             }

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::routing::post;
 use axum::{Json, Router};
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::pool::PoolKind;
 use basalt_model::{NodeId, PoolName, StateView, keys};
@@ -133,7 +133,7 @@ impl Recovery {
         if !view.initialised() {
             return Err(Error::Unavailable("this machine is not part of a cluster: run `basalt init` first".into()));
         }
-        if view.feature_level < VOLUMES_LEVEL {
+        if view.feature_level < LEVEL_9 {
             return Err(Error::Invalid("some members run an earlier release: upgrade them first".into()));
         }
         let mut named: BTreeMap<NodeId, Vec<NewPool>> = BTreeMap::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_driver::fake::Op;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, Phase, StopMode};
-use basalt_model::level::{FEATURE_LEVEL, VOLUMES_LEVEL};
+use basalt_model::level::{FEATURE_LEVEL, LEVEL_9};
 use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, testing};
 
@@ -54,7 +54,7 @@ async fn no_guest_is_stopped_for_a_snapshot_that_is_lost() {
 /// It has no room to copy the snapshot, for example.
 #[tokio::test]
 async fn a_restore_that_fails_changes_nothing() {
-    for level in [FEATURE_LEVEL, VOLUMES_LEVEL - 1] {
+    for level in [FEATURE_LEVEL, 2] {
         let node = Node::begin_at(level).await;
         let id = node.create("c1");
         node.settled(id).await;
@@ -74,7 +74,7 @@ async fn a_restore_that_fails_changes_nothing() {
         let (phase, reason) = node.settled(id).await;
         let after = node.cluster.view().instances.get(&id).unwrap().clone();
         assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "now");
-        if level < VOLUMES_LEVEL {
+        if level < LEVEL_9 {
             assert!(phase == Phase::Failed && reason.is_some() && after.pending.restore_failed.is_none());
             continue;
         }

@@ -31,7 +31,7 @@ pub(crate) use volume::{is_volume, set_volume};
 
 use crate::instance::{Ability, Engine};
 use crate::keys::{self, Entry, InvalidKey, OptionalKey};
-use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 
 type Properties = BTreeMap<String, String>;
 
@@ -114,14 +114,14 @@ impl Device {
     /// Returns the lowest feature level at which all members know such devices.
     fn since(&self) -> u32 {
         match self {
-            Device::Volume(_) => VOLUMES_LEVEL,
-            Device::Drive(drive) if drive.is_for_cloud_init() => LIVE_LEVEL,
-            Device::Drive(drive) if drive.is_for_agent() => HARDWARE_LEVEL,
-            Device::Drive(_) | Device::Unix(_) | Device::Proxy(_) => MACHINES_LEVEL,
-            Device::Nic(nic) if nic.filter.overrules_mac() => MACHINES_LEVEL,
+            Device::Volume(_) => LEVEL_9,
+            Device::Drive(drive) if drive.is_for_cloud_init() => LEVEL_9,
+            Device::Drive(drive) if drive.is_for_agent() => LEVEL_9,
+            Device::Drive(_) | Device::Unix(_) | Device::Proxy(_) => LEVEL_9,
+            Device::Nic(nic) if nic.filter.overrules_mac() => LEVEL_9,
             Device::Nic(nic) => nic.parent.since(),
-            Device::Tpm => LIVE_LEVEL,
-            Device::Passthrough(_) => HARDWARE_LEVEL,
+            Device::Tpm => LEVEL_9,
+            Device::Passthrough(_) => LEVEL_9,
             Device::Root(_) | Device::Mount(_) | Device::None => 0,
         }
     }
@@ -254,7 +254,7 @@ pub fn validate(properties: &Properties, present: Option<&Properties>, level: u3
             entry.accepts(value, level).map_err(|why| bad(key, why))?;
         }
     }
-    if level >= MACHINES_LEVEL {
+    if level >= LEVEL_9 {
         let before = present.and_then(|present| Some(mistakes(&parse(present).ok()?, present)));
         let before = before.unwrap_or_default();
         let mut now = mistakes(&device, properties).into_iter();
@@ -295,7 +295,7 @@ pub fn boot_priority(properties: &Properties) -> Option<u32> {
 fn bus_since(properties: &Properties) -> u32 {
     let is_for_old_systems =
         DiskIo::of(properties).bus == DiskBus::Sata || matches!(NicBus::of(properties), NicBus::E1000 | NicBus::E1000e);
-    if is_for_old_systems { HARDWARE_LEVEL } else { 0 }
+    if is_for_old_systems { LEVEL_9 } else { 0 }
 }
 
 /// Returns the lowest feature level at which all members accept these devices.

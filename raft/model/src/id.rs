@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::level::MACHINES_LEVEL;
+use crate::level::LEVEL_9;
 
 /// Error for a text that is not a valid name or id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -380,7 +380,7 @@ impl InstanceName {
     /// Returns the lowest feature level at which all members accept the name.
     pub(crate) fn since(&self) -> u32 {
         match self.0.starts_with(|c: char| c.is_ascii_digit()) {
-            true => MACHINES_LEVEL,
+            true => LEVEL_9,
             false => 1,
         }
     }

@@ -38,7 +38,7 @@ pub use table::{InstanceMut, Instances};
 
 use crate::evacuation::Evacuation;
 use crate::keys;
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::target::Target;
 use crate::{
     Epoch, Fingerprint, Generation, InstanceId, InstanceName, Mac, NodeId, ProfileName, ProjectName, Rejected,
@@ -66,7 +66,7 @@ pub enum Origin {
     Image(Fingerprint),
     /// A copy of another instance.
     Copy(Box<CopyOf>),
-    /// Level 4: another program or server sends the content to the home, once.
+    /// Level 9: another program or server sends the content to the home, once.
     External,
 }
 
@@ -76,7 +76,7 @@ impl Origin {
         match self {
             Origin::Empty | Origin::Image(_) => 1,
             Origin::Copy(_) => 2,
-            Origin::External => VOLUMES_LEVEL,
+            Origin::External => LEVEL_9,
         }
     }
 }
@@ -153,7 +153,7 @@ pub struct Run {
     pub start: u64,
     /// How to carry out the current stop or restart.
     pub stop: StopMode,
-    /// Level 5.
+    /// Level 9.
     #[serde(default, skip_serializing_if = "Memory::is_usual")]
     pub memory: Memory,
 }

@@ -35,10 +35,10 @@ pub struct Announcement {
     /// OVN's name for this machine (`system-id` of its switch), if it takes part in logical networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chassis: Option<String>,
-    /// Level 5: whether virtual machines are emulated here, which is about ten times slower.
+    /// Level 9: whether virtual machines are emulated here, which is about ten times slower.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub emulates: bool,
-    /// Level 7: what virtual machines can have here. `None` if the member does not say: then it may have anything.
+    /// Level 9: what virtual machines can have here. `None` if the member does not say: then it may have anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offer: Option<Offer>,
 }
@@ -144,7 +144,7 @@ impl Member {
     }
 }
 
-/// Whether a warning is about a member that the leader cannot call. Members below feature level 3 know no kind of its
+/// Whether a warning is about a member that the leader cannot call. Members below feature level 9 know no kind of its
 /// own for that; a member's own warnings of this kind name it as their node.
 pub fn is_unreachable(cause: &Cause) -> bool {
     cause.kind == Kind::HostLacks && cause.node.is_none()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::{Generation, NodeId, PoolName};
 
 /// How the version of a ZFS begins that is a program of the host, not a part of its kernel. Nobody maintains it, so it is
@@ -19,7 +19,7 @@ pub enum PoolKind {
     Dir,
     /// OpenZFS or zfs-fuse.
     Zfs,
-    /// Level 4.
+    /// Level 9.
     Btrfs,
 }
 
@@ -69,7 +69,7 @@ impl PoolKind {
     pub(crate) fn since(self) -> u32 {
         match self {
             PoolKind::Dir | PoolKind::Zfs => 1,
-            PoolKind::Btrfs => VOLUMES_LEVEL,
+            PoolKind::Btrfs => LEVEL_9,
         }
     }
 }

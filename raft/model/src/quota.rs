@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use crate::device::Root;
 use crate::instance::{Instance, Kind};
 use crate::keys::{instance, project};
-use crate::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::limit::{self, Cpu, Memory};
 use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
@@ -121,7 +121,7 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
     let value = |key: &str| state.config_value(&instance.project, &instance.spec, key);
     let one = |counts: bool| Demand::Of(u64::from(counts));
     // Members of an earlier release count the processes of virtual machines, too.
-    let has_own_kernel = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= MACHINES_LEVEL;
+    let has_own_kernel = instance.spec.kind == Kind::VirtualMachine && state.feature_level >= LEVEL_9;
     match resource {
         Resource::Instances => one(true),
         Resource::Containers => one(instance.spec.kind == Kind::Container),
@@ -154,7 +154,7 @@ fn demand(state: &ClusterState, instance: &Instance, resource: &Resource) -> Dem
 fn root(state: &ClusterState, instance: &Instance) -> Option<(PoolName, Demand)> {
     let Root { pool, size } = state.root_disk(&instance.project, &instance.spec)?;
     // To ZFS, 0 means no limit. Members of earlier releases count it as a size, and all members must decide alike.
-    let size = size.filter(|size| *size > 0 || state.feature_level < VOLUMES_LEVEL);
+    let size = size.filter(|size| *size > 0 || state.feature_level < LEVEL_9);
     Some((pool, size.map_or(Demand::Unset, Demand::Of)))
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::instance::{Config, Devices};
 use crate::keys::{self, Key, instance, project};
-use crate::level::{MACHINES_LEVEL, MICRO_LEVEL};
+use crate::level::LEVEL_9;
 use crate::network::Network;
 use crate::profile::Profile;
 use crate::project::Project;
@@ -46,9 +46,9 @@ fn lowlevel(state: &ClusterState, config: &Config, key: &str) -> bool {
     LOWLEVEL.contains(&key)
         // Containers of other projects may have the same numbers of the host.
         || (key == isolated.name() && !isolated.of(config))
-        || (state.feature_level >= MACHINES_LEVEL && key == instance::RAW_QEMU.name())
+        || (state.feature_level >= LEVEL_9 && key == instance::RAW_QEMU.name())
         // They name files of the host.
-        || (state.feature_level >= MICRO_LEVEL && [instance::VM_KERNEL.name(), instance::VM_INITRD.name()].contains(&key))
+        || (state.feature_level >= LEVEL_9 && [instance::VM_KERNEL.name(), instance::VM_INITRD.name()].contains(&key))
 }
 
 /// Whether the project is restricted at all.
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn keys_of_guests() {
-        let state = ClusterState { feature_level: MICRO_LEVEL, ..ClusterState::default() };
+        let state = ClusterState { feature_level: LEVEL_9, ..ClusterState::default() };
         let verdict = |keys: &[(&str, &str)], config: &[(&str, &str)]| {
             check_one(&state, &project(keys), "it", (&map(config), &Devices::new())).is_ok()
         };

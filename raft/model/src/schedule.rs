@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 
 /// Aliases, as in cron.
 const ALIASES: &[(&str, &str)] = &[
@@ -98,9 +98,8 @@ impl Schedule {
         let is_new = |char: char| char.is_ascii_alphabetic() || char == '?';
         match text.contains('@') {
             true if aliases().all(is_old) => 0,
-            true if aliases().all(|word| word == STARTUP || is_old(word)) => MACHINES_LEVEL,
             false if !text.contains(", ") && !text.contains(is_new) => 0,
-            true | false => VOLUMES_LEVEL,
+            true | false => LEVEL_9,
         }
     }
 
@@ -249,13 +248,13 @@ mod tests {
         for (text, since) in [
             ("*/15 0-6,+8 * * 1", 0),
             (" @daily ,@weekly, @yearly", 0),
-            ("@daily, @startup", MACHINES_LEVEL),
-            ("@Daily", VOLUMES_LEVEL),
-            ("@never", VOLUMES_LEVEL),
-            ("0 6 * * MON", VOLUMES_LEVEL),
-            ("0 6 ? * *", VOLUMES_LEVEL),
-            ("0 6 * * *, 0 18 * * *", VOLUMES_LEVEL),
-            ("@daily, 0 6 * * *", VOLUMES_LEVEL),
+            ("@daily, @startup", LEVEL_9),
+            ("@Daily", LEVEL_9),
+            ("@never", LEVEL_9),
+            ("0 6 * * MON", LEVEL_9),
+            ("0 6 ? * *", LEVEL_9),
+            ("0 6 * * *, 0 18 * * *", LEVEL_9),
+            ("@daily, 0 6 * * *", LEVEL_9),
         ] {
             assert!(Schedule::parse(text).is_ok(), "{text}");
             assert_eq!(Schedule::since(text), since, "{text}");

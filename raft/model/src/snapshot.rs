@@ -30,7 +30,7 @@ pub enum Stage {
     Doomed,
     /// Arrives with the volume of a copy that is being made.
     Coming,
-    /// Level 3: goes if the rebuild or refresh in progress succeeds.
+    /// Level 9: goes if the rebuild or refresh in progress succeeds.
     Former,
 }
 

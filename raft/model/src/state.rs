@@ -81,13 +81,13 @@ pub struct ClusterState {
     pub pools: Table<PoolName, Pool>,
     /// Copies that are being made, each with its source, which must exist until the copy is complete.
     pub copies: Table<InstanceId, InstanceId>,
-    /// Level 5: members that keep a standby copy of an instance.
+    /// Level 9: members that keep a standby copy of an instance.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub standbys: Table<InstanceId, BTreeSet<NodeId>>,
-    /// Level 5: decisions about lost members.
+    /// Level 9: decisions about lost members.
     #[serde(skip_serializing_if = "Failover::is_unused")]
     pub failover: Failover,
-    /// Level 5: instances that were deleted while their member was off, with that and the pool of their disks. It removes
+    /// Level 9: instances that were deleted while their member was off, with that and the pool of their disks. It removes
     /// these when it is back.
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub leftovers: Table<InstanceId, (NodeId, PoolName)>,
@@ -104,7 +104,7 @@ pub struct ClusterState {
     pub volumes: Table<VolumeId, Volume>,
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
-    /// Level 6: the instance that is to carry a volume to another member, and the epoch of that move. It stays after an abort,
+    /// Level 9: the instance that is to carry a volume to another member, and the epoch of that move. It stays after an abort,
     /// so that the epoch is not given again: see [`ClusterState::carrier`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,

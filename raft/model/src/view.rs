@@ -8,7 +8,7 @@ use crate::acl::{Acl, Subject};
 use crate::device::{self, Device, Reference, Root};
 use crate::instance::{Config, Devices, Instance, Intent, Spec};
 use crate::keys;
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::member::{EVERYBODY, Health, Member};
 use crate::network::nic::fixed;
 use crate::network::{Network, NetworkKind};
@@ -192,7 +192,7 @@ impl ClusterState {
     pub fn network_users(&self, network: &NetworkKey) -> Vec<String> {
         // Members of earlier releases do not count what names a managed bridge as one of the host, and all members must
         // decide alike whether a network may go.
-        let all = self.feature_level >= STRICT_LEVEL;
+        let all = self.feature_level >= LEVEL_9;
         let mut users = self.users(|project, device| {
             let nic = device.nic().filter(|nic| all || nic.network().is_some());
             nic.and_then(|nic| self.network_on(project, nic)).is_some_and(|on| on.goes_by(network))

@@ -24,7 +24,7 @@ pub use report::Report;
 
 use crate::instance::Config;
 use crate::keys::volume;
-use crate::level::{LIVE_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::{
     Epoch, Generation, NodeId, PoolName, ProjectName, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName,
     snapshot,
@@ -93,7 +93,7 @@ pub enum Origin {
     External,
     /// Its home has found it complete, when the cluster did not know it.
     Recovered,
-    /// Level 5: its home had an instance with this disk when it was lost, and another member has taken over since.
+    /// Level 9: its home had an instance with this disk when it was lost, and another member has taken over since.
     Abandoned,
 }
 
@@ -101,8 +101,7 @@ impl Origin {
     /// Returns the lowest feature level at which all members know such an origin.
     pub(crate) fn since(&self) -> u32 {
         match self {
-            Origin::Empty | Origin::Copy(_) | Origin::External | Origin::Recovered => VOLUMES_LEVEL,
-            Origin::Abandoned => LIVE_LEVEL,
+            Origin::Empty | Origin::Copy(_) | Origin::External | Origin::Recovered | Origin::Abandoned => LEVEL_9,
         }
     }
 

@@ -10,7 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::{LIVE_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::{NodeId, ProjectName, Timestamp, WarningId};
 
 /// Type of problem.
@@ -30,23 +30,23 @@ pub enum Kind {
     /// The northbound database refuses the configuration of a network, or another firewall on a host keeps guests from
     /// it.
     NetworkFailure,
-    /// Level 4: the disks below a storage pool have a fault, and it still works.
+    /// Level 9: the disks below a storage pool have a fault, and it still works.
     PoolDegraded,
-    /// Level 4: a storage pool is almost full, or will be soon.
+    /// Level 9: a storage pool is almost full, or will be soon.
     PoolFilling,
-    /// Level 4: a storage pool holds volumes that the cluster does not know.
+    /// Level 9: a storage pool holds volumes that the cluster does not know.
     UnknownVolumes,
-    /// Level 4: the last scheduled backup of an instance or a storage volume has failed.
+    /// Level 9: the last scheduled backup of an instance or a storage volume has failed.
     BackupFailure,
-    /// Level 4: a backup could not be restored when that was tried.
+    /// Level 9: a backup could not be restored when that was tried.
     BackupUnusable,
-    /// Level 5: a standby copy of an instance is missing, or older than it should be.
+    /// Level 9: a standby copy of an instance is missing, or older than it should be.
     StandbyCopy,
-    /// Level 5: the member of an instance is offline, and no other one takes over.
+    /// Level 9: the member of an instance is offline, and no other one takes over.
     Failover,
-    /// Level 5: if a member were lost, others would not have the memory for all of its instances.
+    /// Level 9: if a member were lost, others would not have the memory for all of its instances.
     FailoverMemory,
-    /// Level 5: a member has kept the disk of an instance that another one has taken over.
+    /// Level 9: a member has kept the disk of an instance that another one has taken over.
     LostDisk,
 }
 
@@ -89,8 +89,11 @@ impl Kind {
             | Kind::PoolFilling
             | Kind::UnknownVolumes
             | Kind::BackupFailure
-            | Kind::BackupUnusable => VOLUMES_LEVEL,
-            Kind::StandbyCopy | Kind::Failover | Kind::FailoverMemory | Kind::LostDisk => LIVE_LEVEL,
+            | Kind::BackupUnusable
+            | Kind::StandbyCopy
+            | Kind::Failover
+            | Kind::FailoverMemory
+            | Kind::LostDisk => LEVEL_9,
         }
     }
 

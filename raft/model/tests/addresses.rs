@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
+use basalt_model::level::LEVEL_9;
 use std::collections::BTreeMap;
 
 use basalt_model::command::{
@@ -297,7 +298,7 @@ fn what_an_earlier_release_stored_can_be_edited() {
     for name in ["a", "b"] {
         world.make(instance(name, nic(&[("ipv4.address", "10.9.0.5"), ("ipv6.address", "fd42:8::5")])));
     }
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     let state = ClusterState::decode(&rmp_serde::to_vec_named(&world.0).unwrap()).unwrap();
     world.0 = state;
     let mut devices = nic(&[("ipv4.address", "10.9.0.5"), ("ipv6.address", "fd42:8::5"), ("mtu", "1400")]);
@@ -320,7 +321,7 @@ fn what_a_profile_of_an_earlier_release_has_can_be_edited() {
     devices.extend([("a".to_owned(), folder.clone()), ("b".to_owned(), folder)]);
     world.0.feature_level = 2;
     world.ok(profile(devices.clone()));
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     for name in ["a", "eth0"] {
         devices.get_mut(name).unwrap().insert("user.a".into(), "1".into());
     }
@@ -477,6 +478,6 @@ fn a_bridge_that_cannot_be_built_is_refused() {
     let stored = [("ipv4.address", "10.8.0.1/24"), ("ipv4.dhcp.ranges", "10.9.0.5-10.9.0.9"), ("bridge.mtu", "1000")];
     world.0.feature_level = 2;
     world.ok(update(&stored));
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     world.ok(update(&[&stored[..], &[("ipv4.nat", "true")]].concat()));
 }

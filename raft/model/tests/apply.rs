@@ -25,7 +25,7 @@ use basalt_model::command::{
 };
 use basalt_model::image::Image;
 use basalt_model::instance::{Intent, Origin, StopMode};
-use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::{ClusterState, Command, InstanceId, Timestamp, invariant};
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -133,7 +133,7 @@ proptest! {
         prop_oneof![(21u8..32, any::<[u8; 5]>()), (51u8..60, any::<[u8; 5]>()), (58u8..59, any::<[u8; 5]>())]
             .prop_map(|(kind, [a, b, c, d, e])| [kind, a, b, c, d, e]), 1..200,
     )) {
-        run(ClusterState { feature_level: LAST_COPY_LEVEL, ..inhabited() }, &ops)?;
+        run(ClusterState { feature_level: LEVEL_9, ..inhabited() }, &ops)?;
     }
 
     /// The same where they are refreshed instead.

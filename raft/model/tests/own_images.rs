@@ -8,6 +8,7 @@ use basalt_model::command::{
 use basalt_model::decision;
 use basalt_model::image::{Alias, Edit, Format, Image, Protocol, UpdateSource};
 use basalt_model::instance::{Instance, Origin};
+use basalt_model::level::LEVEL_9;
 use basalt_model::project::Project;
 use basalt_model::testing::{self, map};
 use basalt_model::{
@@ -198,7 +199,7 @@ fn a_member_takes_no_image_with_it_unawares() {
     let mut mixed = World(world.0.clone());
     mixed.ok(leave(2, false));
     assert_eq!(mixed.0.images.len(), 1);
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     let why = world.refused(leave(2, false));
     assert!(why.contains("2 image(s): bbbbbbbbbbbb (project default), debian/12 (project own). "), "{why}");
     for remedy in ["image copy", "cluster.images_minimal_replica", "--force"] {

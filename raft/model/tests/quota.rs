@@ -4,7 +4,7 @@
 
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, ProjectCommand};
 use basalt_model::instance::{Instance, Kind, Spec};
-use basalt_model::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::quota::{self, Resource};
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Command, InstanceId, PoolName, ProfileName, ProjectName, Rejected, invariant};
@@ -130,7 +130,7 @@ fn sums_are_held_on_every_path() {
 /// They refuse the key, which would have no effect on them.
 #[test]
 fn virtual_machines_declare_no_processes() {
-    let mut state = begun(MACHINES_LEVEL);
+    let mut state = begun(LEVEL_9);
     state.apply(&bound(&[("limits.processes", "100")])).unwrap();
     refused(&mut state, &create(1, &[]), "limits.processes", &["\"c1\""]);
     let Command::Instance(InstanceCommand::Create(mut machine)) = create(1, &[]) else { panic!("it creates one") };
@@ -158,7 +158,7 @@ fn disks_are_summed_by_pool() {
 #[test]
 fn a_disk_without_limit_does_not_pass_for_a_small_one() {
     let root = profile(&[], &[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "0")]);
-    for (level, is_accepted) in [(VOLUMES_LEVEL - 1, true), (VOLUMES_LEVEL, false)] {
+    for (level, is_accepted) in [(2, true), (LEVEL_9, false)] {
         let mut state = begun(level);
         state.apply(&root).unwrap();
         state.apply(&bound(&[("limits.disk", "5GiB")])).unwrap();

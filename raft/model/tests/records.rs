@@ -10,7 +10,7 @@ mod world;
 use basalt_model::command::{InstanceCommand, ProfileCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, Memory, Origin, Phase, Report, StopMode};
 use basalt_model::keys::instance::VOLATILE_QUIESCED;
-use basalt_model::level::{LIVE_LEVEL, PLACED_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Stage;
 use basalt_model::{Command, Epoch, Generation, NodeId, Rejected, SnapshotName, Timestamp, decision, testing, warning};
 
@@ -67,7 +67,7 @@ fn a_restore_and_what_must_wait_for_it() {
 
 #[test]
 fn a_restore_that_fails_gives_the_configuration_back() {
-    for (level, why) in [(4, None), (4, Some("no space")), (3, Some("no space"))] {
+    for (level, why) in [(LEVEL_9, None), (LEVEL_9, Some("no space")), (2, Some("no space"))] {
         let mut world = World::new();
         world.0.feature_level = level;
         world.snapshot(1);
@@ -81,7 +81,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         let (spec, stop) = (Box::new(wanted.clone()), StopMode::default());
         world.ok(Command::Instance(InstanceCommand::Restore { id: id("a"), snapshot: shot(1), spec, stop }));
         let edit = InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(wanted.clone()) };
-        if level == 4 {
+        if level == LEVEL_9 {
             world.busy(Command::Instance(edit), "being restored");
         }
         let report = Report {
@@ -95,7 +95,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
         };
         world.ok(Command::Instance(InstanceCommand::Report { id: id("a"), report }));
         let after = world.get("a");
-        let is_undone = level == 4 && why.is_some();
+        let is_undone = level == LEVEL_9 && why.is_some();
         assert_eq!(after.spec, if is_undone { before } else { wanted }, "level {level}: {why:?}");
         assert_eq!(after.pending.restore_failed.as_deref(), why.filter(|_| is_undone));
         assert!(after.pending.former_spec.is_none() && !after.settled(), "it has to start again");
@@ -106,7 +106,7 @@ fn a_restore_that_fails_gives_the_configuration_back() {
 #[test]
 fn a_restore_that_fails_may_leave_the_new_configuration() {
     let mut world = World::new();
-    world.0.feature_level = 4;
+    world.0.feature_level = LEVEL_9;
     world.snapshot(1);
     let web = testing::profile("web");
     world.ok(Command::Profile(ProfileCommand::Add(web.clone())));
@@ -209,7 +209,7 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
 #[test]
 fn the_memory_of_a_machine_belongs_to_one_request_or_snapshot() {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     let with_memory = |number| {
         let (name, at) = (SnapshotName::new(format!("s{number}")).unwrap(), Timestamp(5));
         let (instance, id) = (id("a"), shot(number));
@@ -235,7 +235,7 @@ fn the_memory_of_a_machine_belongs_to_one_request_or_snapshot() {
 #[test]
 fn a_snapshot_says_whether_its_file_systems_were_quiesced() {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     for number in [1, 2] {
         world.ok(take(number));
     }
@@ -253,9 +253,9 @@ fn an_instance_is_created_on_a_member_or_waits_for_one() {
         Command::Instance(InstanceCommand::CreateOn { instance, node })
     };
     let mut world = World::new();
-    world.0.feature_level = PLACED_LEVEL - 1;
+    world.0.feature_level = 2;
     assert!(matches!(world.refused(on("b", B)), Rejected::FeatureLevel { .. }));
-    world.0.feature_level = PLACED_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.ok(on("b", B));
     world.ok(on("b", B));
     assert_eq!(world.get("b").placement.home(), Some((B, Epoch(1))));

@@ -11,7 +11,7 @@ use basalt_model::command::{
     InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand, WarningCommand,
 };
 use basalt_model::instance::{self, Instance, Intent, MovePlan, Placement};
-use basalt_model::level::{CARRY_LEVEL, VOLUMES_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage as Taken};
@@ -336,7 +336,7 @@ fn a_disk_gets_no_content_that_is_larger() {
 #[test]
 fn an_instance_stays_where_its_volumes_are() {
     let mut world = World::new();
-    world.0.feature_level = CARRY_LEVEL - 1;
+    world.0.feature_level = 2;
     world.made(volume(1, "data"));
     world.ok(world.attach("a", Some(&mount("data"))));
     let Instance { id: instance, project, name, spec, .. } = world.get("a").clone();
@@ -539,9 +539,9 @@ fn members_of_earlier_releases_know_nothing_of_it() {
         Command::Project(ProjectCommand::Add(plain)),
         Command::Warning(WarningCommand::Raise { id: warning, cause, message: "90%".into(), at: Timestamp(1) }),
     ];
-    world.0.feature_level = VOLUMES_LEVEL - 1;
+    world.0.feature_level = 2;
     for command in commands {
-        let needed = Rejected::FeatureLevel { needs: VOLUMES_LEVEL, at: VOLUMES_LEVEL - 1 };
+        let needed = Rejected::FeatureLevel { needs: LEVEL_9, at: 2 };
         assert_eq!(world.refused(command.clone()), needed, "{command:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::Instance;
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, keys};
 
@@ -71,5 +71,5 @@ pub(crate) fn away(target: &Target) -> Target {
 
 /// Whether the guest runs on while the instance is moved.
 pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
-    view.feature_level >= LIVE_LEVEL && instance.can_move_live()
+    view.feature_level >= LEVEL_9 && instance.can_move_live()
 }

@@ -5,7 +5,7 @@
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
-use basalt_model::level::HARDWARE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::limit::{Cpu, most_processors};
 use basalt_model::restriction::check_machine_folders;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
@@ -90,7 +90,7 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
         device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
-            let allowed = match state.feature_level < HARDWARE_LEVEL {
+            let allowed = match state.feature_level < LEVEL_9 {
                 true => {
                     Err("some members run a release that gives no folders to virtual machines: upgrade them first"
                         .into())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use basalt_model::instance::{Instance, Phase, Spec};
-use basalt_model::level::IN_FORCE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::Member;
 use basalt_model::{Generation, InstanceId, StateView};
 use basalt_port::error::HINT;
@@ -128,7 +128,7 @@ fn parts(reason: &str) -> impl Iterator<Item = &str> {
 fn reporting(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
     let instance = view.instances.get(&id)?;
     let home = view.members.get(&instance.placement.home()?.0)?;
-    (home.announced.feature_level >= IN_FORCE_LEVEL).then_some((instance, home))
+    (home.announced.feature_level >= LEVEL_9).then_some((instance, home))
 }
 
 #[cfg(test)]

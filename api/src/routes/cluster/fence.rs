@@ -6,7 +6,7 @@
 
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::Instance;
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Health, Member};
 use basalt_model::{Command, StateView};
 use basalt_port::clock;
@@ -83,7 +83,7 @@ pub(super) fn check_removal(view: &StateView, member: &Member) -> Result<(), Err
 }
 
 fn check_level(view: &StateView) -> Result<(), Error> {
-    match view.feature_level < LIVE_LEVEL {
+    match view.feature_level < LEVEL_9 {
         true => Err(Error::Refused("members can be fenced once all of them are upgraded".into())),
         false => Ok(()),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract;
 use basalt_model::instance::Instance;
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_port::{LiveState, clock};
 use basalt_scheduler::{Reason, Request, Step, Usage, fits};
 use basalt_service::operation::{Handle, New};
@@ -73,7 +73,7 @@ async fn post(call: Call, request: extract::Request) -> Reply {
 }
 
 fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
-    if call.view.feature_level < LIVE_LEVEL {
+    if call.view.feature_level < LEVEL_9 {
         return Err(Error::Refused("instances can be moved while they run once all members are upgraded".into()));
     }
     let standing = call.api.tasks.cluster.standing();

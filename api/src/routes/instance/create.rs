@@ -7,7 +7,7 @@ use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::{Alias, Image};
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
-use basalt_model::level::PLACED_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
 use basalt_model::{
     AliasKey, AliasName, Command, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, MemberName,
@@ -90,7 +90,7 @@ async fn post(call: Call, request: Request) -> Reply {
 /// Returns the command that creates an instance. If there is nothing to choose, it places it too, which saves a commit.
 fn command(call: &Call, instance: Instance) -> Command {
     let (view, instance) = (&call.view, Box::new(instance));
-    let may_place = view.feature_level >= PLACED_LEVEL;
+    let may_place = view.feature_level >= LEVEL_9;
     Command::Instance(match may_place.then(|| basalt_scheduler::only_home(view, &call.loads(), &instance)).flatten() {
         Some(node) => InstanceCommand::CreateOn { instance, node },
         None => InstanceCommand::Create(instance),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Instance, Kind, Origin};
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::Snapshot;
 use basalt_model::{Command, InstanceName, PoolName, ProjectName, SnapshotId, SnapshotName, Timestamp};
 use basalt_service::wait;
@@ -39,7 +39,7 @@ pub(super) async fn refresh(call: Call, target: Instance, body: Post) -> Reply {
     }
     readable(&call, &source, &target, point.is_none())?;
     let alone = point.is_some() || body.source.instance_only || body.source.container_only;
-    if call.view.feature_level >= VOLUMES_LEVEL {
+    if call.view.feature_level >= LEVEL_9 {
         let (snapshots, obsolete) = match alone {
             true => Default::default(),
             false => differences(&call, (&source, &target), body.source.refresh_exclude_older),
@@ -119,6 +119,6 @@ fn copied_at_once(call: &Call, source: &Instance, target: &Instance) -> bool {
         Some((node, call.view.root_pool(&instance.project, &instance.spec)?))
     };
     let at_once = |pool: &PoolName| call.view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());
-    let is_near = call.view.feature_level >= VOLUMES_LEVEL || place(source) == place(target);
+    let is_near = call.view.feature_level >= LEVEL_9 || place(source) == place(target);
     is_near && place(source).is_some_and(|(_, pool)| at_once(&pool))
 }

@@ -16,7 +16,7 @@
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Spec};
 use basalt_model::keys::instance as keys;
-use basalt_model::level::MACHINES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::{ClusterState, Command, StateView};
 use basalt_service::spec;
 use basalt_types::{Devices, Map};
@@ -50,7 +50,7 @@ fn is_free(key: &str) -> bool {
 pub(super) fn tag(view: &StateView, instance: &Instance) -> String {
     let edited = etag::of(&render::editable(instance));
     // Members of earlier releases compare the whole ETag.
-    if view.feature_level < MACHINES_LEVEL {
+    if view.feature_level < LEVEL_9 {
         return edited;
     }
     let config = &instance.spec.config;

@@ -6,7 +6,7 @@
 use axum::extract::Request;
 use basalt_model::command::PoolCommand;
 use basalt_model::keys::pool;
-use basalt_model::level::VOLUMES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::{Command, NodeId};
 use basalt_service::spec;
@@ -92,7 +92,7 @@ async fn grow(
             (None, _) if asked.is_none() => return refused("cannot be unset once the pool exists"),
             (None, _) => return refused("cannot be changed once the pool exists"),
             (Some(_), None) => return refused("can only be changed for one member at a time: name it with --target"),
-            (Some(_), Some(_)) if call.view.feature_level < VOLUMES_LEVEL => {
+            (Some(_), Some(_)) if call.view.feature_level < LEVEL_9 => {
                 return refused("cannot be changed while some members run an earlier release: upgrade them first");
             }
             (Some(asked), Some(node)) => size = Some((node, asked.clone())),

@@ -95,7 +95,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Answers requests at level 4.
+/// Answers requests at level 9.
 #[async_trait]
 impl Library for VolumeSender {
     async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {

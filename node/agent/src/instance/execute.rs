@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, Intent, Phase, Report, Restore, StopMode};
-use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::{Command, InstanceId, ProposeError, Rejected, SnapshotId, StateView, Timestamp};
 use basalt_step::StepError;
 use basalt_step::user_error::recorded;
@@ -148,7 +148,7 @@ async fn settle_failure(
 fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     match step {
         HostStep::Refresh(request) => Some(request),
-        // Below feature level 4, the configuration is that of the snapshot now.
+        // Below feature level 9, the configuration is that of the snapshot now.
         HostStep::RestoreSnapshot(_) if instance.pending.former_spec.is_some() => wanted.restore.map(|r| r.request),
         HostStep::EnsureVolume
         | HostStep::Prepare
@@ -166,7 +166,7 @@ fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> 
 /// Whether an earlier release, to which this member may still go back, would delete the instance if it were reported as
 /// stopped.
 fn is_lost_if_stopped(ctx: &Context, wanted: &Desired) -> bool {
-    wanted.ephemeral && ctx.cluster.view().feature_level < LAST_COPY_LEVEL
+    wanted.ephemeral && ctx.cluster.view().feature_level < LEVEL_9
 }
 
 /// Whether the volume is still there that a rebuild was to replace.

@@ -12,7 +12,7 @@ use basalt_driver::IdMap;
 use basalt_model::id_map::{HostIds, parse_host_ids};
 use basalt_model::instance::{Config, Instance, Intent};
 use basalt_model::keys::instance as keys;
-use basalt_model::level::MACHINES_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::{InstanceId, NodeId, StateView};
 use basalt_step::StepError;
 
@@ -49,7 +49,7 @@ impl Wish {
         let size = keys::SECURITY_IDMAP_SIZE.of(config);
         let sizes = match () {
             // Members of earlier releases know no other size, and the container may move to one.
-            () if feature_level < MACHINES_LEVEL => vec![SMALL],
+            () if feature_level < LEVEL_9 => vec![SMALL],
             () if asked => vec![size],
             () => vec![size, SMALL],
         };

@@ -7,7 +7,7 @@ use crate::acl::{Acl, Direction, Rule, Subject, terms};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::{AclCommand, Expect};
 use crate::keys;
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::check::BEYOND;
 use crate::{AclKey, ClusterState, Generation, ProjectName, Rejected};
 
@@ -88,7 +88,7 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     };
     check(state, acl)?;
     // A list that an earlier release has stored may keep its repetition.
-    if state.feature_level >= STRICT_LEVEL
+    if state.feature_level >= LEVEL_9
         && let Some((rule, first)) = repetition(acl)
         && found.is_none_or(|found| repetition(found).is_none())
     {
@@ -203,16 +203,16 @@ mod tests {
         let once = Acl { ingress: vec![one.clone(), other], egress: vec![one], ..twice.clone() };
         let present = Expect::Present(None);
 
-        state.feature_level = STRICT_LEVEL;
+        state.feature_level = LEVEL_9;
         let refused = put(&mut state, &twice, Expect::Absent).unwrap_err().to_string();
         assert!(refused.contains("ingress[2]") && refused.contains("ingress[0]"), "{refused}");
         put(&mut state, &once, Expect::Absent).unwrap();
         assert!(put(&mut state, &twice, present).is_err());
 
         // Members of an earlier release accept it. What they have stored can still be edited.
-        state.feature_level = STRICT_LEVEL - 1;
+        state.feature_level = 2;
         put(&mut state, &twice, present).unwrap();
-        state.feature_level = STRICT_LEVEL;
+        state.feature_level = LEVEL_9;
         put(&mut state, &Acl { description: "for the web".into(), ..twice }, present).unwrap();
     }
 }

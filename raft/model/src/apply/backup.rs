@@ -8,7 +8,7 @@ use super::{Outcome, exists, not_found};
 use crate::backup::{Backup, Subject};
 use crate::change::{Change, Held, Scope};
 use crate::command::BackupCommand;
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, VolumeId};
 
@@ -26,7 +26,7 @@ impl Change for BackupCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        VOLUMES_LEVEL
+        LEVEL_9
     }
 
     fn scope(&self, _: &ClusterState) -> Scope {

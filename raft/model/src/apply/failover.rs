@@ -11,7 +11,7 @@ use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
 use crate::failover::Round;
 use crate::instance::{Instance, Intent, Live, LiveStage, Move, MovePlan, Placement};
-use crate::level::LIVE_LEVEL;
+use crate::level::LEVEL_9;
 use crate::member::Health;
 use crate::target::Target;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, ProjectName, Rejected, SnapshotId, Timestamp};
@@ -38,7 +38,7 @@ impl Change for FailoverCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        LIVE_LEVEL
+        LEVEL_9
     }
 
     fn scope(&self, _: &ClusterState) -> Scope {

@@ -4,6 +4,7 @@ use super::{Outcome, exists, not_found};
 use crate::change::{Change, Held, Scope};
 use crate::command::IdentityCommand;
 use crate::identity::{Certificate, Grant, Token};
+use crate::level::LEVEL_9;
 use crate::{ClusterState, Fingerprint, ProjectName, Rejected, Timestamp, TokenId};
 
 impl Change for IdentityCommand {
@@ -65,7 +66,7 @@ impl Change for IdentityCommand {
 
     fn feature_level(&self) -> u32 {
         match self {
-            IdentityCommand::ReplaceCertificate { .. } => 3,
+            IdentityCommand::ReplaceCertificate { .. } => LEVEL_9,
             IdentityCommand::AddToken(_)
             | IdentityCommand::RevokeToken(_)
             | IdentityCommand::RedeemTrust { .. }
@@ -154,8 +155,8 @@ mod tests {
             })
         };
         state.feature_level = 2;
-        assert!(matches!(state.apply(&replace("a", "b")), Err(Rejected::FeatureLevel { needs: 3, at: 2 })));
-        state.feature_level = 3;
+        assert!(matches!(state.apply(&replace("a", "b")), Err(Rejected::FeatureLevel { needs: LEVEL_9, at: 2 })));
+        state.feature_level = LEVEL_9;
         assert!(state.apply(&replace("b", "c")).is_err(), "there is no such certificate");
         assert!(state.apply(&replace("a", "a")).is_err(), "it exists already");
         state.apply(&replace("a", "b")).unwrap();

@@ -9,7 +9,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::InstanceCommand;
 use crate::instance::{Devices, Instance, InstanceMut, Intent, Live, Phase, Placement, Spec, StopMode};
 use crate::keys;
-use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, PLACED_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, Table};
 
 /// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
@@ -94,9 +94,7 @@ impl Change for InstanceCommand {
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
-            InstanceCommand::CreateOn { instance, .. } => {
-                instance.name.since().max(instance.spec.origin.since()).max(PLACED_LEVEL)
-            }
+            InstanceCommand::CreateOn { instance, .. } => LEVEL_9,
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }
@@ -112,14 +110,14 @@ impl Change for InstanceCommand {
             | InstanceCommand::AbortMove { .. }
             | InstanceCommand::Evacuate { .. } => 2,
             InstanceCommand::Rebuild { spec, .. } => spec.origin.since().max(2),
-            InstanceCommand::AbortRebuild { .. } => LAST_COPY_LEVEL,
-            InstanceCommand::Import { .. } | InstanceCommand::Refresh { .. } | InstanceCommand::Receive { .. } => {
-                VOLUMES_LEVEL
-            }
-            InstanceCommand::MoveRunning { .. }
+            InstanceCommand::AbortRebuild { .. }
+            | InstanceCommand::Import { .. }
+            | InstanceCommand::Refresh { .. }
+            | InstanceCommand::Receive { .. }
+            | InstanceCommand::MoveRunning { .. }
             | InstanceCommand::AdvanceMove { .. }
             | InstanceCommand::SetStandbys { .. }
-            | InstanceCommand::SetRunAndMemory { .. } => LIVE_LEVEL,
+            | InstanceCommand::SetRunAndMemory { .. } => LEVEL_9,
         }
     }
 

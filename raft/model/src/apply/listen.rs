@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::command::Expect;
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::balance::{Balancer, Forward};
 use crate::network::peer::Peer;
 use crate::network::{Network, NetworkKind, check, listen};
@@ -48,7 +48,7 @@ pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &F
     let found = network.forwards.get(&forward.listen);
     let generation = next_generation("network forward", forward.listen, found.map(|f| f.generation), expect)?;
     // A forward that an earlier release has stored may keep such a port.
-    if state.feature_level >= STRICT_LEVEL
+    if state.feature_level >= LEVEL_9
         && let Some(at) = forward.port_to_default_target()
         && found.is_none_or(|found| found.port_to_default_target().is_none())
     {
@@ -138,16 +138,16 @@ mod tests {
         };
         let (default, other, present) = (to("10.1.0.5"), to("10.1.0.6"), Expect::Present(None));
 
-        state.feature_level = STRICT_LEVEL;
+        state.feature_level = LEVEL_9;
         let refused = put_forward(&mut state, &id, &default, Expect::Absent).unwrap_err().to_string();
         assert!(refused.contains("ports[0].target_address"), "{refused}");
         put_forward(&mut state, &id, &other, Expect::Absent).unwrap();
         assert!(put_forward(&mut state, &id, &default, present).is_err());
 
         // Members of an earlier release accept it. What they have stored can still be edited.
-        state.feature_level = STRICT_LEVEL - 1;
+        state.feature_level = 2;
         put_forward(&mut state, &id, &default, present).unwrap();
-        state.feature_level = STRICT_LEVEL;
+        state.feature_level = LEVEL_9;
         put_forward(&mut state, &id, &Forward { description: "for the web".into(), ..default }, present).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use crate::change::{Change, Held, Scope};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
 use crate::instance::Intent;
-use crate::level::{LAST_COPY_LEVEL, LIVE_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::member::{Group, Health, Member};
 use crate::{
     ClusterState, Fingerprint, GroupName, InstanceId, MemberName, NodeId, ProjectName, Rejected, Timestamp, TokenId,
@@ -69,8 +69,9 @@ impl Change for MemberCommand {
             MemberCommand::Update { roles: Some(_), .. }
             | MemberCommand::Order { .. }
             | MemberCommand::OrderDone { .. } => 2,
-            MemberCommand::Announce { announcement, .. } if announcement.offer.is_some() => OFFER_LEVEL,
-            MemberCommand::Announce { announcement, .. } if announcement.emulates => LIVE_LEVEL,
+            MemberCommand::Announce { announcement, .. } if announcement.offer.is_some() || announcement.emulates => {
+                LEVEL_9
+            }
             MemberCommand::Join { .. }
             | MemberCommand::Announce { .. }
             | MemberCommand::Update { roles: None, .. }
@@ -193,7 +194,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
             first.name
         )));
     }
-    if !force && state.feature_level >= LAST_COPY_LEVEL {
+    if !force && state.feature_level >= LEVEL_9 {
         super::image::held_elsewhere(state, id)?;
     }
     let kept = held.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
@@ -230,7 +231,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
 /// Remembers volumes that nobody has deleted, as long as their tombstones.
 fn lose(state: &mut ClusterState, volumes: Vec<VolumeId>) {
     // Members of earlier releases do not know them, and all members must have the same state.
-    if state.feature_level < VOLUMES_LEVEL {
+    if state.feature_level < LEVEL_9 {
         return;
     }
     let ClusterState { lost_volumes, tombstones, volume_tombstones, .. } = state;

@@ -7,7 +7,7 @@ use super::{Outcome, address, exists, expect_generation, listen, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::NetworkCommand;
 use crate::keys;
-use crate::level::MACHINES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::check::values;
 use crate::network::{Network, NetworkKind, RouterAddress, check, tunnel, zone};
 use crate::{ClusterState, Generation, NetworkKey, ProjectName, Rejected};
@@ -106,7 +106,7 @@ impl Change for NetworkCommand {
             | NetworkCommand::Update { name: NetworkKey { project, .. }, .. } => Scope::One(project.clone()),
             // Members of earlier releases know no restrictions on listen addresses.
             NetworkCommand::PutForward { network, .. } | NetworkCommand::PutBalancer { network, .. }
-                if state.feature_level >= MACHINES_LEVEL =>
+                if state.feature_level >= LEVEL_9 =>
             {
                 Scope::One(network.project.clone())
             }

@@ -8,7 +8,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::ProfileCommand;
 use crate::instance::Devices;
 use crate::keys::disk;
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::nic::fixed;
 use crate::profile::{FEATURE, Profile};
 use crate::snapshot::Snapshot;
@@ -135,7 +135,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
 /// networks, and no two disks have the same path.
 fn check_changed(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
     fixed::check_profile(state, profile, present)?;
-    if state.feature_level < STRICT_LEVEL {
+    if state.feature_level < LEVEL_9 {
         return Ok(());
     }
     let mut by_path: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
@@ -176,7 +176,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
         state.instances.insert(instance.id, instance);
     }
     // Members of older releases leave snapshots with the old name.
-    if state.feature_level >= STRICT_LEVEL {
+    if state.feature_level >= LEVEL_9 {
         rename_in_snapshots(state, project, name, to);
     }
     Ok(())
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn snapshots_follow_a_renamed_profile() {
         let [web, shop] = ["web", "shop"].map(|name| ProfileName::new(name).unwrap());
-        for (level, expected) in [(STRICT_LEVEL - 1, &web), (STRICT_LEVEL, &shop)] {
+        for (level, expected) in [(2, &web), (LEVEL_9, &shop)] {
             let mut state = ClusterState { feature_level: level, ..ClusterState::default() };
             let profile = testing::profile("web");
             let project = profile.project.clone();

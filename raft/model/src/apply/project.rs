@@ -8,7 +8,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::ProjectCommand;
 use crate::identity::Grant;
 use crate::instance::{Config, Devices};
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::{check, own, zone};
 use crate::profile::{self, Profile};
 use crate::project::Project;
@@ -55,7 +55,7 @@ impl Change for ProjectCommand {
             ProjectCommand::Add(Project { name, config, .. }) | ProjectCommand::Update { name, config, .. }
                 if !volume::has(name, config) =>
             {
-                VOLUMES_LEVEL
+                LEVEL_9
             }
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. } => {
                 let features =

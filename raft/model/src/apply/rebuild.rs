@@ -7,7 +7,7 @@
 //! ```
 //! The new epoch makes a rebuild safe to retry: a complete volume under the new epoch is the requested one, and a
 //! volume of an earlier epoch is the one to replace. If the home cannot tell which of them it has, the instance stays
-//! stopped and reports the reason; the next start, or the next rebuild, tries again. Below feature level 3 that happens
+//! stopped and reports the reason; the next start, or the next rebuild, tries again. Below feature level 9 that happens
 //! whenever a rebuild fails.
 
 use super::create::coming;
@@ -17,7 +17,7 @@ use super::{Outcome, expect_generation, invalid};
 use crate::evacuation::Evacuation;
 use crate::instance::{FormerRoot, Instance, Intent, Origin, Phase, Placement, Report, Spec};
 use crate::keys;
-use crate::level::LAST_COPY_LEVEL;
+use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, SnapshotId, Timestamp};
 
@@ -82,7 +82,7 @@ pub(super) fn begin(
 /// rebuild was to replace. Members of earlier releases keep none.
 fn former_root(state: &ClusterState, found: &Instance, epoch: Epoch) -> Option<Box<FormerRoot>> {
     match found.made() {
-        _ if state.feature_level < LAST_COPY_LEVEL => None,
+        _ if state.feature_level < LEVEL_9 => None,
         true => Some(Box::new(FormerRoot::of(&found.spec, found.pending.kept_root.unwrap_or(epoch)))),
         false => found.pending.former_root.clone(),
     }

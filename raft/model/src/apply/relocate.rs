@@ -12,7 +12,7 @@ use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
 use super::volume::carry;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placement, Report};
-use crate::level::LIVE_LEVEL;
+use crate::level::LEVEL_9;
 use crate::member::Duty;
 use crate::snapshot::Stage;
 use crate::volume::Volume;
@@ -52,8 +52,8 @@ pub(super) fn begin(
     let target_epoch =
         carried.iter().map(|volume| state.latest_epoch_of(volume)).fold(found.latest_epoch(), Ord::max).next();
     let carried: Vec<VolumeId> = carried.iter().map(|volume| volume.id).collect();
-    // Below level 5, even a move that fails changes where the instance belongs.
-    if is_evacuated(&found) && state.feature_level < LIVE_LEVEL {
+    // Below level 9, even a move that fails changes where the instance belongs.
+    if is_evacuated(&found) && state.feature_level < LEVEL_9 {
         find(state, id)?.pending.evacuation = None;
         remark(state, id)?;
     }

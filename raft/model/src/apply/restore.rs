@@ -4,14 +4,14 @@
 //!   Restore: new configuration --> its home replaces the content --> the guest starts again if it ran
 //!                                        '--- it cannot -----------> former configuration --^
 //! ```
-//! The home reports the end as it does for every request. Below feature level 4, an instance keeps the new configuration
+//! The home reports the end as it does for every request. Below feature level 9, an instance keeps the new configuration
 //! after a restore that has failed, and stays stopped.
 
 use super::instance::{alive, find};
 use super::spec::replace_spec;
 use super::{Outcome, not_found};
 use crate::instance::{Config, Intent, Memory, Phase, Restore, Spec, StopMode};
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
 
@@ -42,7 +42,7 @@ pub(super) fn begin(
     super::copy::not_a_source(state, id, None)?;
     replace_spec(state, &found, spec)?;
     // Members of earlier releases keep none.
-    let former_spec = (state.feature_level >= VOLUMES_LEVEL).then(|| Box::new(found.spec));
+    let former_spec = (state.feature_level >= LEVEL_9).then(|| Box::new(found.spec));
     let instance = &mut *find(state, id)?;
     let run = &mut instance.run;
     run.request += 1;

@@ -8,7 +8,7 @@ use crate::change::{Change, Held, Scope};
 use crate::command::SnapshotCommand;
 use crate::instance::{Phase, Restore};
 use crate::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_QUIESCED};
-use crate::level::LIVE_LEVEL;
+use crate::level::LEVEL_9;
 use crate::snapshot::{Snapshot, Stage};
 use crate::{ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, SnapshotName};
 
@@ -84,7 +84,7 @@ impl Change for SnapshotCommand {
             | SnapshotCommand::Taken { .. }
             | SnapshotCommand::Failed { .. }
             | SnapshotCommand::Forget { .. } => 2,
-            SnapshotCommand::CreateWithMemory { .. } | SnapshotCommand::Quiesced { .. } => LIVE_LEVEL,
+            SnapshotCommand::CreateWithMemory { .. } | SnapshotCommand::Quiesced { .. } => LEVEL_9,
         }
     }
 

@@ -5,7 +5,7 @@ use super::{Outcome, invalid, not_found};
 use crate::device::{self, Reference};
 use crate::instance::{Devices, Instance, Spec};
 use crate::keys::{self, InvalidKey};
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::nic;
 use crate::{ClusterState, ProjectName};
 
@@ -92,7 +92,7 @@ pub(super) fn keep_volatile(found: &Spec, spec: &Spec) -> Spec {
 /// `then` is the state that it had `before`: a profile may have lost the interface.
 pub(super) fn forget_interfaces(then: &ClusterState, before: &Instance, state: &ClusterState, now: &mut Instance) {
     // Members of earlier releases keep it, and all members must decide alike.
-    if state.feature_level < STRICT_LEVEL {
+    if state.feature_level < LEVEL_9 {
         return;
     }
     let kept = state.interfaces(&now.project, &now.spec);
@@ -107,7 +107,7 @@ pub(super) fn forget_interfaces(then: &ClusterState, before: &Instance, state: &
 /// them all.
 fn has_same_devices(state: &ClusterState, old: &Spec, new: &Spec) -> bool {
     // Members of earlier releases check each update, and all members must decide alike.
-    state.feature_level >= STRICT_LEVEL
+    state.feature_level >= LEVEL_9
         && old.devices == new.devices
         && old.profiles == new.profiles
         && volatile(old).eq(volatile(new))
@@ -179,11 +179,11 @@ mod tests {
         let mut after = before.clone();
         after.spec.devices.remove("eth0");
         after.spec.devices.insert("eth1".into(), map(&[("type", "none")]));
-        for level in [STRICT_LEVEL - 1, STRICT_LEVEL] {
+        for level in [2, LEVEL_9] {
             let state = ClusterState { feature_level: level, ..ClusterState::default() };
             let mut now = after.clone();
             forget_interfaces(&state, &before, &state, &mut now);
-            if level < STRICT_LEVEL {
+            if level < LEVEL_9 {
                 assert_eq!(now, after);
                 continue;
             }

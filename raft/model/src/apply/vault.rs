@@ -5,7 +5,7 @@ use crate::backup::Options;
 use crate::change::{Change, Held, Scope};
 use crate::command::{BackupCommand, VaultCommand};
 use crate::generation::Expect;
-use crate::level::{NEW_HOME_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
 use crate::vault::{self, Run, Series, Vault, WHAT};
 use crate::{BackupName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VaultName, VolumeId};
@@ -33,7 +33,7 @@ impl Change for VaultCommand {
     }
 
     fn feature_level(&self) -> u32 {
-        VOLUMES_LEVEL
+        LEVEL_9
     }
 
     fn scope(&self, _: &ClusterState) -> Scope {
@@ -65,7 +65,7 @@ impl Change for VaultCommand {
 fn put(state: &mut ClusterState, vault: &Vault, expect: Expect) -> Outcome {
     let found = state.vaults.get(&vault.name);
     let generation = next_generation(WHAT, &vault.name, found.map(|found| found.generation), expect)?;
-    let may_move = |found: &Vault| state.feature_level >= NEW_HOME_LEVEL && found.has_lost_home(state);
+    let may_move = |found: &Vault| state.feature_level >= LEVEL_9 && found.has_lost_home(state);
     let is_new_home = found.is_none_or(|found| found.home != vault.home);
     if let Some(found) = found
         && (found.kind != vault.kind || (is_new_home && !may_move(found)))

@@ -13,7 +13,7 @@ use crate::change::{Change, Held, Scope, Section};
 use crate::command::VolumeCommand;
 use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::volume::{COLLECTION, Content, FEATURE, Job, Origin, Stage, Volume, VolumeSnapshot, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
 
@@ -48,7 +48,7 @@ impl Change for VolumeCommand {
             | VolumeCommand::AddSnapshot(_)
             | VolumeCommand::UpdateSnapshot { .. }
             | VolumeCommand::DeleteSnapshot { .. }
-            | VolumeCommand::Report { .. } => VOLUMES_LEVEL,
+            | VolumeCommand::Report { .. } => LEVEL_9,
         }
     }
 

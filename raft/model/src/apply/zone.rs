@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::{Expect, ZoneCommand};
-use crate::level::MACHINES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::zone::{self, Record, Zone};
 use crate::{ClusterState, ProjectName, Rejected, ZoneName};
 
@@ -49,7 +49,7 @@ impl Change for ZoneCommand {
     fn scope(&self, state: &ClusterState) -> Scope {
         match self {
             // Members of earlier releases know no restrictions on zones.
-            ZoneCommand::Put { zone, .. } if state.feature_level >= MACHINES_LEVEL => Scope::One(zone.project.clone()),
+            ZoneCommand::Put { zone, .. } if state.feature_level >= LEVEL_9 => Scope::One(zone.project.clone()),
             ZoneCommand::Put { .. }
             | ZoneCommand::Remove(_)
             | ZoneCommand::PutRecord { .. }

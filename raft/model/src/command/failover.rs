@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::failover::Round;
 use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 
-/// Failover of instances to their standby copies. All of level 5.
+/// Failover of instances to their standby copies. All of level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FailoverCommand {
     /// The leader begins a round of decisions. Those of earlier rounds are refused from now on.

@@ -69,7 +69,7 @@ pub enum InstanceCommand {
         set: BTreeMap<String, Option<String>>,
     },
     /// Restores the instance from a snapshot, including its `spec`. A running guest is stopped as `stop` says, and
-    /// started again afterwards. From level 4, a restore that fails changes nothing.
+    /// started again afterwards. From level 9, a restore that fails changes nothing.
     Restore {
         id: InstanceId,
         snapshot: SnapshotId,
@@ -126,19 +126,19 @@ pub enum InstanceCommand {
         /// Generation that `spec` is based on.
         expect: Option<Generation>,
     },
-    /// Level 3: a rebuild has failed, for the reason in `report`, and the instance still has its old root file system.
+    /// Level 9: a rebuild has failed, for the reason in `report`, and the instance still has its old root file system.
     AbortRebuild {
         id: InstanceId,
         report: Report,
     },
-    /// Level 4: creates an instance whose content comes from another program or server. The proposer chooses the home,
+    /// Level 9: creates an instance whose content comes from another program or server. The proposer chooses the home,
     /// which that program or server is connected to.
     Import {
         instance: Box<Instance>,
         /// Snapshots that arrive with the content.
         snapshots: Vec<Snapshot>,
     },
-    /// Level 4: gives an instance the present content of another one, in place. It must be stopped.
+    /// Level 9: gives an instance the present content of another one, in place. It must be stopped.
     Refresh {
         id: InstanceId,
         /// What to copy; of the snapshots, those that the instance lacks.
@@ -148,7 +148,7 @@ pub enum InstanceCommand {
         /// Generation of the instance that the request is based on.
         expect: Option<Generation>,
     },
-    /// Level 4: gives an instance content that comes from outside the cluster, in place. It must be stopped.
+    /// Level 9: gives an instance content that comes from outside the cluster, in place. It must be stopped.
     Receive {
         id: InstanceId,
         /// Number of this request: one more than that of the last one.
@@ -158,7 +158,7 @@ pub enum InstanceCommand {
         /// Snapshots of the instance that are deleted once it has the new content.
         obsolete: Vec<SnapshotId>,
     },
-    /// Level 5: moves a running instance to another member. It is stopped or paused only for the last changes.
+    /// Level 9: moves a running instance to another member. It is stopped or paused only for the last changes.
     MoveRunning {
         id: InstanceId,
         to: Option<NodeId>,
@@ -171,26 +171,26 @@ pub enum InstanceCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_restart: bool,
     },
-    /// Level 5: the next stage of such a move: the new home has nearly everything, or the old home has stopped or paused the
+    /// Level 9: the next stage of such a move: the new home has nearly everything, or the old home has stopped or paused the
     /// guest.
     AdvanceMove {
         id: InstanceId,
         target_epoch: Epoch,
         stage: LiveStage,
     },
-    /// Level 5: sets the members that keep a standby copy of the instance.
+    /// Level 9: sets the members that keep a standby copy of the instance.
     SetStandbys {
         id: InstanceId,
         nodes: BTreeSet<NodeId>,
     },
-    /// Level 5: like `SetRun`, for a virtual machine whose memory is saved when it stops, or forgotten when it starts.
+    /// Level 9: like `SetRun`, for a virtual machine whose memory is saved when it stops, or forgotten when it starts.
     SetRunAndMemory {
         id: InstanceId,
         intent: Intent,
         memory: Memory,
         at: Timestamp,
     },
-    /// Level 7: `Create`, then `Place`. If the member cannot take it any more, the instance waits for a home like others.
+    /// Level 9: `Create`, then `Place`. If the member cannot take it any more, the instance waits for a home like others.
     CreateOn {
         instance: Box<Instance>,
         node: NodeId,

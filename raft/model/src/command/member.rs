@@ -45,7 +45,7 @@ pub enum MemberCommand {
         id: NodeId,
         health: Health,
     },
-    /// Removes a member. Without `force` it must hold no instances and, from level 3, not the only copy of any image;
+    /// Removes a member. Without `force` it must hold no instances and, from level 9, not the only copy of any image;
     /// with `force` both are forgotten.
     Remove {
         id: NodeId,

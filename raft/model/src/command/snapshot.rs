@@ -50,7 +50,7 @@ pub enum SnapshotCommand {
         id: SnapshotId,
         epoch: Epoch,
     },
-    /// Level 5: like `Create`, and the snapshot also has the memory of the virtual machine, which must run.
+    /// Level 9: like `Create`, and the snapshot also has the memory of the virtual machine, which must run.
     CreateWithMemory {
         instance: InstanceId,
         id: SnapshotId,
@@ -58,7 +58,7 @@ pub enum SnapshotCommand {
         at: Timestamp,
         expires_at: Timestamp,
     },
-    /// Level 5: the file systems of the guest were quiesced while the snapshot was taken.
+    /// Level 9: the file systems of the guest were quiesced while the snapshot was taken.
     Quiesced {
         instance: InstanceId,
         id: SnapshotId,

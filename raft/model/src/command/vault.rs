@@ -6,7 +6,7 @@ use crate::generation::Expect;
 use crate::vault::{Vault, Verified};
 use crate::{SnapshotId, Timestamp, VaultName, VolumeId};
 
-/// Backup targets. All of level 4.
+/// Backup targets. All of level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultCommand {
     Put {

@@ -6,7 +6,7 @@ use crate::instance::Config;
 use crate::volume::{Report, Volume, VolumeSnapshot, Work};
 use crate::{Epoch, Generation, SnapshotId, SnapshotName, Timestamp, VolumeId, VolumeName};
 
-/// Storage volumes and their snapshots. All of level 4.
+/// Storage volumes and their snapshots. All of level 9.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// The proposer generates the id, so a repeated proposal is harmless.

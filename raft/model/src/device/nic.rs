@@ -183,7 +183,7 @@ fn logical(properties: &Properties) -> Result<Logical, InvalidKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::level::MACHINES_LEVEL;
+    use crate::level::LEVEL_9;
     use crate::testing::map;
 
     #[test]
@@ -201,7 +201,7 @@ mod tests {
     fn no_interface_takes_the_place_of_the_loopback() {
         let device = map(&[("type", "nic"), ("nictype", "p2p"), ("name", "lo")]);
         assert!(crate::device::parse(&device).is_ok(), "what is stored stays readable");
-        assert_eq!(crate::device::validate(&device, None, MACHINES_LEVEL).unwrap_err().key, "name");
+        assert_eq!(crate::device::validate(&device, None, LEVEL_9).unwrap_err().key, "name");
     }
 
     #[test]

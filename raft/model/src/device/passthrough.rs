@@ -78,7 +78,7 @@ pub(super) fn parse_usb(properties: &Properties) -> Result<Device, InvalidKey> {
 mod tests {
     use crate::device::{parse, validate};
     use crate::instance::Engine;
-    use crate::level::HARDWARE_LEVEL;
+    use crate::level::LEVEL_9;
     use crate::testing::map;
 
     #[test]
@@ -86,10 +86,10 @@ mod tests {
         let pci: &[_] = &[("type", "pci"), ("address", "03:00.0")];
         let usb: &[_] = &[("type", "usb"), ("vendorid", "046d"), ("busnum", "001")];
         for given in [pci, usb, &[("type", "gpu")]] {
-            let device = validate(&map(given), None, HARDWARE_LEVEL).unwrap();
+            let device = validate(&map(given), None, LEVEL_9).unwrap();
             assert!(device.check_engine(Engine::Qemu).is_ok() && device.references()[0].is_local());
             assert_eq!(device.check_engine(Engine::Lxc).unwrap_err().key, "type");
-            assert!(validate(&map(given), None, HARDWARE_LEVEL - 1).is_err(), "{given:?}");
+            assert!(validate(&map(given), None, 2).is_err(), "{given:?}");
         }
     }
 

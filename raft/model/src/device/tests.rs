@@ -6,7 +6,7 @@ mod volumes;
 use super::*;
 use crate::PoolName;
 use crate::instance::Engine;
-use crate::level::LIVE_LEVEL;
+use crate::level::LEVEL_9;
 use crate::testing::map;
 
 const ROOT: &[(&str, &str)] = &[("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "10GiB")];
@@ -150,12 +150,12 @@ fn devices_wait_until_all_members_know_them() {
         (MOUNT, 0),
         (BRIDGED, 0),
         (NIC, 2),
-        (DRIVE, MACHINES_LEVEL),
-        (SERIAL, MACHINES_LEVEL),
-        (PROXY, MACHINES_LEVEL),
-        (&overruled[..], MACHINES_LEVEL),
-        (VOLUME, VOLUMES_LEVEL),
-        (TPM, LIVE_LEVEL),
+        (DRIVE, LEVEL_9),
+        (SERIAL, LEVEL_9),
+        (PROXY, LEVEL_9),
+        (&overruled[..], LEVEL_9),
+        (VOLUME, LEVEL_9),
+        (TPM, LEVEL_9),
     ] {
         let device = map(pairs);
         assert_eq!(since(&BTreeMap::from([("d".to_owned(), device.clone())])), level, "{pairs:?}");
@@ -289,12 +289,12 @@ fn only_the_root_disk_has_a_size() {
     for pairs in [MOUNT, DRIVE] {
         let device = map(&[pairs, &[("size", "1GiB")]].concat());
         assert!(parse(&device).is_ok(), "what is stored stays readable");
-        assert_eq!(validate(&device, MACHINES_LEVEL).unwrap_err().key, "size");
+        assert_eq!(validate(&device, LEVEL_9).unwrap_err().key, "size");
     }
     let memory = ("size.state", "2GiB");
-    assert_eq!(validate(&map(&[DRIVE, &[memory]].concat()), LIVE_LEVEL).unwrap_err().key, "size.state");
-    assert!(validate(&map(&[ROOT, &[memory]].concat()), LIVE_LEVEL).is_ok());
-    assert!(validate(&map(ROOT), MACHINES_LEVEL).is_ok());
+    assert_eq!(validate(&map(&[DRIVE, &[memory]].concat()), LEVEL_9).unwrap_err().key, "size.state");
+    assert!(validate(&map(&[ROOT, &[memory]].concat()), LEVEL_9).is_ok());
+    assert!(validate(&map(ROOT), LEVEL_9).is_ok());
     assert!(
         validate(&map(&[MOUNT, &[("size", "1GiB")]].concat()), 2).is_ok(),
         "members of an earlier release accept it"
@@ -305,7 +305,7 @@ fn only_the_root_disk_has_a_size() {
 fn disks_leave_the_container_its_own_mounts() {
     let proc = map(&[("type", "disk"), ("path", "/proc"), ("source", "/srv")]);
     assert!(parse(&proc).is_ok(), "what is stored stays readable");
-    assert_eq!(validate(&proc, MACHINES_LEVEL).unwrap_err().key, "path");
+    assert_eq!(validate(&proc, LEVEL_9).unwrap_err().key, "path");
     assert!(validate(&proc, 2).is_ok(), "members of an earlier release accept it");
     let second = map(&[("type", "disk"), ("path", "/"), ("source", "/srv")]);
     assert_eq!(parse(&second).unwrap_err().key, "path");
@@ -318,7 +318,7 @@ fn what_was_stored_may_stay_when_another_key_changes() {
     let change = |key: &str, value: &str| {
         let mut changed = stored.clone();
         changed.insert(key.to_owned(), value.to_owned());
-        super::validate(&changed, Some(&stored), MACHINES_LEVEL).map(drop).map_err(|wrong| wrong.key)
+        super::validate(&changed, Some(&stored), LEVEL_9).map(drop).map_err(|wrong| wrong.key)
     };
     for (key, value) in [("user.a", "b"), ("required", "false"), ("readonly", "true"), ("path", "/mnt")] {
         assert_eq!(change(key, value), Ok(()), "{key}");
@@ -372,9 +372,9 @@ fn only_interfaces_of_machines_are_on_a_bus() {
 fn hardware_for_old_systems_waits_until_all_members_know_it() {
     for (base, bus) in [(ROOT, "sata"), (NIC, "e1000"), (NIC, "e1000e")] {
         let device = map(&[base, &[("io.bus", bus)]].concat());
-        assert_eq!(validate(&device, HARDWARE_LEVEL - 1).unwrap_err().key, "io.bus");
-        assert!(validate(&device, HARDWARE_LEVEL).is_ok());
-        assert_eq!(since(&[("a".to_owned(), device)].into()), HARDWARE_LEVEL);
+        assert_eq!(validate(&device, 2).unwrap_err().key, "io.bus");
+        assert!(validate(&device, LEVEL_9).is_ok());
+        assert_eq!(since(&[("a".to_owned(), device)].into()), LEVEL_9);
     }
 }
 
@@ -382,7 +382,7 @@ fn hardware_for_old_systems_waits_until_all_members_know_it() {
 fn new_kinds_of_interfaces_wait_until_all_members_know_them() {
     for device in [P2P, MACVLAN, PHYSICAL, ROUTED] {
         assert!(validate(&map(device), 2).is_err(), "{device:?}");
-        assert!(validate(&map(device), MACHINES_LEVEL).is_ok());
+        assert!(validate(&map(device), LEVEL_9).is_ok());
     }
     assert!(validate(&map(BRIDGED), 2).is_ok());
 }

@@ -3,7 +3,7 @@
 use super::check::{HARDWARE_ID, PCI_ADDRESS, TEXT, one_of};
 use super::{Family, Key, OptionalKey, table};
 use crate::hardware::{HardwareId, PciAddress};
-use crate::level::HARDWARE_LEVEL;
+use crate::level::LEVEL_9;
 
 table! {
     "device-gpu", "Graphics cards",
@@ -11,13 +11,13 @@ table! {
      while it runs, with its other functions, such as sound. Exactly one card must match the keys.";
 
     GPUTYPE: Key<&'static str> = "gputype", one_of(&["physical"]), "physical", "The machine gets the whole card.",
-        since(HARDWARE_LEVEL);
-    PCI: OptionalKey<PciAddress> = "pci", PCI_ADDRESS, "any", "The card, as lspci names it.", since(HARDWARE_LEVEL);
+        since(LEVEL_9);
+    PCI: OptionalKey<PciAddress> = "pci", PCI_ADDRESS, "any", "The card, as lspci names it.", since(LEVEL_9);
     PRODUCTID: OptionalKey<HardwareId> = "productid", HARDWARE_ID, "any", "Its product, as in lspci -n.",
-        since(HARDWARE_LEVEL);
+        since(LEVEL_9);
     TYPE: OptionalKey<&'static str> = "type", one_of(&["gpu"]), "", "Says that the device is a graphics card.",
-        since(HARDWARE_LEVEL);
-    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(HARDWARE_LEVEL);
+        since(LEVEL_9);
+    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
     VENDORID: OptionalKey<HardwareId> = "vendorid", HARDWARE_ID, "any", "Its vendor, as in lspci -n.",
-        since(HARDWARE_LEVEL);
+        since(LEVEL_9);
 }

@@ -12,7 +12,7 @@ use crate::VaultName;
 use crate::hardware::Nodes;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
-use crate::level::{HARDWARE_LEVEL, LIVE_LEVEL, MACHINES_LEVEL, MICRO_LEVEL, OFFER_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::limit::Allowance;
 use crate::limit::Cpu;
 use crate::limit::Memory;
@@ -25,11 +25,11 @@ table! {
 
     AGENT_NIC_CONFIG: Key<bool> = "agent.nic_config", BOOL, "false",
         "Whether the agent in the machine gives its interfaces the names and MTUs of their devices, as in a container.",
-        since(HARDWARE_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
-        "When backups are sent to backups.target (@daily).", live, since(VOLUMES_LEVEL);
+        "When backups are sent to backups.target (@daily).", live, since(LEVEL_9);
     BACKUPS_TARGET: OptionalKey<VaultName> = "backups.target", text(), "none",
-        "Backup target that scheduled backups are sent to.", live, since(VOLUMES_LEVEL);
+        "Backup target that scheduled backups are sent to.", live, since(LEVEL_9);
     BOOT_AUTORESTART: Key<bool> = "boot.autorestart", BOOL, "false",
         "Restart the guest when it stops by itself, at most 10 times a minute.";
     BOOT_AUTOSTART: OptionalKey<bool> = "boot.autostart", BOOL, "last state",
@@ -42,17 +42,17 @@ table! {
         one_of(&["stop", "force-stop", "stateful-stop"]), "stop",
         "When the host shuts down: shut the guest down too (stop), kill it at once (force-stop), or save the memory of a \
          virtual machine with migration.stateful, which goes on after the boot (stateful-stop).", live,
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     BOOT_HOST_SHUTDOWN_TIMEOUT: Key<u64> = "boot.host_shutdown_timeout", number(0, 86_400), "30",
         "Seconds that the guest has to shut down when its host does or its member is evacuated; then it is killed.",
         live;
     BOOT_STOP_PRIORITY: Key<u64> = "boot.stop.priority", number(0, 1_000_000), "0",
         "When the host shuts down, guests with a higher number stop first; among equals, the one that starts last.",
-        live, since(MACHINES_LEVEL);
+        live, since(LEVEL_9);
     CLOUD_INIT_NETWORK_CONFIG: OptionalKey<String> = "cloud-init.network-config", TEXT, "",
         "Network configuration for cloud-init; by default, DHCP on the first interface.";
     CLOUD_INIT_SSH_KEYS: Family = "cloud-init.ssh-keys.*", SSH_KEY, "",
-        "A key with which a user of the guest can log in by SSH; cloud-init adds it.", since(LIVE_LEVEL);
+        "A key with which a user of the guest can log in by SSH; cloud-init adds it.", since(LEVEL_9);
     CLOUD_INIT_USER_DATA: OptionalKey<String> = "cloud-init.user-data", TEXT, "", "User data for cloud-init.";
     CLOUD_INIT_VENDOR_DATA: OptionalKey<String> = "cloud-init.vendor-data", TEXT, "", "Vendor data for cloud-init.";
     CLUSTER_EVACUATE: Key<&'static str> = "cluster.evacuate",
@@ -60,16 +60,16 @@ table! {
         "What happens when its member is evacuated: it moves to another one (migrate), is stopped where it is (stop, \
          force-stop), or moves if another member can take it, and is stopped otherwise (auto).", live;
     ENVIRONMENT: Family = "environment.*", VARIABLE, "",
-        "Environment variables of the guest's init and of programs run in it.", checked_since(MACHINES_LEVEL);
+        "Environment variables of the guest's init and of programs run in it.", checked_since(LEVEL_9);
     HARDWARE_NESTED: Key<bool> = "hardware.nested", BOOL, "false",
         "Whether the machine needs KVM for machines of its own. It then runs only on members with nested virtualisation.",
-        since(OFFER_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     HARDWARE_VERSION: OptionalKey<String> = "hardware.version", TEXT, "",
         "Changing it gives the machine new hardware at its next start. Otherwise it keeps the machine type, the \
-         processor and the device slots that it was first started with.", since(LIVE_LEVEL), only(VirtualMachine);
+         processor and the device slots that it was first started with.", since(LEVEL_9), only(VirtualMachine);
     HARDWARE_WATCHDOG: Key<bool> = "hardware.watchdog", BOOL, "false",
         "Whether the machine has a watchdog (i6300ESB), which restarts it when its system stops to answer. The system must \
-         use it, as with RuntimeWatchdogSec of systemd.", since(LIVE_LEVEL), only(VirtualMachine);
+         use it, as with RuntimeWatchdogSec of systemd.", since(LEVEL_9), only(VirtualMachine);
     IMAGE: Family = "image.*", TEXT, "", "Properties of the image that the instance was made from.";
     LIMITS_CPU: OptionalKey<Cpu> = "limits.cpu", CPU, "all (virtual machines: 1)",
         "How many CPUs (2) or which (0-3).", live;
@@ -77,21 +77,21 @@ table! {
         "Share under contention (50%) or hard quota (25ms/100ms).", live;
     LIMITS_CPU_NODES: OptionalKey<Nodes> = "limits.cpu.nodes", NODES, "all",
         "NUMA nodes of the member whose memory the machine uses, and their CPUs unless limits.cpu is a set. With balanced, \
-         the one node on which other machines have the least memory when it starts.", since(HARDWARE_LEVEL),
+         the one node on which other machines have the least memory when it starts.", since(LEVEL_9),
         only(VirtualMachine);
     LIMITS_CPU_PRIORITY: Key<u64> = "limits.cpu.priority", number(0, 10), "10",
         "Among guests with the same share of the CPUs, those with a higher number go first.", live;
     LIMITS_DISK_PRIORITY: Key<u64> = "limits.disk.priority", number(0, 10), "5",
         "Among guests on the same disk of the host, those with a higher number go first. Only for disks that use the \
-         scheduler BFQ or io.cost.", live, since(MACHINES_LEVEL);
+         scheduler BFQ or io.cost.", live, since(LEVEL_9);
     LIMITS_HUGEPAGES_1GB: OptionalKey<u64> = "limits.hugepages.1GB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 1GB.", live, since(MACHINES_LEVEL), only(Container);
+        "Memory that the guest may have in huge pages of 1GB.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_1MB: OptionalKey<u64> = "limits.hugepages.1MB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 1MB.", live, since(MACHINES_LEVEL), only(Container);
+        "Memory that the guest may have in huge pages of 1MB.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_2MB: OptionalKey<u64> = "limits.hugepages.2MB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 2MB.", live, since(MACHINES_LEVEL), only(Container);
+        "Memory that the guest may have in huge pages of 2MB.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_64KB: OptionalKey<u64> = "limits.hugepages.64KB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 64KB.", live, since(MACHINES_LEVEL), only(Container);
+        "Memory that the guest may have in huge pages of 64KB.", live, since(LEVEL_9), only(Container);
     LIMITS_KERNEL_AS: OptionalKey<String> = "limits.kernel.as", RLIMIT, "the host's",
         "Limit of each process: bytes of address space.", mainly(Container);
     LIMITS_KERNEL_CORE: OptionalKey<String> = "limits.kernel.core", RLIMIT, "the host's",
@@ -122,72 +122,72 @@ table! {
         "Whether limits.memory always holds, or only while the host is short of memory.", live, only(Container);
     LIMITS_MEMORY_HUGEPAGES: Key<bool> = "limits.memory.hugepages", BOOL, "false",
         "Whether the machine's memory is in huge pages, which its member must have set aside (vm.nr_hugepages).",
-        since(LIVE_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     LIMITS_MEMORY_MERGE: Key<bool> = "limits.memory.merge", BOOL, "false",
         "Whether the member keeps pages only once that are alike in several machines (KSM). That takes CPU time, and \
-         machines can find out what others have in their memory.", since(LIVE_LEVEL), only(VirtualMachine);
+         machines can find out what others have in their memory.", since(LEVEL_9), only(VirtualMachine);
     LIMITS_MEMORY_SWAP: Key<bool> = "limits.memory.swap", BOOL, "true",
         "Whether the guest's memory may be swapped out.", only(Container);
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", number(1, 4_194_304), "unlimited",
         "How many processes the guest may have.", live, only(Container);
     LINUX_KERNEL_MODULES: OptionalKey<Vec<String>> = "linux.kernel_modules", MODULES, "",
-        "Kernel modules that the host loads for the guest.", live, since(MACHINES_LEVEL), only(Container);
+        "Kernel modules that the host loads for the guest.", live, since(LEVEL_9), only(Container);
     LINUX_SYSCTL: Family = "linux.sysctl.*", SYSCTL, "",
-        "Kernel settings of the guest, such as linux.sysctl.net.ipv4.ip_forward.", checked_since(MACHINES_LEVEL),
+        "Kernel settings of the guest, such as linux.sysctl.net.ipv4.ip_forward.", checked_since(LEVEL_9),
         only(Container);
     MIGRATION_STATEFUL: Key<bool> = "migration.stateful", BOOL, "false",
         "Whether the machine's memory can be saved: when it stops, in snapshots, and when its host shuts down. It can then \
          have no shared folders, no other disks that it writes to, no TPM, no PCI or USB devices of its member, no disk on \
          nvme and no interface on usb. For Windows, this applies from the next start, and only then can the machine \
-         be moved while it runs.", live, since(LIVE_LEVEL), only(VirtualMachine);
+         be moved while it runs.", live, since(LEVEL_9), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
         "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
-        since(MACHINES_LEVEL), mainly(Container);
+        since(LEVEL_9), mainly(Container);
     RAW_IDMAP: OptionalKey<Vec<HostIds>> = "raw.idmap", HOST_IDS, "",
         "Users and groups of the host that the guest also has, for shared folders. Needs a storage pool whose file \
-         system has id-mapped mounts.", since(MACHINES_LEVEL), mainly(Container);
+         system has id-mapped mounts.", since(LEVEL_9), mainly(Container);
     RAW_LXC: OptionalKey<String> = "raw.lxc", LXC, "",
-        "Lines to append to LXC's own configuration.", checked_since(MACHINES_LEVEL), only(Container);
+        "Lines to append to LXC's own configuration.", checked_since(LEVEL_9), only(Container);
     RAW_QEMU: OptionalKey<String> = "raw.qemu", TEXT, "",
-        "Arguments to append to QEMU's command line.", since(MACHINES_LEVEL), only(VirtualMachine);
+        "Arguments to append to QEMU's command line.", since(LEVEL_9), only(VirtualMachine);
     RAW_SECCOMP: OptionalKey<String> = "raw.seccomp", SECCOMP, "",
-        "Profile for the guest's system calls, instead of all others.", since(MACHINES_LEVEL), only(Container);
+        "Profile for the guest's system calls, instead of all others.", since(LEVEL_9), only(Container);
     REPLICATION_FAILOVER: Key<bool> = "replication.failover", BOOL, "false",
         "Whether another member starts its standby copy when the instance's member is lost. A member that has lost \
-         contact with the cluster stops the guest.", live, since(LIVE_LEVEL);
+         contact with the cluster stops the guest.", live, since(LEVEL_9);
     REPLICATION_INTERVAL: Key<u64> = "replication.interval", INTERVAL, "1m",
-        "Time from the start of one copy to the next.", live, since(LIVE_LEVEL);
+        "Time from the start of one copy to the next.", live, since(LEVEL_9);
     REPLICATION_TARGETS: Key<usize> = "replication.targets", number(0, 2), "0",
-        "On how many other members a copy of the root disk is kept, with its snapshots.", live, since(LIVE_LEVEL);
+        "On how many other members a copy of the root disk is kept, with its snapshots.", live, since(LEVEL_9);
     SECURITY_AGENT_METRICS: Key<bool> = "security.agent.metrics", BOOL, "true",
         "Whether the agent in the machine is asked for its addresses, CPU time, memory and disks. Otherwise, the member \
-         tells what it sees from outside.", live, since(LIVE_LEVEL), only(VirtualMachine);
+         tells what it sees from outside.", live, since(LEVEL_9), only(VirtualMachine);
     SECURITY_CSM: Key<bool> = "security.csm", BOOL, "false",
         "Whether the machine has a BIOS instead of UEFI, for systems that need one. Such a machine needs \
-         security.secureboot=false.", since(LIVE_LEVEL), only(VirtualMachine);
+         security.secureboot=false.", since(LEVEL_9), only(VirtualMachine);
     SECURITY_DEVLXD: Key<bool> = "security.devlxd", BOOL, "true",
-        "LXD's name for security.guestapi: if either is false, the guest has no API.", live, since(LIVE_LEVEL);
+        "LXD's name for security.guestapi: if either is false, the guest has no API.", live, since(LEVEL_9);
     SECURITY_DEVLXD_IMAGES: Key<bool> = "security.devlxd.images", BOOL, "false",
-        "LXD's name for security.guestapi.images: one of the two is enough.", live, since(LIVE_LEVEL),
+        "LXD's name for security.guestapi.images: one of the two is enough.", live, since(LEVEL_9),
         mainly(Container);
     SECURITY_GUESTAPI: Key<bool> = "security.guestapi", BOOL, "true",
         "Whether the guest can read its own configuration at /dev/lxd/sock and /dev/incus/sock.", live,
-        since(LIVE_LEVEL);
+        since(LEVEL_9);
     SECURITY_GUESTAPI_IMAGES: Key<bool> = "security.guestapi.images", BOOL, "false",
         "Whether it can also download images there that are public, or cached from other servers.", live,
-        since(LIVE_LEVEL), mainly(Container);
+        since(LEVEL_9), mainly(Container);
     SECURITY_IDMAP_BASE: OptionalKey<u32> = "security.idmap.base", number(65_536, 4_294_901_759), "chosen by Basalt",
         "First host ID of the guest's users and groups. The guest does not start while another running one uses part \
-         of its range.", since(MACHINES_LEVEL), only(Container);
+         of its range.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_ISOLATED: Key<bool> = "security.idmap.isolated", BOOL, "true",
         "Whether the guest has a range of host IDs of its own. With false, it shares one with all other such guests, \
          on every member, so that files in shared folders have the same owners; security.idmap.base and .size have no \
-         effect.", since(MACHINES_LEVEL), only(Container);
+         effect.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_SIZE: Key<u32> = "security.idmap.size", number(65_536, 1_000_000_000), "1000000",
-        "How many user and group IDs the guest has, from 0 on.", since(MACHINES_LEVEL), only(Container);
+        "How many user and group IDs the guest has, from 0 on.", since(LEVEL_9), only(Container);
     SECURITY_IOMMU: Key<bool> = "security.iommu", BOOL, "false",
         "Whether the machine has an IOMMU (Intel VT-d), with which it can give devices to programs and machines of its own.",
-        since(HARDWARE_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     SECURITY_NESTING: Key<bool> = "security.nesting", BOOL, "false",
         "Whether containers can run inside the guest.", mainly(Container);
     SECURITY_PRIVILEGED: Key<bool> = "security.privileged", BOOL, "false",
@@ -196,49 +196,49 @@ table! {
         "Refuse to delete the instance, or to replace its content.", live;
     SECURITY_PROTECTION_SHIFT: Key<bool> = "security.protection.shift", BOOL, "false",
         "Refuse to start the guest if that would change the owners of its files on disk, as in pools without id-mapped \
-         mounts.", live, since(MACHINES_LEVEL), only(Container);
+         mounts.", live, since(LEVEL_9), only(Container);
     SECURITY_SECUREBOOT: Key<bool> = "security.secureboot", BOOL, "true",
         "Whether the firmware starts only what is signed with a trusted key. If this changes, the machine gets new UEFI \
-         variables.", since(MACHINES_LEVEL), only(VirtualMachine);
+         variables.", since(LEVEL_9), only(VirtualMachine);
     SECURITY_SYSCALLS_ALLOW: OptionalKey<String> = "security.syscalls.allow", SYSCALLS, "all but those denied",
         "The only system calls that the guest may make, one per line; any other ends the process.",
-        since(MACHINES_LEVEL), only(Container);
+        since(LEVEL_9), only(Container);
     SECURITY_SYSCALLS_DENY: OptionalKey<String> = "security.syscalls.deny", SYSCALLS, "",
         "System calls that the guest may not make, one per line. They end the process or, with errno 38, fail with \
-         that number.", since(MACHINES_LEVEL), only(Container);
+         that number.", since(LEVEL_9), only(Container);
     SECURITY_SYSCALLS_DENY_COMPAT: Key<bool> = "security.syscalls.deny_compat", BOOL, "false",
-        "On x86_64: whether 32-bit and x32 system calls end the process that makes them.", since(MACHINES_LEVEL),
+        "On x86_64: whether 32-bit and x32 system calls end the process that makes them.", since(LEVEL_9),
         only(Container);
     SECURITY_SYSCALLS_DENY_DEFAULT: Key<bool> = "security.syscalls.deny_default", BOOL, "true",
         "Whether system calls that act on the host's kernel fail, such as those that load modules.",
-        since(MACHINES_LEVEL), only(Container);
+        since(LEVEL_9), only(Container);
     SMBIOS11: Family = "smbios11.*", TEXT, "",
         "Texts that the system finds in its SMBIOS (type 11), each as NAME=VALUE. Systemd reads credentials there.",
-        since(LIVE_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     SNAPSHOTS_EXPIRY: OptionalKey<Span> = "snapshots.expiry", SPAN, "never",
         "When snapshots are deleted automatically (3d, 4w).", live;
     SNAPSHOTS_PATTERN: Key<String> = "snapshots.pattern", SNAPSHOT_PATTERN, "snap%d",
         "Names of snapshots that are taken without one: %d becomes a number, {{ creation_date }} the time in UTC.",
-        live, checked_since(MACHINES_LEVEL);
+        live, checked_since(LEVEL_9);
     SNAPSHOTS_SCHEDULE: OptionalKey<Schedule> = "snapshots.schedule", SCHEDULE, "never",
         "When snapshots are taken automatically (@daily, or @startup for each start).", live;
     SNAPSHOTS_SCHEDULE_STOPPED: Key<bool> = "snapshots.schedule.stopped", BOOL, "false",
         "Whether they are also taken while the instance is stopped.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VM_CMDLINE: OptionalKey<String> = "vm.cmdline", LINE, "",
-        "MicroVMs: arguments to append to the kernel's command line.", since(MICRO_LEVEL), only(VirtualMachine);
+        "MicroVMs: arguments to append to the kernel's command line.", since(LEVEL_9), only(VirtualMachine);
     VM_ENGINE: Key<&'static str> = "vm.engine", one_of(&["qemu", "micro"]), "qemu",
         "What runs the machine. With micro, it is a microVM: Linux without firmware, a screen or hardware of the member.",
-        since(MICRO_LEVEL), only(VirtualMachine);
+        since(LEVEL_9), only(VirtualMachine);
     VM_INITRD: OptionalKey<String> = "vm.initrd", LINE, "",
-        "MicroVMs: file of the member with the initial RAM disk for vm.kernel.", since(MICRO_LEVEL), only(VirtualMachine);
+        "MicroVMs: file of the member with the initial RAM disk for vm.kernel.", since(LEVEL_9), only(VirtualMachine);
     VM_KERNEL: OptionalKey<String> = "vm.kernel", LINE, "that on the root disk",
-        "MicroVMs: file of the member with the Linux kernel to boot, a bzImage or an ELF file.", since(MICRO_LEVEL),
+        "MicroVMs: file of the member with the Linux kernel to boot, a bzImage or an ELF file.", since(LEVEL_9),
         only(VirtualMachine);
     VOLATILE_APPLY_TEMPLATE: OptionalKey<&'static str> = "volatile.apply_template",
         one_of(&["create", "copy", "rename"]), "",
         "Fills in the image's templates for this event at the next start, which removes the key.", live,
-        checked_since(MACHINES_LEVEL);
+        checked_since(LEVEL_9);
     VOLATILE_BASE_IMAGE: OptionalKey<String> = "volatile.base_image", TEXT, "",
         "Fingerprint of the image that it was made from.", live;
     VOLATILE_CLOUD_INIT_INSTANCE_ID: OptionalKey<Uuid> = "volatile.cloud-init.instance-id", text(), "",
@@ -249,7 +249,7 @@ table! {
     VOLATILE_EVACUATE_ORIGIN: OptionalKey<String> = "volatile.evacuate.origin", TEXT, "",
         "The member that it was evacuated from, and returns to.", live;
     VOLATILE_HWADDR: Family = "volatile.*.hwaddr", MAC, "",
-        "Hardware address generated for an interface without hwaddr.", live, checked_since(MACHINES_LEVEL);
+        "Hardware address generated for an interface without hwaddr.", live, checked_since(LEVEL_9);
     VOLATILE_IDMAP_BASE: OptionalKey<u64> = "volatile.idmap.base", text(), "",
         "First host ID of the guest's users and groups.", live, only(Container);
     VOLATILE_IDMAP_SIZE: OptionalKey<u32> = "volatile.idmap.size", text(), "65536",
@@ -259,7 +259,7 @@ table! {
     VOLATILE_LAST_STATE_POWER: OptionalKey<String> = "volatile.last_state.power", TEXT, "",
         "Whether it runs (RUNNING, STOPPED); read-only.", live;
     VOLATILE_LAST_STATE_READY: Key<bool> = "volatile.last_state.ready", BOOL, "false",
-        "Whether the guest has told its API that it is ready.", live, checked_since(LIVE_LEVEL);
+        "Whether the guest has told its API that it is ready.", live, checked_since(LEVEL_9);
     VOLATILE_QUIESCED: OptionalKey<bool> = "volatile.quiesced", text(), "",
         "Of a snapshot: whether the file systems of the running machine had written everything, and were frozen.", live,
         only(VirtualMachine);

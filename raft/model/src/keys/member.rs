@@ -2,7 +2,7 @@
 
 use super::check::{LISTEN, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
-use crate::level::{LIVE_LEVEL, MACHINES_LEVEL};
+use crate::level::LEVEL_9;
 
 /// Port for metrics if `core.metrics_address` names none, as in LXD and Incus.
 pub const METRICS_PORT: u16 = 9100;
@@ -14,13 +14,13 @@ table! {
         "Where the member serves network zones to their peers; port 53 unless another is given.", live;
     CORE_METRICS_ADDRESS: OptionalKey<String> = "core.metrics_address", LISTEN, "none",
         "Where the member serves /1.0/metrics and nothing else; port 9100 unless another is given.", live,
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     SCHEDULER_INSTANCE: Key<&'static str> = "scheduler.instance", one_of(&["all", "group", "manual"]), "all",
         "Who may place instances here: the scheduler, only requests for one of its groups, or only requests for it by \
          name.", live;
     SCHEDULER_MEMORY_OVERCOMMIT: Key<u64> = "scheduler.memory_overcommit", number(10, 1000), "100",
         "How much memory instances may be promised here, in percent of what the member has. With 150, they are expected \
          to use no more than two thirds of their limits; with 90, a tenth is left to the host.", live,
-        since(LIVE_LEVEL);
+        since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }

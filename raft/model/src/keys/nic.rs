@@ -8,7 +8,7 @@ use super::check::{
     ACTION, BOOL, INTERFACE, MAC, NETWORK_NAME, NETWORKS4, NETWORKS6, NEXT_HOP, RATE, TEXT, address, number, one_of,
 };
 use super::{Family, Key, OptionalKey, table};
-use crate::level::{LIVE_LEVEL, MACHINES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::{Mac, NetworkName};
 
 table! {
@@ -16,23 +16,23 @@ table! {
 
     BOOT_PRIORITY: OptionalKey<u32> = "boot.priority", number(0, 4_294_967_295), "not tried",
         "Virtual machines: also boot from the network through this interface; see boot.priority of disks.",
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     HWADDR: OptionalKey<Mac> = "hwaddr", MAC, "generated once", "The interface's hardware address.";
     IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio", "e1000", "e1000e", "usb"]), "virtio",
         "Virtual machines: the kind of adapter. Systems without virtio drivers know e1000e, and the oldest ones e1000.",
-        since(LIVE_LEVEL);
+        since(LEVEL_9);
     IPV4_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.address", address(), "chosen by the network",
         "The address that DHCP assigns to it, or that it has without DHCP (nictype=ipvlan and routed).";
     IPV4_GATEWAY: Key<String> = "ipv4.gateway", NEXT_HOP, "auto",
         "Whether the instance has a default route through it; nictype=ipvlan and routed. With mode=l2, the gateway's \
-         address.", since(MACHINES_LEVEL);
+         address.", since(LEVEL_9);
     IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none",
         "Subnets behind the instance; networks of type ovn.", live, since(2);
     IPV4_ROUTES_EXTERNAL: OptionalKey<Vec<IpNet>> = "ipv4.routes.external", NETWORKS4, "none",
         "The same, announced on the uplink too.", live, since(2);
     IPV6_ADDRESS: OptionalKey<Ipv6Addr> = "ipv6.address", address(), "chosen by the network", "Its IPv6 address.";
     IPV6_GATEWAY: Key<String> = "ipv6.gateway", NEXT_HOP, "auto",
-        "The same as ipv4.gateway for IPv6.", since(MACHINES_LEVEL);
+        "The same as ipv4.gateway for IPv6.", since(LEVEL_9);
     IPV6_ROUTES: OptionalKey<Vec<IpNet>> = "ipv6.routes", NETWORKS6, "none",
         "IPv6 subnets behind the instance; networks of type ovn.", live, since(2);
     IPV6_ROUTES_EXTERNAL: OptionalKey<Vec<IpNet>> = "ipv6.routes.external", NETWORKS6, "none",
@@ -46,7 +46,7 @@ table! {
         "Priority of outgoing packets in the host's queues; bridges only.", live, since(2);
     MODE: Key<&'static str> = "mode", one_of(&["l2", "l3s"]), "l3s",
         "Whether the member routes the instance's packets (l3s), or the instance is a host of its own in the network \
-         of parent (l2); nictype=ipvlan.", since(MACHINES_LEVEL);
+         of parent (l2); nictype=ipvlan.", since(LEVEL_9);
     MTU: OptionalKey<u32> = "mtu", number(576, 65_535), "the network's", "MTU of the interface in the instance.";
     NAME: OptionalKey<NetworkName> = "name", INTERFACE, "the next free ethN", "Its name in the instance.";
     NETWORK: OptionalKey<NetworkName> = "network", NETWORK_NAME, "", "The managed network that it is on.";
@@ -83,7 +83,7 @@ table! {
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VLAN: OptionalKey<u16> = "vlan", number(1, 4094), "that of the bridge",
         "VLAN of the container's untagged packets; with nictype=ipvlan, or on a bridge that filters VLANs.",
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     VLAN_TAGGED: OptionalKey<String> = "vlan.tagged", TEXT, "none",
-        "More VLANs, for tagged packets: `10,20-29`.", since(MACHINES_LEVEL);
+        "More VLANs, for tagged packets: `10,20-29`.", since(LEVEL_9);
 }

@@ -3,7 +3,7 @@
 use super::check::{self, BOOL, LINE, MODE, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number};
 use super::parse::Span;
 use super::{Entry, Family, OptionalKey, table};
-use crate::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 
 table! {
@@ -13,48 +13,48 @@ table! {
 
     BTRFS_MOUNT_OPTIONS: OptionalKey<String> = "btrfs.mount_options", LINE, "user_subvol_rm_allowed",
         "Options with which the file system of a btrfs pool is mounted, unless its source is a folder.", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     RSYNC_BWLIMIT: OptionalKey<u64> = "rsync.bwlimit", check::SIZE, "no limit",
         "Most bytes per second for each volume that is copied or moved to or from the pool, between members or pools. A \
          plain number is in KiB.",
-        live, since(VOLUMES_LEVEL);
+        live, since(LEVEL_9);
     SIZE: OptionalKey<u64> = "size", check::SIZE, "a fifth of the free space",
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
     SOURCE: OptionalKey<String> = "source", LINE, "a loop file or folder of Basalt's own",
-        "Path, device or dataset that holds the pool; per member.", local, checked_since(MACHINES_LEVEL);
+        "Path, device or dataset that holds the pool; per member.", local, checked_since(LEVEL_9);
     VOLUME_INITIAL_GID: OptionalKey<u32> = "volume.initial.gid", number(0, 4_294_967_294), "0",
-        "Default of initial.gid.", live, since(VOLUMES_LEVEL);
+        "Default of initial.gid.", live, since(LEVEL_9);
     VOLUME_INITIAL_MODE: OptionalKey<u32> = "volume.initial.mode", MODE, "711",
-        "Default of initial.mode.", live, since(VOLUMES_LEVEL);
+        "Default of initial.mode.", live, since(LEVEL_9);
     VOLUME_INITIAL_UID: OptionalKey<u32> = "volume.initial.uid", number(0, 4_294_967_294), "0",
-        "Default of initial.uid.", live, since(VOLUMES_LEVEL);
+        "Default of initial.uid.", live, since(LEVEL_9);
     VOLUME_SECURITY_SHARED: OptionalKey<bool> = "volume.security.shared", BOOL, "false",
-        "Default of security.shared.", live, since(VOLUMES_LEVEL);
+        "Default of security.shared.", live, since(LEVEL_9);
     VOLUME_SECURITY_SHIFTED: OptionalKey<bool> = "volume.security.shifted", BOOL, "false",
-        "Default of security.shifted.", live, since(VOLUMES_LEVEL);
+        "Default of security.shifted.", live, since(LEVEL_9);
     VOLUME_SECURITY_UNMAPPED: OptionalKey<bool> = "volume.security.unmapped", BOOL, "false",
-        "Default of security.unmapped.", live, since(VOLUMES_LEVEL);
+        "Default of security.unmapped.", live, since(LEVEL_9);
     VOLUME_SIZE: OptionalKey<u64> = "volume.size", check::SIZE, "no limit; for disks 10GiB",
-        "Default of size.", live, since(VOLUMES_LEVEL);
+        "Default of size.", live, since(LEVEL_9);
     VOLUME_SNAPSHOTS_EXPIRY: OptionalKey<Span> = "volume.snapshots.expiry", SPAN, "never",
-        "Default of snapshots.expiry.", live, since(VOLUMES_LEVEL);
+        "Default of snapshots.expiry.", live, since(LEVEL_9);
     VOLUME_SNAPSHOTS_PATTERN: OptionalKey<String> = "volume.snapshots.pattern", SNAPSHOT_PATTERN, "snap%d",
-        "Default of snapshots.pattern.", live, since(VOLUMES_LEVEL);
+        "Default of snapshots.pattern.", live, since(LEVEL_9);
     VOLUME_SNAPSHOTS_SCHEDULE: OptionalKey<Schedule> = "volume.snapshots.schedule", TIMES, "never",
-        "Default of snapshots.schedule.", live, since(VOLUMES_LEVEL);
+        "Default of snapshots.schedule.", live, since(LEVEL_9);
     VOLUME_ZFS_BLOCKSIZE: OptionalKey<u64> = "volume.zfs.blocksize", check::SIZE, "that of ZFS",
         "Default of zfs.blocksize; from the next start of basaltd on also for the disks of instances.",
-        live, since(VOLUMES_LEVEL);
+        live, since(LEVEL_9);
     VOLUME_ZFS_REMOVE_SNAPSHOTS: OptionalKey<bool> = "volume.zfs.remove_snapshots", BOOL, "false",
-        "Default of zfs.remove_snapshots.", live, since(VOLUMES_LEVEL);
+        "Default of zfs.remove_snapshots.", live, since(LEVEL_9);
     VOLUME_ZFS_RESERVE_SPACE: OptionalKey<bool> = "volume.zfs.reserve_space", BOOL, "false",
         "Default of zfs.reserve_space. Root disks of instances follow it when they are made or resized.",
-        live, since(VOLUMES_LEVEL);
+        live, since(LEVEL_9);
     VOLUME_ZFS_USE_REFQUOTA: OptionalKey<bool> = "volume.zfs.use_refquota", BOOL, "true",
         "Default of zfs.use_refquota. Root disks of instances follow it when they are made or resized.",
-        live, since(VOLUMES_LEVEL);
+        live, since(LEVEL_9);
     ZFS_POOL_NAME: OptionalKey<String> = "zfs.pool_name", LINE, "basalt-<member>-<pool>",
-        "Name of the zpool; per member.", local, checked_since(MACHINES_LEVEL);
+        "Name of the zpool; per member.", local, checked_since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }
 

@@ -4,14 +4,14 @@ use std::ops::RangeInclusive;
 
 use super::check::{BLOCK, BOOL, COUNT, DOMAINS, ID_RANGES, MANAGED, PATHS, SIZE, TEXT, one_of};
 use super::{Family, Key, OptionalKey, table};
-use crate::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 
 table! {
     "project", "Projects", "Set with `basalt project set PROJECT`.";
 
     BACKUPS_COMPRESSION_ALGORITHM: OptionalKey<&'static str> = "backups.compression_algorithm",
         one_of(&["bzip2", "gzip", "none", "xz", "zstd"]), "that of the cluster",
-        "Compression of backup files, if the request names none.", live, since(VOLUMES_LEVEL);
+        "Compression of backup files, if the request names none.", live, since(LEVEL_9);
     FEATURES_IMAGES: Key<bool> = "features.images", BOOL, "false",
         "Whether the project has images and aliases of its own, and uses no others; fixed once it holds an instance or \
          an image. New projects are created with true.";
@@ -78,20 +78,20 @@ table! {
     RESTRICTED_DEVICES_USB: Key<&'static str> = "restricted.devices.usb", BLOCK, "block", "Devices of type usb.", live;
     RESTRICTED_IDMAP_GID: OptionalKey<Vec<RangeInclusive<u32>>> = "restricted.idmap.gid", ID_RANGES, "none",
         "Groups of the host that raw.idmap may use even if restricted.containers.lowlevel blocks it.", live,
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     RESTRICTED_IDMAP_UID: OptionalKey<Vec<RangeInclusive<u32>>> = "restricted.idmap.uid", ID_RANGES, "none",
         "Users of the host that raw.idmap may use even if restricted.containers.lowlevel blocks it.", live,
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     RESTRICTED_NETWORKS_ACCESS: OptionalKey<String> = "restricted.networks.access", TEXT, "all",
         "The only networks that may be used: a,b.", live;
     RESTRICTED_NETWORKS_SUBNETS: OptionalKey<String> = "restricted.networks.subnets", TEXT, "all",
         "The only subnets of uplinks for listen addresses, external routes and subnets without NAT of the project's \
-         networks: `UPLINK:192.0.2.0/28`, comma-separated.", live, since(MACHINES_LEVEL);
+         networks: `UPLINK:192.0.2.0/28`, comma-separated.", live, since(LEVEL_9);
     RESTRICTED_NETWORKS_UPLINKS: OptionalKey<String> = "restricted.networks.uplinks", TEXT, "",
         "The uplinks that networks of the project may have: a,b.", live;
     RESTRICTED_NETWORKS_ZONES: OptionalKey<String> = "restricted.networks.zones", DOMAINS, "all",
         "The only network zones that the project and its networks may use, each with all those below it.", live,
-        since(MACHINES_LEVEL);
+        since(LEVEL_9);
     RESTRICTED_SNAPSHOTS: Key<&'static str> = "restricted.snapshots", BLOCK, "block",
         "Snapshots of instances and volumes.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;

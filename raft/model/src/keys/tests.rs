@@ -4,7 +4,7 @@ use super::check::Check;
 use super::parse::{Proxy, Span, parse_expiry, parse_listen, parse_networks, parse_proxy, parse_span};
 use super::*;
 use crate::kind::Kind;
-use crate::level::{MACHINES_LEVEL, VOLUMES_LEVEL};
+use crate::level::LEVEL_9;
 use crate::testing::map;
 
 #[test]
@@ -12,7 +12,7 @@ fn keys_wait_until_all_members_know_them() {
     let check = |pairs: &[(&str, &str)], level| validate(instance::TABLE, &map(pairs), level);
     let wrong = check(&[("limits.cpu", "2"), ("raw.qemu", "-x")], 2).unwrap_err();
     assert_eq!(wrong.iter().map(|wrong| wrong.key.as_str()).collect::<Vec<_>>(), ["raw.qemu"]);
-    assert!(check(&[("raw.qemu", "-x")], MACHINES_LEVEL).is_ok());
+    assert!(check(&[("raw.qemu", "-x")], LEVEL_9).is_ok());
     assert!(check(&[("raw.qemu", "")], 2).is_ok());
 }
 
@@ -20,11 +20,11 @@ fn keys_wait_until_all_members_know_them() {
 fn new_values_wait_until_all_members_know_them() {
     let check = |value, level| validate(instance::TABLE, &map(&[("snapshots.schedule", value)]), level);
     for value in ["@startup", "@daily, @startup"] {
-        assert!(check(value, 2).is_err() && check(value, MACHINES_LEVEL).is_ok(), "{value}");
+        assert!(check(value, 2).is_err() && check(value, LEVEL_9).is_ok(), "{value}");
     }
     assert!(check("@daily", 2).is_ok());
     for value in ["0 6 * * *, 0 18 * * *", "@daily, 0 6 * * *", "0 6 * * MON-FRI", "@HOURLY", "@never"] {
-        assert!(check(value, VOLUMES_LEVEL - 1).is_err() && check(value, VOLUMES_LEVEL).is_ok(), "{value}");
+        assert!(check(value, 2).is_err() && check(value, LEVEL_9).is_ok(), "{value}");
     }
 }
 
@@ -32,10 +32,10 @@ fn new_values_wait_until_all_members_know_them() {
 fn snapshots_are_kept_for_some_time() {
     let check = |value, level| validate(instance::TABLE, &map(&[("snapshots.expiry", value)]), level);
     for zero in ["0d", "0M 0H"] {
-        assert!(check(zero, VOLUMES_LEVEL - 1).is_ok() && check(zero, VOLUMES_LEVEL).is_err(), "{zero}");
+        assert!(check(zero, 2).is_ok() && check(zero, LEVEL_9).is_err(), "{zero}");
         assert_eq!(instance::SNAPSHOTS_EXPIRY.of(&map(&[("snapshots.expiry", zero)])), Some(Span::default()));
     }
-    assert!(check("90S", VOLUMES_LEVEL - 1).is_err() && check("90S", VOLUMES_LEVEL).is_ok());
+    assert!(check("90S", 2).is_err() && check("90S", LEVEL_9).is_ok());
     assert_eq!(parse_span("90S"), Ok(Span { seconds: 90, ..Span::default() }));
 }
 
@@ -43,11 +43,11 @@ fn snapshots_are_kept_for_some_time() {
 fn values_are_checked_once_all_members_check_them() {
     let check = |value, level| validate(bridge::TABLE, &map(&[("ipv4.dhcp.expiry", value)]), level);
     for bad in ["soon", "none"] {
-        assert!(check(bad, 2).is_ok() && check(bad, MACHINES_LEVEL).is_err(), "{bad}");
+        assert!(check(bad, 2).is_ok() && check(bad, LEVEL_9).is_err(), "{bad}");
         assert_eq!(bridge::IPV4_DHCP_EXPIRY.of(&map(&[("ipv4.dhcp.expiry", bad)])), 3600, "as if it were not set");
     }
     for (good, seconds) in [("3600", 3600), ("45m", 2700), ("1h", 3600), ("7d", 604_800), ("infinite", 0xffff_ffff)] {
-        assert!(check(good, MACHINES_LEVEL).is_ok(), "{good}");
+        assert!(check(good, LEVEL_9).is_ok(), "{good}");
         assert_eq!(bridge::IPV4_DHCP_EXPIRY.of(&map(&[("ipv4.dhcp.expiry", good)])), seconds, "{good}");
     }
 }

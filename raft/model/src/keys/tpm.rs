@@ -2,16 +2,16 @@
 
 use super::check::{LINE, TEXT, one_of};
 use super::{Family, OptionalKey, table};
-use crate::level::LIVE_LEVEL;
+use crate::level::LEVEL_9;
 
 table! {
     "device-tpm", "TPMs",
     "Devices of type tpm: `basalt config device set INSTANCE DEVICE`. A virtual machine has at most one, a TPM 2.0.";
 
     PATH: OptionalKey<String> = "path", LINE, "", "Has no effect: LXD and Incus use it for containers.",
-        since(LIVE_LEVEL);
-    PATHRM: OptionalKey<String> = "pathrm", LINE, "", "Has no effect either.", since(LIVE_LEVEL);
+        since(LEVEL_9);
+    PATHRM: OptionalKey<String> = "pathrm", LINE, "", "Has no effect either.", since(LEVEL_9);
     TYPE: OptionalKey<&'static str> = "type", one_of(&["tpm"]), "", "Says that the device is a TPM.",
-        since(LIVE_LEVEL);
-    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LIVE_LEVEL);
+        since(LEVEL_9);
+    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
 }

@@ -2,7 +2,7 @@
 
 use super::check::{BOOL, LINE, TEXT, TIMES, number};
 use super::{Family, Key, OptionalKey, table};
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 
 table! {
@@ -12,29 +12,29 @@ table! {
 
     KEEP_DAILY: Key<usize> = "keep.daily", number(0, 10_000), "7",
         "How many daily backups are kept of each instance and volume: the first ones of the last days that have any.", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     KEEP_HOURLY: Key<usize> = "keep.hourly", number(0, 10_000), "0",
         "The same by the hour. The newest backup is always kept, and so is what a kept one builds on.", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     KEEP_MONTHLY: Key<usize> = "keep.monthly", number(0, 10_000), "6", "The same by the month.", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     KEEP_WEEKLY: Key<usize> = "keep.weekly", number(0, 10_000), "4", "The same by the week, from Monday on.", live,
-        since(VOLUMES_LEVEL);
-    PATH: OptionalKey<String> = "path", LINE, "", "The folder of a dir target, on its member.", since(VOLUMES_LEVEL);
-    S3_BUCKET: OptionalKey<String> = "s3.bucket", LINE, "", "The bucket, which must exist.", since(VOLUMES_LEVEL);
+        since(LEVEL_9);
+    PATH: OptionalKey<String> = "path", LINE, "", "The folder of a dir target, on its member.", since(LEVEL_9);
+    S3_BUCKET: OptionalKey<String> = "s3.bucket", LINE, "", "The bucket, which must exist.", since(LEVEL_9);
     S3_ENDPOINT: OptionalKey<String> = "s3.endpoint", LINE, "",
-        "URL of the store (https://s3.eu-central-1.amazonaws.com).", since(VOLUMES_LEVEL);
+        "URL of the store (https://s3.eu-central-1.amazonaws.com).", since(LEVEL_9);
     S3_PATH_STYLE: Key<bool> = "s3.path_style", BOOL, "true",
         "Whether the bucket is part of the path, which every store understands, or of the host name (false).", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     S3_PREFIX: OptionalKey<String> = "s3.prefix", LINE, "",
-        "Folder in the bucket for the backups, if the bucket also holds other things.", since(VOLUMES_LEVEL);
+        "Folder in the bucket for the backups, if the bucket also holds other things.", since(LEVEL_9);
     S3_REGION: Key<String> = "s3.region", LINE, "us-east-1", "Region of the bucket; many stores ignore it.", live,
-        since(VOLUMES_LEVEL);
+        since(LEVEL_9);
     SCHEDULE: Key<Schedule> = "schedule", TIMES, "@daily",
         "When backups are made of instances and volumes that have no backups.schedule of their own.", live,
-        since(VOLUMES_LEVEL);
-    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(VOLUMES_LEVEL);
+        since(LEVEL_9);
+    USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
 }
 
 /// Whether a key is about an S3 store.

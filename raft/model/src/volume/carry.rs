@@ -6,7 +6,7 @@
 use super::{Content, Volume};
 use crate::device::VolumeDisk;
 use crate::instance::{Instance, Kind, Spec};
-use crate::level::CARRY_LEVEL;
+use crate::level::LEVEL_9;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
 impl ClusterState {
@@ -15,7 +15,7 @@ impl ClusterState {
     pub fn volumes_to_carry(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
         let Some((home, _)) = instance.placement.home() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
-        if self.feature_level < CARRY_LEVEL || self.volumes.is_empty() {
+        if self.feature_level < LEVEL_9 || self.volumes.is_empty() {
             return Vec::new();
         }
         let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&Volume> {

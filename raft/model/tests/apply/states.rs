@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::{InstanceCommand, ProfileCommand, ProjectCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, Phase, Report, Run};
-use basalt_model::level::{LIVE_LEVEL, VOLUMES_LEVEL};
+use basalt_model::level::LEVEL_9;
 use basalt_model::project::Project;
 use basalt_model::{ClusterState, Command, Epoch, Generation, NodeId, SnapshotId, SnapshotName, Timestamp};
 use uuid::Uuid;
@@ -62,7 +62,7 @@ pub(crate) fn inhabited() -> ClusterState {
 
 /// The same with another instance like it, at the level of refreshes.
 pub(crate) fn paired() -> ClusterState {
-    let mut state = ClusterState { feature_level: VOLUMES_LEVEL, ..inhabited() };
+    let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     let first = state.instances.values().next().unwrap().clone();
     let second = Instance { run: Run::stopped(), ..instance(&state, [1, 0, 1, 1, 2]) };
     let (id, report) = (second.id, first.report.unwrap());
@@ -78,7 +78,7 @@ pub(crate) fn paired() -> ClusterState {
 
 /// The same at the level of failover, with two more members, one of which has a copy of the instance.
 pub(crate) fn watched() -> ClusterState {
-    let mut state = ClusterState { feature_level: LIVE_LEVEL, ..inhabited() };
+    let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     for number in [2u8, 3] {
         let id = NodeId(u64::from(number));
         state.members.insert(id, member(id, member_name(number), number));
@@ -124,7 +124,7 @@ pub(crate) fn stocked() -> ClusterState {
 
 /// The same at the level of storage volumes, with one more member, and a volume on each.
 pub(crate) fn supplied() -> ClusterState {
-    let mut state = ClusterState { feature_level: VOLUMES_LEVEL, ..inhabited() };
+    let mut state = ClusterState { feature_level: LEVEL_9, ..inhabited() };
     let second = NodeId(2);
     state.members.insert(second, member(second, member_name(2), 1));
     state.next_node = 3;

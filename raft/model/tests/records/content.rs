@@ -2,6 +2,7 @@
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{CopyOf, Intent, Origin, Phase, Placement, Report, Spec};
+use basalt_model::level::LEVEL_9;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::{Command, Epoch, Fingerprint, Generation, Rejected, SnapshotName, Timestamp};
 
@@ -85,7 +86,7 @@ fn rebuild_failed(epoch: u64) -> Report {
     }
 }
 
-/// Below feature level 3, nothing is left to go back to.
+/// Below feature level 9, nothing is left to go back to.
 #[test]
 fn a_rebuild_that_failed_is_over_until_the_next_request() {
     let mut world = with_b();
@@ -100,7 +101,7 @@ fn a_rebuild_that_failed_is_over_until_the_next_request() {
 #[test]
 fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     let mut world = with_b();
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     world.snapshot(1);
     world.snapshot(2);
     world.ok(Command::Snapshot(SnapshotCommand::Delete { instance: id("a"), id: shot(2) }));
@@ -147,7 +148,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
     for failed in [None, Some("no space".to_owned())] {
         let mut world = with_b();
         assert!(matches!(world.refused(refresh(&[], &[])), Rejected::FeatureLevel { .. }));
-        world.0.feature_level = 4;
+        world.0.feature_level = LEVEL_9;
         let about = ("image.os".to_owned(), "Debian".to_owned());
         world.0.instances.get_mut(&id("b")).unwrap().spec.config.extend([about]);
         world.snapshot(1);
@@ -199,7 +200,7 @@ fn a_refresh_may_come_from_outside() {
             Command::Instance(InstanceCommand::Receive { id, request, snapshots, obsolete })
         };
         assert!(matches!(world.refused(receive(1, &[])), Rejected::FeatureLevel { .. }));
-        world.0.feature_level = 4;
+        world.0.feature_level = LEVEL_9;
         world.snapshot(1);
         assert!(matches!(world.refused(receive(2, &[])), Rejected::Stale(_)), "somebody else was faster");
         world.ok(receive(1, &[1]));

@@ -5,7 +5,7 @@ use basalt_model::decision::warning::causes;
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::failover::Round;
 use basalt_model::instance::{CopyOf, Intent, LiveStage, Origin, Phase, Report, StopMode};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Health};
 use basalt_model::target::Target;
 use basalt_model::volume::{self, Volume};
@@ -20,7 +20,7 @@ const OFFLINE: Health = Health::Offline { since: Timestamp(5) };
 /// An instance that runs on the first member, and of which the second one has a copy.
 fn copied() -> World {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.ok(run(Intent::Running));
     world.phase(Phase::Running, 1);
     world.ok(copies("a", B));
@@ -185,7 +185,7 @@ fn a_restore_fails_if_its_member_is_lost() {
 #[test]
 fn a_refresh_fails_if_its_member_is_lost() {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.create("b", Origin::Empty);
     world.report(id("b"), 1, 0);
     world.snapshot(1);
@@ -213,9 +213,9 @@ fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
     let kept = Volume { origin: volume::Origin::Abandoned, ..testing::volume("p", "a-lost-1") };
     let (id, volume) = (kept.id, Box::new(kept));
     let create = Command::Volume(VolumeCommand::Create { volume, snapshots: Vec::new() });
-    world.0.feature_level = LIVE_LEVEL - 1;
+    world.0.feature_level = 2;
     assert!(matches!(world.refused(create.clone()), Rejected::FeatureLevel { .. }));
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     let told = |world: &World| causes(&world.0, &[], Timestamp(9)).into_iter().find(|(c, _)| c.kind == Kind::LostDisk);
     assert!(told(&world).is_none());
     world.ok(create);
@@ -283,7 +283,7 @@ fn a_copy_that_cannot_be_used_leaves_the_instance_where_it_was() {
 #[test]
 fn a_move_is_not_completed_with_a_copy() {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.ok(world.relocate(B, world.plan()));
     assert!(matches!(world.refused(complete(2, &[])), Rejected::Stale(_)));
 }
@@ -291,8 +291,8 @@ fn a_move_is_not_completed_with_a_copy() {
 #[test]
 fn everything_is_taken_over_from_a_member_that_is_off() {
     let mut world = World::new();
-    assert_eq!(world.refused(fence(A, 7)), Rejected::FeatureLevel { needs: LIVE_LEVEL, at: 2 });
-    world.0.feature_level = LIVE_LEVEL;
+    assert_eq!(world.refused(fence(A, 7)), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
+    world.0.feature_level = LEVEL_9;
     world.ok(copies("a", B));
     world.ok(begin(ROUND));
     world.busy(fence(A, 7), "turn it off");

@@ -3,7 +3,7 @@
 use basalt_model::command::{EvacuationStep, InstanceCommand, MemberCommand};
 use basalt_model::evacuation::{self, Evacuation, MARK, Mode, Order, Task};
 use basalt_model::instance::{Intent, LiveStage, MovePlan, Origin, Phase, Placement, StopMode};
-use basalt_model::level::LIVE_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Health};
 use basalt_model::target::Target;
 use basalt_model::{
@@ -61,9 +61,9 @@ fn names_that_begin_with_a_digit_wait_for_all_members() {
     let plan = MovePlan { name: name.clone(), ..world.plan() };
     let rename = Command::Instance(InstanceCommand::Rename { id: id("a"), name });
     for command in [Command::Instance(create("2fa", Origin::Empty)), rename.clone(), world.relocate(B, plan)] {
-        assert_eq!(world.refused(command), Rejected::FeatureLevel { needs: 3, at: 2 });
+        assert_eq!(world.refused(command), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
     }
-    world.0.feature_level = 3;
+    world.0.feature_level = LEVEL_9;
     world.ok(rename);
 }
 
@@ -167,7 +167,7 @@ fn an_order_sets_the_duty_and_gives_way_to_the_next() {
 /// An instance that runs on the first member.
 fn running() -> World {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.ok(run(Intent::Running));
     world.phase(Phase::Running, 1);
     world
@@ -259,8 +259,8 @@ fn a_guest_that_ends_during_its_move_stays_down() {
 #[test]
 fn only_running_instances_run_while_they_are_moved() {
     let mut world = World::new();
-    assert_eq!(world.refused(relocate_running(&world, B)), Rejected::FeatureLevel { needs: LIVE_LEVEL, at: 2 });
-    world.0.feature_level = LIVE_LEVEL;
+    assert_eq!(world.refused(relocate_running(&world, B)), Rejected::FeatureLevel { needs: LEVEL_9, at: 2 });
+    world.0.feature_level = LEVEL_9;
     world.busy(relocate_running(&world, B), "does not run");
     let mut world = running();
     world.ok(run(Intent::Frozen));
@@ -276,7 +276,7 @@ fn the_members_with_copies_are_others_than_the_home() {
         Command::Instance(InstanceCommand::SetStandbys { id: id("a"), nodes })
     };
     assert!(matches!(world.refused(keep(&[B])), Rejected::FeatureLevel { .. }));
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     assert!(matches!(world.refused(keep(&[A, B])), Rejected::Stale(_)), "its home");
     assert!(matches!(world.refused(keep(&[NodeId(9)])), Rejected::NotFound { .. }));
     world.ok(keep(&[B]));
@@ -306,7 +306,7 @@ fn a_copy_stays_while_the_home_of_its_instance_is_offline() {
 #[test]
 fn the_copy_of_a_lost_instance_stays() {
     let mut world = World::new();
-    world.0.feature_level = LIVE_LEVEL;
+    world.0.feature_level = LEVEL_9;
     world.ok(Command::Instance(InstanceCommand::SetStandbys { id: id("a"), nodes: [B].into() }));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: true }));
     let copy = VolumeId::standby(id("a"), B);

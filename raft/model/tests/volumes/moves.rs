@@ -2,7 +2,7 @@
 
 use basalt_model::command::{InstanceCommand, MemberCommand, VolumeCommand};
 use basalt_model::instance::{Instance, Kind, MovePlan};
-use basalt_model::level::CARRY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, Report, Volume, Work};
@@ -174,12 +174,12 @@ fn the_removal_of_a_member_ends_the_move() {
 #[test]
 fn members_of_earlier_releases_carry_nothing() {
     let mut world = World::attached();
-    world.0.feature_level = CARRY_LEVEL - 1;
+    world.0.feature_level = 2;
     assert!(world.refused(world.away("a", Some(B))).to_string().contains("detach it first"));
     world.ok(world.away("a", None));
     assert!(world.0.volume_moves.is_empty());
     // The last member is upgraded before the leader has chosen.
-    world.0.feature_level = CARRY_LEVEL;
+    world.0.feature_level = LEVEL_9;
     let assign = InstanceCommand::AssignMove { id: world.get("a").id, target_epoch: Epoch(2), node: B };
     assert!(world.refused(Command::Instance(assign)).to_string().contains("detach it first"));
 }

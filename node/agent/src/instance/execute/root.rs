@@ -3,7 +3,7 @@
 use basalt_model::ClusterState;
 use basalt_model::device::Root;
 use basalt_model::instance::Instance;
-use basalt_model::level::LAST_COPY_LEVEL;
+use basalt_model::level::LEVEL_9;
 use basalt_pools::layout::root_volume;
 use basalt_step::StepError;
 use basalt_storage::{NewVolume, Store};
@@ -20,7 +20,7 @@ pub(crate) async fn new_volume(
     wanted: &Desired,
     root: &Root,
 ) -> Result<NewVolume, StepError> {
-    let replaces = wanted.rebuild && view.feature_level >= LAST_COPY_LEVEL;
+    let replaces = wanted.rebuild && view.feature_level >= LEVEL_9;
     if wanted.rebuild && !replaces {
         let found = store.volumes.find(wanted.id.into()).await?;
         if found.is_some_and(|found| found.epoch < wanted.epoch) {

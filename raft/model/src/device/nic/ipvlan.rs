@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::device::{Device, Parent, Reference, parse, validate};
     use crate::instance::Engine;
-    use crate::level::MACHINES_LEVEL;
+    use crate::level::LEVEL_9;
     use crate::testing::map;
 
     const BASE: [(&str, &str); 3] = [("type", "nic"), ("nictype", "ipvlan"), ("parent", "eth0")];
@@ -141,7 +141,7 @@ mod tests {
         let device = parse(&map(&BASE)).unwrap();
         assert!(device.check_engine(Engine::Lxc).is_ok());
         assert_eq!(device.check_engine(Engine::Qemu).unwrap_err().key, "nictype");
-        assert!(validate(&map(&BASE), None, 2).is_err() && validate(&map(&BASE), None, MACHINES_LEVEL).is_ok());
+        assert!(validate(&map(&BASE), None, 2).is_err() && validate(&map(&BASE), None, LEVEL_9).is_ok());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::NetworkName;
 use crate::device::{Need, Properties, Reference, bad, parsed};
 use crate::instance::Ability;
 use crate::keys::{InvalidKey, nic};
-use crate::level::MACHINES_LEVEL;
+use crate::level::LEVEL_9;
 
 /// What an interface is attached to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,7 +156,7 @@ impl Parent {
         match self {
             Parent::Network(_) | Parent::Bridge(_) => 0,
             Parent::PointToPoint | Parent::Ipvlan(_) | Parent::Macvlan(_) | Parent::Physical(_) | Parent::Routed(_) => {
-                MACHINES_LEVEL
+                LEVEL_9
             }
         }
     }

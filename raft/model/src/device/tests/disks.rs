@@ -9,9 +9,9 @@ fn machines_boot_from_disks_and_interfaces() {
     for device in [ROOT, DRIVE, NIC, BRIDGED, P2P] {
         assert_eq!(boot_priority(&map(device)), None);
         assert_eq!(boot_priority(&with(device)), Some(5));
-        assert!(validate(&with(device), MACHINES_LEVEL).is_ok());
+        assert!(validate(&with(device), LEVEL_9).is_ok());
     }
-    assert_eq!(validate(&with(PHYSICAL), MACHINES_LEVEL).unwrap_err().key, "boot.priority", "containers only");
+    assert_eq!(validate(&with(PHYSICAL), LEVEL_9).unwrap_err().key, "boot.priority", "containers only");
 }
 
 #[test]
@@ -40,12 +40,12 @@ fn only_folders_in_containers_have_mount_options() {
 #[test]
 fn a_disk_for_cloud_init_needs_no_path_of_the_member() {
     let seed = [("type", "disk"), ("source", "cloud-init:config")];
-    let device = validate(&map(&seed), LIVE_LEVEL).unwrap();
+    let device = validate(&map(&seed), LEVEL_9).unwrap();
     assert!(matches!(&device, Device::Drive(drive) if drive.is_for_cloud_init() && drive.readonly));
     assert!(device.references().is_empty());
     assert!(device.check_engine(Engine::Qemu).is_ok());
     assert_eq!(device.check_engine(Engine::Lxc).unwrap_err().key, "source");
-    assert!(validate(&map(&seed), LIVE_LEVEL - 1).is_err(), "some members do not know it");
+    assert!(validate(&map(&seed), 2).is_err(), "some members do not know it");
     assert_eq!(parse(&map(&[&seed[..], &[("path", "/mnt")]].concat())).unwrap_err().key, "path");
     let misspelt = parse(&map(&[("type", "disk"), ("source", "cloud-init:confg")])).unwrap_err();
     assert_eq!(misspelt.key, "source");

@@ -37,7 +37,7 @@ fn it_leads_nowhere_else() {
     for key in ["shift", "recursive"] {
         assert_eq!(volume(&[path, ("source", "a"), (key, "true")]), Err(key.into()));
     }
-    let at = |pairs: &[(&str, &str)]| validate(&map(&[VOLUME, pairs].concat()), VOLUMES_LEVEL).unwrap_err().key;
+    let at = |pairs: &[(&str, &str)]| validate(&map(&[VOLUME, pairs].concat()), LEVEL_9).unwrap_err().key;
     assert_eq!(at(&[("path", "/proc")]), "path", "the container has its own");
     assert_eq!(at(&[("size", "1GiB")]), "size", "that is a key of the volume");
 }

@@ -2,7 +2,7 @@
 
 use super::Check;
 use crate::keys::parse::{Span, parse_span};
-use crate::level::VOLUMES_LEVEL;
+use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 
 impl Check {
@@ -12,12 +12,12 @@ impl Check {
     /// Gives the reason for the refusal.
     pub(in crate::keys) fn is_known(self, value: &str, level: u32) -> Result<(), String> {
         // Earlier releases accepted it, so it may be stored.
-        if self == Check::Span && level >= VOLUMES_LEVEL && parse_span(value) == Ok(Span::default()) {
+        if self == Check::Span && level >= LEVEL_9 && parse_span(value) == Ok(Span::default()) {
             return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
         // A leader of an earlier release takes no snapshots at all by a schedule that it cannot read.
         let is_new = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
-            || self == Check::Span && level < VOLUMES_LEVEL && value.contains('S');
+            || self == Check::Span && level < LEVEL_9 && value.contains('S');
         match is_new {
             true => Err("some members run a release that does not know this value: upgrade them first".into()),
             false => Ok(()),

@@ -7,7 +7,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 
 use super::{Network, routes};
 use crate::keys::bridge;
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::tunnel;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, NetworkName};
@@ -110,7 +110,7 @@ fn require(good: bool, mistake: impl FnOnce() -> String) -> Result<(), String> {
 /// Checks the values of a bridge that differ from those `before`, and those that depend on them. The rest stays as
 /// earlier releases accepted it.
 pub(crate) fn check_changed(state: &ClusterState, network: &Network, before: Option<&Network>) -> Outcome {
-    if state.feature_level < STRICT_LEVEL {
+    if state.feature_level < LEVEL_9 {
         return Ok(());
     }
     let config = &network.config;

@@ -14,7 +14,7 @@ use crate::device::{self, Device, Nic};
 use crate::instance::address::{Address, in_device};
 use crate::instance::{Devices, Instance};
 use crate::keys::{bridge, nic};
-use crate::level::STRICT_LEVEL;
+use crate::level::LEVEL_9;
 use crate::network::{Network, NetworkKind};
 use crate::profile::Profile;
 use crate::rejected::{Outcome, invalid};
@@ -89,7 +89,7 @@ impl<'a> Interface<'a> {
 /// Refuses an address that does not fit its network, or that another interface has. The error does not say whose it is:
 /// that may be an instance of another project.
 pub(crate) fn check(before: &ClusterState, after: &ClusterState, instance: &Instance) -> Outcome {
-    if after.feature_level < STRICT_LEVEL {
+    if after.feature_level < LEVEL_9 {
         return Ok(());
     }
     let known = before.instances.get(&instance.id).map(|known| Interface::all(before, known)).unwrap_or_default();
@@ -151,7 +151,7 @@ fn has_other(
 /// # Errors
 /// Refuses an address that does not fit its network.
 pub(crate) fn check_profile(state: &ClusterState, profile: &Profile, present: &Devices) -> Outcome {
-    if state.feature_level < STRICT_LEVEL {
+    if state.feature_level < LEVEL_9 {
         return Ok(());
     }
     for (name, properties) in &profile.devices {
