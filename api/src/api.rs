@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use basalt_model::StateView;
+use basalt_port::backup_targets::BackupTargets;
 use basalt_port::backups::Backups;
-use basalt_port::diagnostics::Sight;
+use basalt_port::diagnostics::HostDiagnostics;
 use basalt_port::files::Files;
 use basalt_port::migration::Migrations;
 use basalt_port::parts::ImageParts;
-use basalt_port::vaults::Vaults;
 use basalt_port::volumes::Volumes;
 use basalt_port::{Guests, Membership, Telemetry};
 use basalt_service::TaskContext;
@@ -18,16 +18,16 @@ use basalt_service::operation::{Handle, New};
 use basalt_types::operation::Operation;
 use serde_json::{Map, Value};
 
-use crate::arrival::Bodies;
+use crate::body_buffer::Bodies;
 use crate::error::Error;
 use crate::metrics::ApiMetrics;
+use crate::object_lock::Turns;
 use crate::peers::Peers;
 use crate::pending::Pending;
 use crate::relay::Relay;
 use crate::secret::Secrets;
 use crate::stream::console::Consoles;
 use crate::stream::exec::Recordings;
-use crate::turns::Turns;
 
 /// Ports used only by handlers, and facts for their responses.
 pub struct Context {
@@ -39,8 +39,8 @@ pub struct Context {
     pub volumes: Arc<dyn Volumes>,
     pub backups: Arc<dyn Backups>,
     pub migrations: Arc<dyn Migrations>,
-    pub vaults: Arc<dyn Vaults>,
-    pub sight: Arc<dyn Sight>,
+    pub backup_targets: Arc<dyn BackupTargets>,
+    pub diagnostics: Arc<dyn HostDiagnostics>,
     pub membership: Arc<dyn Membership>,
     /// Part of `/1.0/metrics`. The API registers its own metrics here too.
     pub registry: prometheus::Registry,

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::loose;
+use crate::lenient_json;
 
 /// Largest JSON body, in bytes.
 pub(crate) const MAX_JSON: usize = 1 << 20;
@@ -90,7 +90,7 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> 
     };
     // At the top level, `null` is the same as absent.
     fields.retain(|_, v| !v.is_null());
-    loose::read(Value::Object(fields)).map_err(|(path, error)| {
+    lenient_json::read(Value::Object(fields)).map_err(|(path, error)| {
         let field = if path.is_empty() { "body".to_owned() } else { path };
         Error::invalid(field, in_plain_words(&error.to_string()))
     })

@@ -15,8 +15,8 @@ use crate::api::Api;
 use crate::auth::{Identity, Lease};
 use crate::dialect::{self, Dialect};
 use crate::error::Error;
-use crate::fresh;
 use crate::route::{Access, Consistency, Feature, Rules};
+use crate::uninitialized;
 
 /// Time that a quorum may take to confirm the state.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consist
         Consistency::Confirmed | Consistency::Merged | Consistency::InTurn(_) => false,
     };
     let newer = match local.initialised() {
-        false => return Ok(fresh::state(&local)),
+        false => return Ok(uninitialized::state(&local)),
         true if enough => caught_up(api, who, &parts.method).await,
         true => Some(confirmed(api).await?),
     };

@@ -39,9 +39,10 @@
 
 mod api;
 mod applied;
-mod arrival;
 pub mod auth;
+mod await_applied;
 mod body;
+mod body_buffer;
 mod call;
 pub mod cluster_address;
 mod dialect;
@@ -49,14 +50,13 @@ pub mod error;
 mod etag;
 mod filter;
 mod forward;
-mod fresh;
 pub mod guest;
 mod gzip;
-mod in_force;
 mod leader;
-mod loose;
+mod lenient_json;
 mod merge;
 mod metrics;
+mod object_lock;
 #[cfg(test)]
 mod openapi;
 pub mod peers;
@@ -72,7 +72,7 @@ mod secret;
 pub mod serve;
 mod stream;
 pub mod token;
-mod turns;
+mod uninitialized;
 
 pub use api::{Api, Context};
 pub use auth::{ForwardedIdentity, Origin, PeerCertificate};

@@ -232,7 +232,7 @@ impl Relay {
 
     async fn pump(&self, mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>) {
         // A member that has fallen behind, for example without a quorum, must not delay every event.
-        let mut patience = applied::LIMIT;
+        let mut time_limit = applied::LIMIT;
         // Reading the stream also answers pings.
         while let Ok(Some(Ok(message))) = tokio::time::timeout(SILENCE, socket.next()).await {
             if let Message::Text(text) = message {
@@ -240,7 +240,7 @@ impl Relay {
             } else if let Message::Binary(bytes) = message
                 && let Some(version) = version(&bytes)
             {
-                patience = match applied::reached(&*self.0.cluster, version, patience).await {
+                time_limit = match applied::reached(&*self.0.cluster, version, time_limit).await {
                     true => applied::LIMIT,
                     false => Duration::ZERO,
                 };

@@ -18,15 +18,15 @@ use tower_http::catch_panic::CatchPanicLayer;
 
 use crate::api::Api;
 use crate::applied::APPLIED;
-use crate::arrival;
 use crate::auth::{Identity, Lease, Origin};
+use crate::body_buffer;
 use crate::error::Error;
-use crate::fresh;
 use crate::gzip;
 use crate::merge;
 use crate::reply::Reply;
 use crate::route::{Access, Consistency, Rules, WithoutCluster};
 use crate::routes;
+use crate::uninitialized;
 
 /// Rules for unknown paths. Untrusted callers do not learn whether a path exists.
 const UNKNOWN: Rules =
@@ -56,7 +56,7 @@ async fn enter(State((api, rules, files)): State<(Arc<Api>, Rules, bool)>, reque
         let (request, _room) = if files { (request, None) } else { api.bodies.read(&who, request).await? };
         let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
         if changes && rules.without_cluster == WithoutCluster::Refused && !api.view().initialised() {
-            fresh::begin(&api, None).await?;
+            uninitialized::begin(&api, None).await?;
         }
         merge::run(&api, rules, request, next).await
     };
@@ -75,7 +75,7 @@ async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Re
 
 /// Identifies the caller. Refuses callers without access, and requests that need a cluster before there is one.
 async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, Request), Error> {
-    let mut request = arrival::whole(request).await?;
+    let mut request = body_buffer::whole(request).await?;
     let view = api.view();
     let origin = request.extensions().get::<Origin>();
     let who = Identity::of(origin, request.headers(), &view)?;
@@ -84,7 +84,7 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
         return Err(who.refusal());
     }
     let served = match rules.without_cluster {
-        WithoutCluster::Refused => view.initialised() || fresh::serves(api, &request),
+        WithoutCluster::Refused => view.initialised() || uninitialized::serves(api, &request),
         WithoutCluster::UnixSocket => view.initialised() || matches!(origin, Some(Origin::Unix { .. })),
         WithoutCluster::Everybody => true,
     };

@@ -1,7 +1,8 @@
-//! Request handlers: one folder per area, one file per object. Each file starts with its part of the route table.
+//! Request handlers: one directory per area, one file per object. Each file starts with its part of the route table.
 
 mod access;
 mod backup;
+mod backup_target;
 mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod image;
@@ -14,7 +15,6 @@ mod pool;
 mod profile;
 mod project;
 pub(crate) mod server;
-mod vault;
 
 pub use backup::describe as describe_backup;
 
@@ -34,7 +34,7 @@ pub(crate) fn all() -> Vec<Route> {
         network::routes(),
         pool::routes(),
         cluster::routes(),
-        vault::routes(),
+        backup_target::routes(),
     ];
     areas.into_iter().flatten().collect()
 }

@@ -10,7 +10,7 @@
 //! if none is idle, the new one gets a 503. This bounds memory. A request head that arrives too slowly gets a 408.
 //! Cancelling `shutdown` stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
 
-mod crowd;
+mod connection_limit;
 mod proxy;
 mod tap;
 pub mod tls;
@@ -39,7 +39,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use self::crowd::{Crowd, Place};
+use self::connection_limit::{Crowd, Place};
 use self::tap::Tap;
 use crate::auth::{Origin, PeerCertificate};
 

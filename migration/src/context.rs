@@ -21,8 +21,8 @@ use crate::lease::Leases;
 use crate::lease::guard::Guard;
 use crate::metrics::Metrics;
 use crate::pause_lock::Paused;
-use crate::source::vm::Departures;
-use crate::vm_transport::MachineTransport;
+use crate::source::vm::OutgoingMigrations;
+use crate::vm_transport::VmTransport;
 
 /// The agent of this member.
 #[async_trait]
@@ -54,7 +54,7 @@ pub struct Context {
     pub drivers: Drivers,
     pub pools: Arc<Pools>,
     pub transfers: volume::Context,
-    pub machines: Arc<dyn MachineTransport>,
+    pub vms: Arc<dyn VmTransport>,
     pub leases: Arc<Leases>,
     pub guard: Arc<Guard>,
     pub supervisor: Supervisor,
@@ -62,7 +62,7 @@ pub struct Context {
     pub metrics: Metrics,
     pub paused: Paused,
     pub downtimes: Downtimes,
-    pub departures: Departures,
+    pub outgoing_migrations: OutgoingMigrations,
     pub guarded: Guarded,
 }
 

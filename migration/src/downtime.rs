@@ -30,7 +30,7 @@ pub struct Downtimes(Mutex<BTreeMap<InstanceId, Timeline>>);
 #[derive(Debug, Clone, Copy)]
 struct Timeline {
     begun: Instant,
-    /// A machine that is only paused is never down, and nothing is copied after that.
+    /// A VM that is only paused is never down, and nothing is copied after that.
     down: Option<Instant>,
     copied: Option<Instant>,
 }
@@ -91,7 +91,7 @@ impl Downtimes {
         }
         let is_container = instance.spec.kind == Kind::Container;
         match (moved, start) {
-            // The next move of a machine does not restart it, even if this one has.
+            // The next move of a VM does not restart it, even if this one has.
             (Some(moved), _) if is_container || moved.down.is_none() => {
                 keep(pools, id, moved.parts(start, Instant::now()));
             }
@@ -112,19 +112,19 @@ pub fn stopped(pools: &Pools, instance: &Instance, took: Duration) {
 
 /// Returns what is known of the guest.
 pub fn known(pools: &Pools, id: InstanceId) -> Downtime {
-    let text = std::fs::read(folder(pools).join(id.to_string())).unwrap_or_default();
+    let text = std::fs::read(directory(pools).join(id.to_string())).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
 }
 
 /// Forgets a guest that is not here any more.
 pub fn remove(pools: &Pools, id: InstanceId) {
     // There may be none.
-    let _ = std::fs::remove_file(folder(pools).join(id.to_string()));
+    let _ = std::fs::remove_file(directory(pools).join(id.to_string()));
 }
 
 fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
-    let (folder, text) = (folder(pools), serde_json::to_vec(&known).unwrap_or_default());
-    let kept = std::fs::create_dir_all(&folder).and_then(|()| overwrite(&folder.join(id.to_string()), text));
+    let (directory, text) = (directory(pools), serde_json::to_vec(&known).unwrap_or_default());
+    let kept = std::fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
     if let Err(error) = kept {
         tracing::debug!(instance = %id, %error, "cannot keep how long it takes to stop and start");
     }
@@ -137,7 +137,7 @@ fn overwrite(file: &Path, mut text: Vec<u8>) -> io::Result<()> {
     File::options().write(true).create(true).truncate(false).open(file)?.write_all(&text)
 }
 
-fn folder(pools: &Pools) -> PathBuf {
+fn directory(pools: &Pools) -> PathBuf {
     pools.host().state_dir.join("downtimes")
 }
 

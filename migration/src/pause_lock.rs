@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_machine_is_paused_for_one_disk_at_a_time() {
+    async fn a_vm_is_paused_for_one_disk_at_a_time() {
         let (paused, [one, other]) = (Paused::default(), [1, 2].map(|id| InstanceId(Uuid::from_u128(id))));
         let first = paused.turn(one).await;
         assert!(paused.contains(one) && !paused.contains(other));

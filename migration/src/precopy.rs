@@ -1,4 +1,4 @@
-//! Rounds in which the disk of a running guest is copied: by its new home, and by its old one if that sends a machine.
+//! Rounds in which the disk of a running guest is copied: by its new home, and by its old one if that sends a VM.
 
 mod convergence;
 

@@ -13,16 +13,16 @@ use basalt_step::{Pass, StepError};
 
 use crate::context::Context;
 use crate::source::vm::abort;
-use crate::vm_transport::Departure;
+use crate::vm_transport::OutgoingId;
 
 /// Runs one pass for an instance that is being moved away, and is not to run here any more.
 pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, moving: &Move) -> Pass {
     let (id, target_epoch) = (instance.id, moving.target_epoch);
     match moving.stage() {
         Some(LiveStage::Stopping) => {}
-        // While the machine is sent, its task leaves it alone: see `departure`.
+        // While the VM is sent, its task leaves it alone: see `departure`.
         Some(LiveStage::Paused) => {
-            abort(ctx, Departure { id, target_epoch }, "this member was restarted while it sent the machine").await;
+            abort(ctx, OutgoingId { id, target_epoch }, "this member was restarted while it sent the VM").await;
             return Pass::Again;
         }
         // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.

@@ -29,9 +29,9 @@ use crate::failover::{preserve_root, takeover};
 use crate::precopy::Copying;
 use crate::standby;
 
-/// How often to ask the old home of a machine how far it is.
+/// How often to ask the old home of a VM how far it is.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long its number of rounds may take to learn in the end, when the machine is still paused.
+/// How long its number of rounds may take to learn in the end, when the VM is still paused.
 const ANSWER: Duration = Duration::from_millis(300);
 
 /// Runs one pass for an instance that is being moved here.
@@ -89,14 +89,14 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let ctx = agent.migration();
     match moving.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
-        Some(LiveStage::Paused) => return Err("this member was restarted while it received the machine".into()),
+        Some(LiveStage::Paused) => return Err("this member was restarted while it received the VM".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
     let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
     let store = ctx.pools.get(&root.pool)?;
     if instance.spec.kind == Kind::VirtualMachine && moving.from != ctx.me {
         vm::discard(ctx, instance, moving).await?;
-        // A lost home does not answer. Then it is checked when the machine starts.
+        // A lost home does not answer. Then it is checked when the VM starts.
         if moving.stage() != Some(LiveStage::Lost) {
             vm::check_hardware(ctx, instance, moving).await?;
         }
@@ -129,36 +129,36 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     if moving.stage() == Some(LiveStage::Lost) {
         return if has { Ok(()) } else { Err("its standby copy on this member is not complete".into()) };
     }
-    let arrival = Arrival { ctx, moving, store: &store, pool: &root.pool, to: &to };
+    let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to };
     let has = match moving.live {
         Some(live) if live.stage == LiveStage::Copying => {
             // Before anything is copied, in vain.
             let keeps_memory = keeps_memory(ctx, (instance, moving), live).await?;
-            // The engine knows what changes on the disk of a machine, and need not look for it like another round here.
-            let is_helped = keeps_memory && ctx.machines.rounds(moving.from, instance.id).await.is_some();
+            // The engine knows what changes on the disk of a VM, and need not look for it like another round here.
+            let is_helped = keeps_memory && ctx.vms.rounds(moving.from, instance.id).await.is_some();
             let budget = live.budget_ms.filter(|_| !keeps_memory).map(Duration::from_millis);
-            let rounds = arrival
+            let rounds = incoming_volume
                 .rounds(Source { runs: true, ..source.clone() }, (budget, is_helped), (has, &mut carried))
                 .await?;
-            if keeps_memory && arrival.stage() == Some(LiveStage::Copying) {
-                vm::take_over(agent, (instance, moving), arrival.paused_and_over(rounds)).await?;
+            if keeps_memory && incoming_volume.stage() == Some(LiveStage::Copying) {
+                vm::take_over(agent, (instance, moving), incoming_volume.paused_and_over(rounds)).await?;
                 let settled = async {
-                    arrival.ready().await?;
+                    incoming_volume.ready().await?;
                     vm::settle(ctx, instance).await
                 };
-                let all = tokio::time::timeout(ANSWER, arrival.with_those_there(rounds));
+                let all = tokio::time::timeout(ANSWER, incoming_volume.with_those_there(rounds));
                 let (settled, all) = tokio::join!(settled, all);
                 settled?;
                 observe(ctx, all.unwrap_or(rounds));
                 return Ok(());
             }
             observe(ctx, rounds);
-            arrival.stop().await?;
+            incoming_volume.stop().await?;
             true
         }
         Some(_) | None => has,
     };
-    arrival.complete(&source, (has, &mut carried)).await
+    incoming_volume.complete(&source, (has, &mut carried)).await
 }
 
 /// Whether this member has the root volume from this move already. Any other one is removed.
@@ -193,7 +193,7 @@ async fn keeps_memory(ctx: &Context, (instance, moving): (&Instance, &Move), liv
     match vm::described(ctx, instance, moving).await {
         Ok(_) => Ok(true),
         Err(why) if live.may_restart && !why.passes() => {
-            tracing::info!(instance = %instance.name, %why, "the machine is restarted for its move");
+            tracing::info!(instance = %instance.name, %why, "the VM is restarted for its move");
             Ok(false)
         }
         Err(why) => Err(why),
@@ -206,7 +206,7 @@ fn observe(ctx: &Context, rounds: u64) {
 }
 
 /// A volume on its way here.
-struct Arrival<'a> {
+struct IncomingVolume<'a> {
     ctx: &'a Context,
     moving: &'a Move,
     store: &'a Store,
@@ -214,7 +214,7 @@ struct Arrival<'a> {
     to: &'a NewVolume,
 }
 
-impl Arrival<'_> {
+impl IncomingVolume<'_> {
     fn id(&self) -> InstanceId {
         InstanceId(self.to.id.0)
     }
@@ -251,10 +251,10 @@ impl Arrival<'_> {
         }
     }
 
-    /// Adds the rounds in which the old home copies what changes on the disk of a machine, and shows the sum.
+    /// Adds the rounds in which the old home copies what changes on the disk of a VM, and shows the sum.
     async fn with_those_there(&self, here: u64) -> u64 {
         let ctx = self.ctx;
-        let there = ctx.machines.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
+        let there = ctx.vms.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
         let Some(Rounds { count, last }) = there else { return here };
         ctx.pools.transfers.count(self.to.id, Rounds { count: here + count, last });
         here + count
@@ -293,7 +293,7 @@ impl Arrival<'_> {
         self.ctx.cluster.view().instances.get(&self.id())?.placement.moving()?.stage()
     }
 
-    /// Shows how often the old home copies the disk of a machine after the `rounds` here, notes when the machine is paused there,
+    /// Shows how often the old home copies the disk of a VM after the `rounds` here, notes when the VM is paused there,
     /// and keeps its packets from then on. Returns once the move has ended in another way.
     async fn paused_and_over(&self, rounds: u64) {
         let (ctx, id) = (self.ctx, self.id());

@@ -1,11 +1,11 @@
 //! Virtual machines that keep their memory when they are moved.
 //!
 //! ```text
-//!   new home: incoming::machine                    old home: departure
-//!     hardware ---------------------------------->  what the machine needs at each start, also if it is stopped
-//!     describe ---------------------------------->  the machine as it is
-//!     copies the disks, makes the machine, which waits
-//!     one connection for each Line -------------->  sends the machine, and tells the cluster how far it is
+//!   new home: incoming::VM                    old home: departure
+//!     hardware ---------------------------------->  what the VM needs at each start, also if it is stopped
+//!     describe ---------------------------------->  the VM as it is
+//!     copies the disks, makes the VM, which waits
+//!     one connection for each Line -------------->  sends the VM, and tells the cluster how far it is
 //!     rounds ------------------------------------>  how often it has copied what changes on the disk meanwhile
 //! ```
 
@@ -20,9 +20,9 @@ use basalt_pools::layout;
 use basalt_port::transfer::Rounds;
 use basalt_step::StepError;
 
-/// A move of a machine from the old home's side: the instance, and the epoch of its new home.
+/// A move of a VM from the old home's side: the instance, and the epoch of its new home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Departure {
+pub struct OutgoingId {
     pub id: InstanceId,
     pub target_epoch: Epoch,
 }
@@ -33,7 +33,7 @@ pub enum Line {
     Memory,
     /// The root disk.
     Disk,
-    /// Level 9: one of the storage volumes that the machine writes to, counted in the order of their devices.
+    /// Level 9: one of the storage volumes that the VM writes to, counted in the order of their devices.
     Volume(usize),
 }
 
@@ -54,7 +54,7 @@ impl Line {
     }
 }
 
-/// Returns the devices of a machine that each need a [`Line::Volume`]. They do not change during its move.
+/// Returns the devices of a VM that each need a [`Line::Volume`]. They do not change during its move.
 pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
     let all = layout::attached_volumes(view, moving.from, instance).into_iter();
     let written = all.filter(|(_, disk, volume)| {
@@ -63,23 +63,23 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: 
     written.map(|(device, ..)| device).collect()
 }
 
-/// Transport for machines of other members.
+/// Transport for VMs of other members.
 #[async_trait]
-pub trait MachineTransport: Send + Sync + std::fmt::Debug {
-    /// Asks the old home which hardware the machine keeps from one start to the next. `None` if it keeps none, or if its home
+pub trait VmTransport: Send + Sync + std::fmt::Debug {
+    /// Asks the old home which hardware the VM keeps from one start to the next. `None` if it keeps none, or if its home
     /// runs an earlier release, which cannot say.
-    async fn hardware(&self, home: NodeId, departure: Departure) -> Result<Option<String>, StepError>;
+    async fn hardware(&self, home: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
 
-    /// Asks the old home what the machine looks like.
+    /// Asks the old home what the VM looks like.
     ///
     /// # Errors
     /// [`StepError::Refused`] if it cannot be moved while it runs.
-    async fn describe(&self, home: NodeId, departure: Departure) -> Result<String, StepError>;
+    async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
 
-    /// Asks the old home for the rounds in which it copies what changes on the disk of a machine that it sends. `None` if it
-    /// runs an earlier release, which copies that only once the machine is paused, or does not answer.
+    /// Asks the old home for the rounds in which it copies what changes on the disk of a VM that it sends. `None` if it
+    /// runs an earlier release, which copies that only once the VM is paused, or does not answer.
     async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds>;
 
     /// Connects to the old home's engine.
-    async fn open(&self, home: NodeId, departure: Departure, line: Line) -> io::Result<Box<dyn ByteStream>>;
+    async fn open(&self, home: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
 }

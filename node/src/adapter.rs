@@ -1,6 +1,7 @@
 //! Adapters that implement the API's ports with drivers, pools, Raft and other members. Each one only translates;
 //! decisions are made on either side of it.
 
+pub mod backup_targets;
 pub mod backups;
 pub mod files;
 mod growth;
@@ -9,5 +10,4 @@ pub mod images;
 pub mod membership;
 mod publish;
 pub mod telemetry;
-pub mod vaults;
 pub mod volumes;

@@ -13,7 +13,7 @@ use basalt_model::instance::Kind;
 use basalt_model::level::{FEATURE_LEVEL, LEVEL_9};
 use basalt_model::member::{Announcement, Offer};
 use basalt_model::{Cluster, Command, NodeId};
-use basalt_runtime::host_info::Machine;
+use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{Backoff, Shutdown};
 use tokio::sync::watch;
 
@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_secs(2);
 /// Abilities of this machine, known before its addresses are.
 #[derive(Debug, Clone, Default)]
 pub struct Abilities {
-    pub machine: Machine,
+    pub host_info: HostInfo,
     /// Engine versions by kind of guest, and that of the engine for microVMs by its name.
     pub drivers: BTreeMap<String, String>,
     pub storage_drivers: BTreeMap<String, String>,
@@ -41,9 +41,9 @@ impl Abilities {
             cluster_address,
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: FEATURE_LEVEL,
-            architecture: self.machine.architecture.clone(),
-            cpus: self.machine.cpus,
-            memory: self.machine.memory,
+            architecture: self.host_info.architecture.clone(),
+            cpus: self.host_info.cpus,
+            memory: self.host_info.memory,
             drivers: self.drivers.clone(),
             storage_drivers: self.storage_drivers.clone(),
             // Unknown until the switch has been queried.

@@ -29,7 +29,7 @@ use basalt_ovn::southbound::{Bindings, Monitor, Southbound};
 use basalt_ovn::topology;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::PortError;
-use basalt_port::diagnostics::{Bound, Checked, Question, Seen, Sight};
+use basalt_port::diagnostics::{Bound, Checked, HostDiagnostics, Question, Seen};
 use basalt_runtime::{CommandRunner, chain};
 use basalt_types::diagnosis::{Finding, Host, Trace};
 pub use connections::OvnConnections;
@@ -51,8 +51,8 @@ pub struct Diagnostics {
     pub overlay: Option<Arc<Overlay>>,
     pub links: Arc<OvnConnections>,
     pub runner: Arc<dyn CommandRunner>,
-    /// Folder for certificate files passed to `ovn-trace`.
-    pub folder: PathBuf,
+    /// Directory for certificate files passed to `ovn-trace`.
+    pub directory: PathBuf,
 }
 
 impl std::fmt::Debug for Diagnostics {
@@ -83,7 +83,7 @@ impl Diagnostics {
 }
 
 #[async_trait]
-impl Sight for Diagnostics {
+impl HostDiagnostics for Diagnostics {
     async fn looks(&self) -> bool {
         self.remotes().await.is_some()
     }
@@ -119,7 +119,7 @@ impl Sight for Diagnostics {
     }
 
     async fn traces(&self) -> bool {
-        let there = |folder: &str| std::path::Path::new(folder).join(basalt_ovn::trace::PROGRAM).exists();
+        let there = |directory: &str| std::path::Path::new(directory).join(basalt_ovn::trace::PROGRAM).exists();
         self.looks().await && ["/usr/bin", "/usr/local/bin", "/usr/sbin"].into_iter().any(there)
     }
 

@@ -4,29 +4,29 @@
 //! Everything except `POST /internal/join` is served on the cluster port only, where mutual TLS proves that the caller
 //! is a member. Joining is served on the public port, where a one-time token authorizes the caller.
 
+pub mod backup_targets;
 pub mod client;
 pub mod heartbeat;
 pub mod images;
 pub mod join;
 pub mod live;
-pub mod machines;
 pub mod standbys;
 pub mod streams;
 pub mod transfers;
 mod upgrade;
-pub mod vaults;
+pub mod vms;
 pub mod volumes;
 
 /// Routes of the cluster port, in addition to those of Raft and the API.
 pub const HEARTBEAT: &str = "/internal/heartbeat";
 pub const LIVE: &str = "/internal/live";
-pub const MACHINES: &str = "/internal/machines";
+pub const VMS: &str = "/internal/machines";
 pub const IMAGES: &str = "/internal/images";
 pub const VOLUMES: &str = "/internal/volumes";
 pub const STANDBYS: &str = "/internal/standbys";
 pub const STREAMS: &str = "/internal/streams";
 pub const TRANSFERS: &str = "/internal/transfers";
 pub const ROUNDS: &str = "/internal/rounds";
-pub const VAULTS: &str = "/internal/vaults";
+pub const BACKUP_TARGETS: &str = "/internal/vaults";
 /// Route of the public port.
 pub const JOIN: &str = "/internal/join";

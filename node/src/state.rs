@@ -31,7 +31,7 @@ use file::Backup;
 /// How long another voter has to accept a connection.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// Makes this member the only voter, and returns what to tell the operator. The caller has locked the state folder.
+/// Makes this member the only voter, and returns what to tell the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
     let replica = read(options)?;
     let (me, others) = (member(&replica)?.name.clone(), others(&replica));
@@ -65,11 +65,11 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     Ok(format!("{told} to {}. The file holds the private keys of the cluster.", path.display()))
 }
 
-/// Makes this machine the member of a backup, and returns what to tell the operator. The caller has locked the state folder.
+/// Makes this machine the member of a backup, and returns what to tell the operator. The caller has locked the state directory.
 pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     ensure!(
         NodeIdentity::load(&options.identity_dir)?.is_none(),
-        "{} has the state of a cluster. To replace it, move its folders `raft` and `identity` away, and leave the rest",
+        "{} has the state of a cluster. To replace it, move its directories `raft` and `identity` away, and leave the rest",
         state_dir.display()
     );
     let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
@@ -85,7 +85,7 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
         "This machine is {} again, and the only voter, with the state up to {}.\n\
          Start basaltd, then run `basalt recover`: instances and storage volumes come back from the pools. The cluster had \
          {} instance(s) and {} volume(s) then.\n\
-         All other changes since the backup are undone. Newer images are removed from the folder `images` when basaltd \
+         All other changes since the backup are undone. Newer images are removed from the directory `images` when basaltd \
          starts: copy it first if you need them.{}",
         member(&replica)?.name,
         position(&replica),

@@ -188,7 +188,7 @@ fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
                 if outcome.is_ok() {
                     tracing::error!(
                         "this member was removed from its cluster: basaltd exits, remaining guests keep running. To \
-                         join again, delete only `raft` and `identity` in the state folder: the rest has the disks of guests"
+                         join again, delete only `raft` and `identity` in the state directory: the rest has the disks of guests"
                     );
                     shutdown.cancel();
                 }

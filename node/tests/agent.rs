@@ -1,4 +1,4 @@
-//! The agent with the fake engine and a real folder pool, on a single-member cluster without consensus.
+//! The agent with the fake engine and a real directory pool, on a single-member cluster without consensus.
 #![allow(clippy::unwrap_used)]
 
 mod bed;
@@ -7,7 +7,6 @@ mod custom;
 mod guests;
 mod images;
 mod leftovers;
-mod machines;
 mod memory;
 mod moves;
 mod owners;
@@ -18,4 +17,5 @@ mod servers;
 mod shutdown;
 mod snapshots;
 mod standby;
+mod vms;
 mod volumes;

@@ -5,8 +5,8 @@ use std::process::Command;
 
 #[test]
 fn a_filter_that_silences_the_log_is_a_mistake() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("basaltd.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("basaltd.toml");
     let check = |filter: &str| {
         std::fs::write(&file, format!("log = \"{filter}\"\n")).unwrap();
         let mut basaltd = Command::new(env!("CARGO_BIN_EXE_basaltd"));

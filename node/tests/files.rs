@@ -1,4 +1,4 @@
-//! Files of guests on the real host: a stopped guest in a folder pool, including hostile links, and running guests of
+//! Files of guests on the real host: a stopped guest in a directory pool, including hostile links, and running guests of
 //! the real engine, seen through their own mounts.
 #![allow(clippy::unwrap_used)]
 
@@ -49,7 +49,7 @@ async fn names(bed: &Bed, at: &str) -> Vec<String> {
     }
 }
 
-/// Checks that apply to the files of every guest, wherever they are; `dir` is a folder owned by the guest's root.
+/// Checks that apply to the files of every guest, wherever they are; `dir` is a directory owned by the guest's root.
 async fn suite(bed: &Bed, dir: &str) {
     let at = |name: &str| format!("{dir}/{name}");
     let files = &bed.files;
@@ -71,7 +71,7 @@ async fn suite(bed: &Bed, dir: &str) {
     assert_eq!((seen.mode, seen.uid, seen.gid, seen.size, seen.modified), (0o4755, 5, 6, 8, 2));
     assert_eq!(stat(bed, &at("a")).await, seen);
     assert_eq!(read(bed, &at("a")).await.unwrap(), "hello wo");
-    // A folder of another user of the guest; apart from that user, only the guest's root may write to it.
+    // A directory of another user of the guest; apart from that user, only the guest's root may write to it.
     files.mkdir(bed.tree, &go("d"), 0o700).await.unwrap();
     let set = SetAttributes { uid: Some(1000), gid: Some(1000), ..SetAttributes::default() };
     files.set_attributes(bed.tree, &go("d"), set).await.unwrap();

@@ -24,7 +24,7 @@ use basalt_runtime::{OnExit, Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::VolumeTransport;
-use basalt_transfer::{Library, Loan, Refusal, Scratch, Sessions, Target, Way, Wish, fetch};
+use basalt_transfer::{FetchOptions, Library, Refusal, Scratch, Sessions, Target, VolumeExport, Way, fetch};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::Request;
@@ -123,7 +123,7 @@ struct Empty;
 
 #[async_trait]
 impl Library for Empty {
-    async fn lend(&self, request: &basalt_transfer::Request) -> Result<Loan, Refusal> {
+    async fn export_volume(&self, request: &basalt_transfer::Request) -> Result<VolumeExport, Refusal> {
         Err(Refusal { why: format!("there is no volume {}", request.source), passes: false })
     }
 }
@@ -138,10 +138,10 @@ async fn volumes_come_on_connections_that_are_upgraded() {
     let id = VolumeId(uuid::Uuid::from_u128(9));
     let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
     let selection = Selection { point: Point::Now, snapshots: Vec::new() };
-    let wish = Wish { source: id, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+    let options = FetchOptions { source: id, epoch: Epoch(1), target_epoch: None, selection, rate: None };
     let target = Target { store: &store, place: "p", to: &to, refresh: false, scratch: &scratch, way: Way::Any };
     let link = PeerVolumes(bed.client.clone()).link(PEER);
-    let refused = fetch(&*link, target, &wish, &Progress::new()).await.unwrap_err();
+    let refused = fetch(&*link, target, &options, &Progress::new()).await.unwrap_err();
     assert_eq!(refused.to_string(), format!("there is no volume {id}"));
     let plain = bed.client.forward(PEER, ask("/internal/streams")).await.unwrap();
     assert_eq!(plain.status(), 400, "it is no page");

@@ -72,7 +72,7 @@ async fn a_failed_snapshot_is_reported_until_one_succeeds() {
             config: volume.config.clone(),
             created_at: Clock::default().now(),
             expires_at: basalt_model::Timestamp::NEVER,
-            stage: Stage::Wanted,
+            stage: Stage::Pending,
             size: 0,
         };
         let id = snapshot.id;

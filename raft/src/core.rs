@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::metrics::Metrics;
-use crate::store::machine::Snapshots;
-use crate::store::{Channels, Log, Machine, recovery};
+use crate::store::state_machine::Snapshots;
+use crate::store::{Channels, Log, StateMachine, recovery};
 use crate::transport::client::NetworkFactory;
 use crate::transport::dialer::Dialer;
 use crate::types::TypeConfig;
@@ -37,7 +37,7 @@ pub(crate) use size::Refusal;
 use thread::EngineThread;
 
 /// The consensus engine with our state machine.
-pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// The current leader, as this member knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -87,20 +87,21 @@ impl Core {
         metrics: &Metrics,
     ) -> Result<Arc<Self>, Error> {
         let dir = &options.raft_dir;
-        let machine = Machine::open(dir.clone(), published.state.clone(), metrics.clone())?;
+        let state_machine = StateMachine::open(dir.clone(), published.state.clone(), metrics.clone())?;
         let log = Log::open(dir, options.segment_bytes, metrics.clone());
         let log = log.map_err(|error| recovery::advise(error, dir, identity.node_id))?;
-        if log.purged().as_ref() > machine.applied() {
+        if log.purged().as_ref() > state_machine.applied() {
             return Err(Error::damaged(dir, "the snapshot is missing or older than the log"));
         }
-        let snapshots = machine.snapshots();
+        let snapshots = state_machine.snapshots();
         let tls = tls::client_config(&identity)?;
         let dialer = Dialer::new(identity.node_id, published.state.view.subscribe(), &tls, published.removed.clone());
         let dialer = Arc::new(dialer);
         let config = config(options, &identity)?;
         let links = NetworkFactory(Arc::clone(&dialer));
         let thread = EngineThread::start().await.map_err(Error::io("start the engine of", dir))?;
-        let starting = thread.spawn("raft-start", Raft::new(identity.node_id.0, config, links, log.clone(), machine));
+        let starting =
+            thread.spawn("raft-start", Raft::new(identity.node_id.0, config, links, log.clone(), state_machine));
         let raft = starting.join().await.map_err(|e| Error::Engine(e.to_string()))?;
         let raft = raft.map_err(|e| Error::Engine(e.to_string()))?;
         Ok(Arc::new(Core {

@@ -9,7 +9,7 @@ pub enum Error {
     /// The log or a snapshot on disk is corrupt. It is never served; the text says how to continue.
     #[error("{}: {what}. This member's copy of the replicated state is damaged and is not used. To rejoin: on another \
              member run `basalt cluster remove --force NAME`, here stop basaltd, delete only `raft` and `identity` in \
-             the state folder, then join again with a new token", .path.display())]
+             the state directory, then join again with a new token", .path.display())]
     Damaged { path: PathBuf, what: String },
     /// The log of the only member is damaged, but good up to entry `last`.
     #[error("{}: {what}. The replicated log is damaged and is not used. It is good up to entry {last}, and this is the \
@@ -18,16 +18,16 @@ pub enum Error {
     DamagedOnlyMember { path: PathBuf, what: String, last: u64 },
     /// The log of the only member is damaged from its beginning.
     #[error("{}: {what}. The replicated log is damaged from its beginning, and this is the only member: move the \
-             folders `raft` and `identity` away, then restore a backup with `basaltd --restore-state FILE`, or start over \
+             directories `raft` and `identity` away, then restore a backup with `basaltd --restore-state FILE`, or start over \
              with `basalt init`", .path.display())]
     DamagedFromStart { path: PathBuf, what: String },
     /// The log cannot be recovered by truncation; the text says why.
     #[error("the log was not recovered: {0}")]
     NotRecovered(String),
-    /// A file of the state folder cannot be read or written.
+    /// A file of the state directory cannot be read or written.
     #[error("cannot {action} {}", .path.display())]
     Io { action: &'static str, path: PathBuf, source: io::Error },
-    /// Another process has the folder open.
+    /// Another process has the directory open.
     #[error("{} is in use by another basaltd", .0.display())]
     InUse(PathBuf),
     /// This member already belongs to a cluster.

@@ -46,7 +46,7 @@ pub struct RaftCluster {
     supervisor: Supervisor,
     metrics: Metrics,
     published: Published,
-    /// Locked for as long as the folder is open.
+    /// Locked for as long as the directory is open.
     _lock: File,
     state: Mutex<State>,
     /// The core to monitor.
@@ -300,7 +300,7 @@ impl Cluster for RaftCluster {
     }
 }
 
-/// Locks the folder: two writers would destroy the log.
+/// Locks the directory: two writers would destroy the log.
 pub(crate) fn lock(dir: &std::path::Path) -> Result<File, Error> {
     let path = dir.join("lock");
     let file =

@@ -1,4 +1,4 @@
-//! This member's identity: its id, its cluster, its key and certificates, in a folder of their own.
+//! This member's identity: its id, its cluster, its key and certificates, in a directory of their own.
 //!
 //! The file with the ids is written last, after the log exists: a member with an identity has a log, and a machine
 //! without one is fresh, whatever other files it has.
@@ -47,7 +47,7 @@ struct Ids {
 }
 
 impl NodeIdentity {
-    /// Reads the identity from its folder; `None` when this is a fresh machine.
+    /// Reads the identity from its directory; `None` when this is a fresh machine.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let ids = match read(&dir.join(IDS)) {
             Ok(text) => text,

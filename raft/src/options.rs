@@ -6,9 +6,9 @@ use std::time::Duration;
 /// Settings of [`crate::RaftCluster`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Folder of the log and the snapshot.
+    /// Directory of the log and the snapshot.
     pub raft_dir: PathBuf,
-    /// Folder of the node's key, its certificates and its id.
+    /// Directory of the node's key, its certificates and its id.
     pub identity_dir: PathBuf,
     /// Heartbeat interval of a leader.
     pub heartbeat: Duration,

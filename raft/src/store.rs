@@ -3,7 +3,6 @@
 mod content;
 pub(crate) mod latest;
 pub(crate) mod log;
-pub(crate) mod machine;
 mod queue;
 pub(crate) mod recovery;
 mod replay;
@@ -12,12 +11,13 @@ pub(crate) mod restart;
 mod segment;
 pub(crate) mod snapshot;
 mod spare;
+pub(crate) mod state_machine;
 mod watchers;
 mod writer;
 
 pub(crate) use log::Log;
-pub(crate) use machine::Machine;
 pub(crate) use snapshot::{Snapshot, SnapshotFile};
+pub(crate) use state_machine::StateMachine;
 pub(crate) use watchers::Channels;
 
 #[cfg(test)]

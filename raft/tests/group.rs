@@ -14,7 +14,7 @@ use basalt_raft::{NodeIdentity, Options, RaftCluster, pki};
 use harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_machine_says_that_it_is_not_initialised() {
+async fn a_fresh_vm_says_that_it_is_not_initialised() {
     let node = Node::fresh().await;
     assert!(!node.cluster.view().initialised());
     let refused = node.cluster.propose(write("a")).await.unwrap_err();
@@ -200,7 +200,7 @@ async fn a_member_that_lags_gets_a_snapshot() {
     until("restarted from its snapshot", || has(&again.cluster, "p0") && has(&again.cluster, "p199")).await;
 }
 
-fn size_of_folder(dir: &std::path::Path) -> u64 {
+fn size_of_directory(dir: &std::path::Path) -> u64 {
     std::fs::read_dir(dir).unwrap().map(|item| item.unwrap().metadata().map_or(0, |found| found.len())).sum()
 }
 
@@ -225,7 +225,7 @@ async fn the_size_of_the_log_is_limited_in_bytes() {
     for i in 0..50 {
         first.cluster.propose(Command::Project(update(i))).await.unwrap();
     }
-    until("the log is cut", || size_of_folder(&first.dir.path().join("raft")) < 20 << 20).await;
+    until("the log is cut", || size_of_directory(&first.dir.path().join("raft")) < 20 << 20).await;
     assert!(first.metric("basalt_raft_log_entries") < 25.0);
     let back = nodes.remove(0).restart().await;
     until("the other one gets a snapshot", || *back.cluster.view() == *first.cluster.view()).await;
@@ -324,7 +324,7 @@ async fn refused_with(options: &Options) -> String {
     let began = Instant::now();
     loop {
         match open(options.clone()).await {
-            Err(basalt_raft::Error::InUse(_)) if began.elapsed() < PATIENCE => {
+            Err(basalt_raft::Error::InUse(_)) if began.elapsed() < TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             Err(error) => return error.to_string(),
@@ -347,7 +347,7 @@ async fn leadership_is_transferred_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_bootstrap_leaves_a_fresh_machine() {
+async fn a_failed_bootstrap_leaves_a_fresh_vm() {
     let node = Node::fresh().await;
     let cluster_id = uuid::Uuid::new_v4();
     let secrets = pki::make_secrets(cluster_id, &[]).unwrap();

@@ -63,10 +63,10 @@ impl Process {
     async fn ask_with_retry(&self, question: &str) -> String {
         let began = Instant::now();
         loop {
-            if let Some(answer) = self.ask(question, PATIENCE).await {
+            if let Some(answer) = self.ask(question, TIMEOUT).await {
                 return answer;
             }
-            assert!(began.elapsed() < PATIENCE, "no answer to {question}");
+            assert!(began.elapsed() < TIMEOUT, "no answer to {question}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -135,7 +135,7 @@ async fn three() -> Vec<Process> {
     drop(nodes);
     let mut processes = Vec::new();
     for (dir, address) in places {
-        // The folder is free once the last task of this process has dropped its handle.
+        // The directory is free once the last task of this process has dropped its handle.
         let cluster = reopen(dir.path()).await;
         cluster.shutdown().await;
         drop(cluster);
@@ -155,7 +155,7 @@ async fn leading(processes: &[Process]) -> usize {
                 return at;
             }
         }
-        assert!(began.elapsed() < PATIENCE, "nobody leads");
+        assert!(began.elapsed() < TIMEOUT, "nobody leads");
     }
 }
 
@@ -164,10 +164,10 @@ async fn next_commit(process: &Process, tag: &str) -> (Duration, String) {
     let began = Instant::now();
     for attempt in 0.. {
         let name = format!("{tag}-{attempt}");
-        if process.ask(&format!("write {name}"), PATIENCE).await.as_deref() == Some("ok") {
+        if process.ask(&format!("write {name}"), TIMEOUT).await.as_deref() == Some("ok") {
             return (began.elapsed(), name);
         }
-        assert!(began.elapsed() < PATIENCE, "no commit");
+        assert!(began.elapsed() < TIMEOUT, "no commit");
     }
     unreachable!("it returns or panics")
 }
@@ -204,7 +204,7 @@ async fn a_leader_that_is_killed_or_frozen_is_replaced_in_time() {
     }
 }
 
-/// Output of a child: a file of its own in the folder that `BASALT_TEST_OUTPUT` names, if set.
+/// Output of a child: a file of its own in the directory that `BASALT_TEST_OUTPUT` names, if set.
 fn output() -> Stdio {
     match std::env::var_os("BASALT_TEST_OUTPUT") {
         None => Stdio::null(),

@@ -4,11 +4,11 @@
 //! [`Destinations`] count. The leader calls this after every change and proposes the resulting commands. A step that was
 //! planned for another state is refused.
 
+mod action;
+mod batch;
+mod capacity;
 pub(crate) mod forecast;
 mod next;
-mod room;
-mod turn;
-mod way;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
 use basalt_model::evacuation::{Evacuation, Stage, Task};
@@ -18,10 +18,10 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp};
 
+use self::action::elsewhere;
+pub(crate) use self::action::{away, runs_on};
+pub use self::capacity::Destinations;
 pub use self::forecast::{Forecast, Guest, forecast, forecast_return};
-pub use self::room::Destinations;
-use self::way::elsewhere;
-pub(crate) use self::way::{away, runs_on};
 use crate::place::fits;
 
 /// Returns the next steps for all members. `destinations` are those of the last call.

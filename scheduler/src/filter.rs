@@ -134,7 +134,7 @@ pub(crate) fn check(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> 
     if let Some(load) = seat.load.as_ref().filter(|load| load.age > SILENCE) {
         return Err(Reason::Silent { secs: load.age.as_secs() });
     }
-    machine(seat.member, request)?;
+    vm(seat.member, request)?;
     request.pool.as_ref().map_or(Ok(()), |name| pool(view, seat, name, request.disk.unwrap_or(0)))?;
     volumes(view, seat, request)?;
     if let Some(missing) = request.networks.iter().find(|n| !view.networks.contains_key(*n)) {
@@ -172,7 +172,7 @@ fn target(member: &Member, request: &Request) -> Result<(), Reason> {
     }
 }
 
-fn machine(member: &Member, request: &Request) -> Result<(), Reason> {
+fn vm(member: &Member, request: &Request) -> Result<(), Reason> {
     let has = &member.announced.architecture;
     if !request.architecture.is_empty() && *has != request.architecture {
         return Err(Reason::Architecture { has: has.clone(), wants: request.architecture.clone() });

@@ -44,7 +44,7 @@ pub use explain::explain;
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
-    Choice, Decision, Unplaceable, choice, departure, fits, next_home, next_placements, next_placements_with,
+    Choice, Decision, Unplaceable, choice, fits, migration_id, next_home, next_placements, next_placements_with,
     only_home, place,
 };
 pub use rebalance::{Step, Usage, rebalance};

@@ -165,13 +165,13 @@ pub fn next_home(
     liveness: &dyn Liveness,
     instance: &Instance,
 ) -> Option<Result<NodeId, Unplaceable>> {
-    let request = departure(view, instance)?;
+    let request = migration_id(view, instance)?;
     Some(place(view, liveness, &request))
 }
 
 /// Returns the request of an instance that is moving and has no destination yet: a member other than its present home,
 /// unless the user names one. Returns `None` if there is nothing to choose.
-pub fn departure(view: &ClusterState, instance: &Instance) -> Option<Request> {
+pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request> {
     let on_its_way = instance.placement.moving().filter(|m| m.to.is_none())?;
     let plan = &on_its_way.plan;
     let planned = Instance {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::device::{self, Device};
-use basalt_model::instance::{Config, Engine, Instance, Kind, MACHINE_MEMORY};
+use basalt_model::instance::{Config, Engine, Instance, Kind, VM_MEMORY};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
 use basalt_model::restriction;
@@ -110,7 +110,7 @@ impl Request {
 pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
     let usual = match kind {
         Kind::Container => None,
-        Kind::VirtualMachine => Some(Memory::Bytes(MACHINE_MEMORY)),
+        Kind::VirtualMachine => Some(Memory::Bytes(VM_MEMORY)),
     };
     instance::LIMITS_MEMORY.read(layers.value(instance::LIMITS_MEMORY.name())).or(usual)
 }

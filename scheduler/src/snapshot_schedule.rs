@@ -90,7 +90,7 @@ fn of_volume(view: &StateView, volume: &Volume, at: Timestamp) -> Option<VolumeS
         config: volume.config.clone(),
         created_at: at,
         expires_at,
-        stage: Stage::Wanted,
+        stage: Stage::Pending,
         size: 0,
     })
 }

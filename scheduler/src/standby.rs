@@ -21,7 +21,7 @@ use crate::layers::Profiles;
 use crate::{Request, Unplaceable, filter};
 
 /// Seconds that a member may be offline before its copies are made elsewhere.
-const PATIENCE: u64 = 600;
+const TIMEOUT: u64 = 600;
 
 /// The members that are to keep copies of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Planner<'_> {
     fn is_there(&self, node: NodeId) -> bool {
         self.board.view.members.get(&node).is_some_and(|member| match member.health {
             Health::Online => true,
-            Health::Offline { since } => self.now < since.plus_secs(PATIENCE),
+            Health::Offline { since } => self.now < since.plus_secs(TIMEOUT),
         })
     }
 
@@ -202,17 +202,17 @@ mod tests {
     #[test]
     fn the_copy_on_a_lost_member_is_replaced_if_possible() {
         let state = lose(cluster(&["a", "b", "c"], "1", &[2]), 2);
-        assert_eq!(planned(&state, PATIENCE - 1), None, "it may come back");
-        assert_eq!(planned(&state, PATIENCE), Some((vec![3], false)));
+        assert_eq!(planned(&state, TIMEOUT - 1), None, "it may come back");
+        assert_eq!(planned(&state, TIMEOUT), Some((vec![3], false)));
         let state = lose(cluster(&["a", "b"], "1", &[2]), 2);
-        assert_eq!(planned(&state, PATIENCE), Some((vec![2], true)), "it is better than none");
+        assert_eq!(planned(&state, TIMEOUT), Some((vec![2], true)), "it is better than none");
     }
 
     #[test]
     fn the_copies_of_a_lost_instance_stay() {
         for targets in ["0", "1", "2"] {
             let state = lose(lose(cluster(&["a", "b", "c"], targets, &[2]), 1), 2);
-            assert_eq!(planned(&state, PATIENCE), None, "{targets}");
+            assert_eq!(planned(&state, TIMEOUT), None, "{targets}");
         }
     }
 }

@@ -357,7 +357,7 @@ fn a_member_promises_as_much_memory_as_its_operator_allows() {
 }
 
 #[test]
-fn machines_go_where_they_can_run_well() {
+fn vms_go_where_they_can_run_well() {
     let qemu = |id, version: &str, emulates| {
         let mut member = member(id);
         member.announced.drivers = map(&[("virtual-machine", version)]);
@@ -365,19 +365,19 @@ fn machines_go_where_they_can_run_well() {
         member
     };
     let mut state = cluster([qemu(1, "10.0.2", true), qemu(2, "7.2.22", false)]);
-    let mut machine = instance(1, "v1");
-    machine.spec.kind = Kind::VirtualMachine;
-    let explained = |state: &ClusterState, machine: &Instance| {
-        let found = choice(state, &Heard::default(), &Request::of(state, machine)).unwrap();
+    let mut vm = instance(1, "v1");
+    vm.spec.kind = Kind::VirtualMachine;
+    let explained = |state: &ClusterState, vm: &Instance| {
+        let found = choice(state, &Heard::default(), &Request::of(state, vm)).unwrap();
         (found.node.0, found.why)
     };
-    assert_eq!(explained(&state, &machine), (2, "it has KVM".to_owned()));
-    set(&mut machine, "volatile.vm.definition", "pc-q35-7.2");
-    assert_eq!(explained(&state, &machine).0, 2);
-    set(&mut machine, "volatile.vm.definition", "pc-q35-9.1");
+    assert_eq!(explained(&state, &vm), (2, "it has KVM".to_owned()));
+    set(&mut vm, "volatile.vm.definition", "pc-q35-7.2");
+    assert_eq!(explained(&state, &vm).0, 2);
+    set(&mut vm, "volatile.vm.definition", "pc-q35-9.1");
     let lacks = "no other member can take it (node2: its QEMU 7.2.22 lacks the machine type pc-q35-9.1)";
-    assert_eq!(explained(&state, &machine), (1, lacks.to_owned()));
-    let mut renewed = machine.clone();
+    assert_eq!(explained(&state, &vm), (1, lacks.to_owned()));
+    let mut renewed = vm.clone();
     set(&mut renewed, "hardware.version", "2");
     assert_eq!(explained(&state, &renewed).0, 2, "it gets new hardware");
     set(&mut renewed, "volatile.vm.definition", "pc-q35-9.1 2");
@@ -385,39 +385,39 @@ fn machines_go_where_they_can_run_well() {
 
     // One that runs on must find the same there.
     state.members.insert(NodeId(3), qemu(3, "10.0.2", false));
-    let Instance { target, project, name, spec, .. } = machine.clone();
+    let Instance { target, project, name, spec, .. } = vm.clone();
     let (plan, from, live) = (MovePlan { target, project, name, spec }, NodeId(3), Some(Live::begun(None, false)));
     let (epoch, target_epoch) = (Epoch(1), Epoch(2));
-    machine.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
-    let refused = next_home(&state, &Heard::default(), &machine).unwrap().unwrap_err().to_string();
+    vm.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
+    let refused = next_home(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");
 }
 
 #[test]
-fn machines_go_where_they_are_offered_what_they_need() {
+fn vms_go_where_they_are_offered_what_they_need() {
     let offering = |id, offer| {
         let mut member = member(id);
         member.announced.drivers = map(&[("virtual-machine", "7.2.22")]);
         member.announced.offer = offer;
         member
     };
-    let machine = |number, key: &str| {
-        let mut machine = instance(number, &format!("v{number}"));
-        machine.spec.kind = Kind::VirtualMachine;
-        set(&mut machine, key, "true");
-        machine
+    let vm = |number, key: &str| {
+        let mut vm = instance(number, &format!("v{number}"));
+        vm.spec.kind = Kind::VirtualMachine;
+        set(&mut vm, key, "true");
+        vm
     };
     let rich = Offer { nested: true, huge_pages: GIB };
     let mut state = cluster([offering(1, Some(Offer::default())), offering(2, Some(rich))]);
     // What is set aside in huge pages is not available for anything else.
     let heard = Heard([(NodeId(2), Load { memory_available: GIB / 2, ..Load::default() })].into());
-    let chosen = |state: &ClusterState, heard: &Heard, machine: &Instance| {
-        let found = choice(state, heard, &Request::of(state, machine));
+    let chosen = |state: &ClusterState, heard: &Heard, vm: &Instance| {
+        let found = choice(state, heard, &Request::of(state, vm));
         found.map(|found| (found.node.0, found.why)).map_err(|refusal| refusal.to_string())
     };
     let lacks = "no other member can take it (node1: has no nested virtualisation (hardware.nested))";
-    assert_eq!(chosen(&state, &Heard::default(), &machine(1, "hardware.nested")), Ok((2, lacks.to_owned())));
-    let [mut first, second] = [2, 3].map(|number| machine(number, "limits.memory.hugepages"));
+    assert_eq!(chosen(&state, &Heard::default(), &vm(1, "hardware.nested")), Ok((2, lacks.to_owned())));
+    let [mut first, second] = [2, 3].map(|number| vm(number, "limits.memory.hugepages"));
     assert_eq!(chosen(&state, &heard, &first).unwrap().0, 2);
     first.placement = Placement::On { node: NodeId(2), epoch: Epoch(1) };
     state.instances.insert(first.id, first);
@@ -428,9 +428,9 @@ fn machines_go_where_they_are_offered_what_they_need() {
     // A member of an earlier release announces nothing.
     let state = cluster([offering(1, Some(Offer::default())), offering(3, None)]);
     assert_eq!(chosen(&state, &heard, &second).unwrap().0, 3);
-    assert_eq!(chosen(&state, &heard, &machine(1, "hardware.nested")).unwrap().0, 3);
+    assert_eq!(chosen(&state, &heard, &vm(1, "hardware.nested")).unwrap().0, 3);
 
-    let mut micro = machine(4, "user.x");
+    let mut micro = vm(4, "user.x");
     set(&mut micro, "vm.engine", "micro");
     let refused = chosen(&state, &heard, &micro).unwrap_err();
     assert!(
@@ -515,7 +515,7 @@ prop_compose! {
 }
 
 #[derive(Debug, Clone)]
-struct Wish {
+struct Demand {
     home: Option<u64>,
     memory: Option<&'static str>,
     cpu: Option<&'static str>,
@@ -525,20 +525,20 @@ struct Wish {
 }
 
 prop_compose! {
-    fn any_wish()(
+    fn any_request()(
         home in prop::option::of(1u64..6),
         memory in prop::option::of(prop::sample::select(vec!["512MiB", "1GiB", "3GiB", "25%", "90%"])),
         cpu in prop::option::of(prop::sample::select(vec!["1", "4", "0-1", "3-3", "0,5"])),
         size in prop::option::of(prop::sample::select(vec!["1GiB", "30GiB", "80GiB"])),
         target in 0u8..8,
         deleted in prop::bool::weighted(0.1),
-    ) -> Wish {
+    ) -> Demand {
         let target = match target {
             0 => Target::Member(MemberName::new("node1").unwrap()),
             1 => Target::Group(GroupName::new("fast").unwrap()),
             _ => Target::Any,
         };
-        Wish { home, memory, cpu, size, target, deleted }
+        Demand { home, memory, cpu, size, target, deleted }
     }
 }
 
@@ -546,27 +546,27 @@ fn any_cluster() -> impl Strategy<Value = (ClusterState, Heard)> {
     let members = (1u64..=5).map(any_member).collect::<Vec<_>>();
     let ready = prop::collection::vec(prop::bool::weighted(0.9), 5);
     let heard = prop::collection::vec(prop::option::of((0u64..8, 0u64..100, 0.0f64..10.0)), 5);
-    (members, prop::collection::vec(any_wish(), 0..30), ready, heard).prop_map(|(members, wishes, ready, heard)| {
+    (members, prop::collection::vec(any_request(), 0..30), ready, heard).prop_map(|(members, demands, ready, heard)| {
         let mut state = cluster(members);
         let mut pool = state.pools.get(&PoolName::new("default").unwrap()).unwrap().clone();
         for (at, _) in ready.iter().enumerate().filter(|(_, ready)| !**ready) {
             pool.status.insert(NodeId(at as u64 + 1), PoolStatus::Failed { reason: "no disk".into() });
         }
         state.pools.insert(pool.name.clone(), pool);
-        for (at, wish) in wishes.iter().enumerate() {
+        for (at, demand) in demands.iter().enumerate() {
             let mut each = instance(at as u128, &format!("i{}-{at}", at % 3));
-            for (key, value) in [("limits.memory", wish.memory), ("limits.cpu", wish.cpu)] {
+            for (key, value) in [("limits.memory", demand.memory), ("limits.cpu", demand.cpu)] {
                 if let Some(value) = value {
                     set(&mut each, key, value);
                 }
             }
-            if let Some(size) = wish.size {
+            if let Some(size) = demand.size {
                 root_of(&mut each, size);
             }
-            each.target = wish.target.clone();
-            if let Some(home) = wish.home {
+            each.target = demand.target.clone();
+            if let Some(home) = demand.home {
                 each.placement = Placement::On { node: NodeId(home), epoch: Epoch(1) };
-                if wish.deleted {
+                if demand.deleted {
                     each.run.intent = Intent::Deleted;
                 }
             }

@@ -154,8 +154,8 @@ fn what_is_bound_or_has_no_place_stays() {
     });
     stays("bound by a device", &|world| {
         for id in world.used.clone().into_keys() {
-            let folder = map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv")]);
-            world.change(id, |i| drop(i.spec.devices.insert("srv".into(), folder)));
+            let directory = map(&[("type", "disk"), ("source", "/srv"), ("path", "/srv")]);
+            world.change(id, |i| drop(i.spec.devices.insert("srv".into(), directory)));
         }
     });
     stays("to be stopped rather than moved", &|world| {

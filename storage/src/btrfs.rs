@@ -1,11 +1,11 @@
 //! Pools on btrfs.
 //!
 //! ```text
-//! a file of our own, a device   mounted on the pool's folder      <pool>/...   as in a pool of plain folders,
-//! a folder of the operator      used as it is                                  but each tree is a subvolume
+//! a file of our own, a device   mounted on the pool's directory      <pool>/...   as in a pool of plain directories,
+//! a directory of the operator      used as it is                                  but each tree is a subvolume
 //! ```
 //!
-//! The pool is kept by the driver for plain folders ([`crate::dir`]), which makes every change visible at once. Only the
+//! The pool is kept by the driver for plain directories ([`crate::dir`]), which makes every change visible at once. Only the
 //! steps that concern a whole tree are different: volumes, snapshots and images are [subvolumes], which are copied at once.
 //! Those that a guest makes in its volume are copied, sent and removed with it.
 //!

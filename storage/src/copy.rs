@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{self, Gid, Mode, SeekFrom, Timespec, Timestamps, Uid, XattrFlags};
 
-use crate::beneath::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 
-/// Copies a whole volume into an empty folder, with the owner and mode of the root folder, which depend on the id map of
-/// the tree. Entries of the root folder that `exclude` names are left out. `copied` is called with the size of each file.
+/// Copies a whole volume into an empty directory, with the owner and mode of the root directory, which depend on the id map of
+/// the tree. Entries of the root directory that `exclude` names are left out. `copied` is called with the size of each file.
 /// Blocks.
 pub fn volume(source: &Path, target: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
     let (source, target) = (Tree::open(source)?, Tree::open(target)?);
@@ -32,7 +32,7 @@ struct Copy<'a> {
     linked: HashMap<(u64, u64), PathBuf>,
     /// Cleared once the file system has refused to share blocks.
     reflink: bool,
-    /// Names in the root folder that are left out; none of them is a folder.
+    /// Names in the root directory that are left out; none of them is a directory.
     exclude: &'a [&'a str],
 }
 
@@ -44,7 +44,7 @@ impl Copy<'_> {
                 return Ok(());
             }
             match self.entry(path, node, visit) {
-                // It vanished after it was listed; the target folder is ours and still exists.
+                // It vanished after it was listed; the target directory is ours and still exists.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && !source.exists(path)? => Ok(()),
                 Ok(()) if node.attributes().kind == NodeKind::File => {
                     copied(node.attributes().size);

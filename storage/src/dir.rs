@@ -1,9 +1,9 @@
-//! Pools in plain folders.
+//! Pools in plain directories.
 //!
 //! ```text
 //! <pool>/pool.json              owner of the pool
 //!        instances/<id>/        volume.json (the stamp), rootfs/ or a disk, other files from the image
-//!        snapshots/<id>/<snapshot>/   a copy of such a folder, with snapshot.json in place of volume.json;
+//!        snapshots/<id>/<snapshot>/   a copy of such a directory, with snapshot.json in place of volume.json;
 //!                               <id>.<epoch>/ for a volume that has replaced another one, and <id>.<refresh>/ for
 //!                               snapshots that a refresh has brought, until they are moved to the others
 //!        images/<fingerprint>/  an unpacked image
@@ -19,7 +19,7 @@
 //! Other drivers can keep their pools in the same way, on file systems that make, copy and remove whole [trees] at once.
 //!
 //! Snapshots and copies share blocks with the volume where the file system supports it (reflink). To restore or replace
-//! a volume, the new folder is built in `tmp`, and the two are exchanged atomically.
+//! a volume, the new directory is built in `tmp`, and the two are exchanged atomically.
 
 mod build;
 mod cancellation;
@@ -47,17 +47,17 @@ use crate::{Error, StorageHost};
 pub(crate) use limits::Limits;
 use stamp::PoolStamp;
 pub(crate) use store::{DirStore, make_empty};
-use trees::PlainFolders;
+use trees::PlainDirectories;
 pub(crate) use trees::{Abilities, Trees};
 
-/// Folders of a pool with their modes: closed to all but root, or passable for the id maps of guests (`instances`).
-const FOLDERS: [(&str, u32); 4] = [("instances", 0o711), ("snapshots", 0o700), ("images", 0o700), ("tmp", 0o700)];
+/// Directories of a pool with their modes: closed to all but root, or passable for the id maps of guests (`instances`).
+const DIRECTORIES: [(&str, u32); 4] = [("instances", 0o711), ("snapshots", 0o700), ("images", 0o700), ("tmp", 0o700)];
 
-/// The folder that holds a pool.
+/// The directory that holds a pool.
 #[derive(Debug, Clone)]
 pub(crate) struct Base {
     pub(crate) path: PathBuf,
-    /// Whether it is in the state folder, or on a disk there.
+    /// Whether it is in the state directory, or on a disk there.
     pub(crate) own: bool,
     /// The file or device with its file system, if that is mounted for the pool alone.
     pub(crate) disk: Option<PathBuf>,
@@ -86,7 +86,7 @@ pub(crate) async fn open(
     open_in(host, name, base(host, name, config)?).await
 }
 
-/// Opens the pool in this folder; creates it if it does not exist.
+/// Opens the pool in this directory; creates it if it does not exist.
 pub(crate) async fn open_in(host: &StorageHost, name: &PoolName, base: Base) -> Result<DirStore, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let (pool, runner, memory) = (name.clone(), host.runner.clone(), Memory::new(host, name, base.place()));
@@ -105,24 +105,24 @@ pub(crate) async fn remove(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let base = base(host, name, config)?;
-    let folder = base.own.then(|| base.path.clone());
-    match (remove_from(host, name, base).await?, folder) {
-        (true, Some(folder)) => {
-            std::fs::remove_dir(folder).map_err(|error| Error::io(format!("pool {name}"), "remove", error))
+    let directory = base.own.then(|| base.path.clone());
+    match (remove_from(host, name, base).await?, directory) {
+        (true, Some(directory)) => {
+            std::fs::remove_dir(directory).map_err(|error| Error::io(format!("pool {name}"), "remove", error))
         }
         (true, None) | (false, _) => Ok(()),
     }
 }
 
-/// Removes the pool from this folder unless it holds volumes. Returns whether it was there.
+/// Removes the pool from this directory unless it holds volumes. Returns whether it was there.
 pub(crate) async fn remove_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<bool, Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
     let memory = Memory::new(host, name, base.place());
-    spawn_blocking("remove pool", move || remove_folders(&base, &stamp, &memory)).await?
+    spawn_blocking("remove pool", move || remove_directories(&base, &stamp, &memory)).await?
 }
 
 fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<Base, Error> {
-    let find = PlainFolders::find;
+    let find = PlainDirectories::find;
     match keys::pool::SOURCE.text(config) {
         None => Ok(Base { path: host.pool_dir(name), own: true, disk: None, find }),
         Some(source) if Path::new(source).is_absolute() && Path::new(source) != Path::new("/") => {
@@ -130,12 +130,12 @@ fn base(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) 
         }
         Some(source) => Err(Error::invalid(
             format!("pool {name}"),
-            format!("source {source:?} is not an absolute path to a folder"),
+            format!("source {source:?} is not an absolute path to a directory"),
         )),
     }
 }
 
-/// The pools in a state folder, each with the name of the member under which it was created.
+/// The pools in a state directory, each with the name of the member under which it was created.
 pub(crate) fn found(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>> {
     let pools = match std::fs::read_dir(state_dir.join("storage-pools")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -148,18 +148,18 @@ pub(crate) fn found(state_dir: &Path) -> io::Result<Vec<(PoolName, MemberName)>>
     Ok(found)
 }
 
-/// Makes the pool this state folder's, if the one that it belongs to has gone.
+/// Makes the pool this state directory's, if the one that it belongs to has gone.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     take_from(host, name, base(host, name, config)?).await
 }
 
-/// Makes the pool in this folder the state folder's, if the one that it belongs to has gone.
+/// Makes the pool in this directory the state directory's, if the one that it belongs to has gone.
 pub(crate) async fn take_from(host: &StorageHost, name: &PoolName, base: Base) -> Result<(), Error> {
     let stamp = PoolStamp { pool: name.clone(), member: host.member.clone() };
-    spawn_blocking("take over pool", move || take_folder(&base, &stamp)).await?
+    spawn_blocking("take over pool", move || take_directory(&base, &stamp)).await?
 }
 
-fn take_folder(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
+fn take_directory(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
     let (lock, base, place) = (base.lock(), &base.path, format!("pool {}", stamp.pool));
     let failed = |error: io::Error| Error::io(place.clone(), "take over", error);
     let found = match PoolStamp::read(base).map_err(failed)? {
@@ -177,37 +177,37 @@ fn take_folder(base: &Base, stamp: &PoolStamp) -> Result<(), Error> {
 }
 
 fn prepare(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make folders", error);
+    let failed = |error: io::Error| Error::io(format!("pool {}", stamp.pool), "make directories", error);
     let (own, base) = (base.own, &base.path);
     let found = PoolStamp::read(base).map_err(failed)?;
     if found.is_none() {
         memory.refuse_lost()?;
     }
-    make_folder(base, 0o711).map_err(failed)?;
+    make_directory(base, 0o711).map_err(failed)?;
     match found {
         Some(found) if found == *stamp => {}
-        // A pool in the state folder belongs to it, whatever the folder was called.
+        // A pool in the state directory belongs to it, whatever the directory was called.
         Some(found) if own && found.pool == stamp.pool => stamp.write(base).map_err(failed)?,
         Some(found) => {
             let why = format!("belongs to pool {} of member {}", found.pool, found.member);
             return Err(Error::invalid(format!("pool {}", stamp.pool), format!("{} {why}", base.display())));
         }
-        // The stamp is written before the folders are created: a crash can only leave half a stamp.
+        // The stamp is written before the directories are created: a crash can only leave half a stamp.
         None if strange_entry(base, PoolStamp::is_named).map_err(failed)?.is_some() => {
             let why = format!("{} is not empty and not a Basalt pool", base.display());
             return Err(Error::invalid(format!("pool {}", stamp.pool), why));
         }
         None => stamp.write(base).map_err(failed)?,
     }
-    for (folder, mode) in FOLDERS {
-        make_folder(&base.join(folder), mode).map_err(failed)?;
+    for (directory, mode) in DIRECTORIES {
+        make_directory(&base.join(directory), mode).map_err(failed)?;
     }
     Ok(())
 }
 
-/// An entry of a folder that is not expected there. `lost+found` is in each new ext4.
-fn strange_entry(folder: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result<Option<OsString>> {
-    let entries = match std::fs::read_dir(folder) {
+/// An entry of a directory that is not expected there. `lost+found` is in each new ext4.
+fn strange_entry(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result<Option<OsString>> {
+    let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,
     };
@@ -220,12 +220,12 @@ fn strange_entry(folder: &Path, is_known: impl Fn(&OsStr) -> bool) -> io::Result
     Ok(None)
 }
 
-/// Whether an entry of a pool's folder is ours.
+/// Whether an entry of a pool's directory is ours.
 fn is_ours(name: &OsStr) -> bool {
-    FOLDERS.iter().any(|(folder, _)| name == *folder) || PoolStamp::is_named(name)
+    DIRECTORIES.iter().any(|(directory, _)| name == *directory) || PoolStamp::is_named(name)
 }
 
-fn remove_folders(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<bool, Error> {
+fn remove_directories(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<bool, Error> {
     let (Base { path: base, own, find, .. }, place) = (base, format!("pool {}", stamp.pool));
     let failed = |error: io::Error| Error::io(place.clone(), "remove", error);
     let found = PoolStamp::read(base).map_err(failed)?;
@@ -240,7 +240,7 @@ fn remove_folders(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<boo
     if volumes && (*own || found.is_some()) {
         return Err(Error::Busy { what: place, why: "it holds volumes".into() });
     }
-    // What is in the state folder goes as a whole.
+    // What is in the state directory goes as a whole.
     if *own && let Some(name) = strange_entry(base, is_ours).map_err(failed)? {
         let why = format!("{} is not part of it: move that elsewhere first", base.join(name).display());
         return Err(Error::Busy { what: place, why });
@@ -250,16 +250,16 @@ fn remove_folders(base: &Base, stamp: &PoolStamp, memory: &Memory) -> Result<boo
         return Ok(false);
     }
     let trees = find(base).map_err(failed)?.trees;
-    for (folder, _) in FOLDERS {
-        trees.remove(&base.join(folder)).map_err(failed)?;
+    for (directory, _) in DIRECTORIES {
+        trees.remove(&base.join(directory)).map_err(failed)?;
     }
-    // Last: until then a repeated call still recognises the folder.
+    // Last: until then a repeated call still recognises the directory.
     PoolStamp::remove(base).map_err(failed)?;
     Ok(true)
 }
 
-/// Creates a folder with its parents; an existing one keeps its owner and gets the mode.
-pub(crate) fn make_folder(path: &Path, mode: u32) -> io::Result<()> {
+/// Creates a directory with its parents; an existing one keeps its owner and gets the mode.
+pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))

@@ -23,12 +23,12 @@ use crate::copy::next_data;
 use crate::volume::ROOTFS;
 use crate::{Attached, Content, Error, Root, TreeView};
 
-/// The disk, in the folder of its volume or image.
+/// The disk, in the directory of its volume or image.
 pub const DISK: &str = "root.img";
 const ISO: &str = "root.iso";
-/// The folder for the engine's small files.
+/// The directory for the engine's small files.
 pub const STATE: &str = "state";
-/// Entries of a volume that the host opens by their paths, and whether they are folders.
+/// Entries of a volume that the host opens by their paths, and whether they are directories.
 const OPENED: [(&str, bool); 4] = [(ROOTFS, true), (STATE, true), (DISK, false), (ISO, false)];
 /// Size of a disk if none is requested.
 pub(crate) const DEFAULT_SIZE: u64 = 10 << 30;
@@ -38,33 +38,33 @@ pub(crate) const BLOCK: u64 = 128 << 10;
 /// Size of the pieces in which a disk is searched for zeros.
 const PIECE: usize = 128 << 10;
 
-/// Describes a mounted volume: a folder or a disk.
-pub(crate) fn attach(folder: &Path, idmap_mounts: bool) -> io::Result<Attached> {
-    let (content, size) = find(folder)?;
+/// Describes a mounted volume: a directory or a disk.
+pub(crate) fn attach(directory: &Path, idmap_mounts: bool) -> io::Result<Attached> {
+    let (content, size) = find(directory)?;
     let Some(name) = file_of(content) else {
-        return Ok(Attached::Folder(Root { path: folder.join(ROOTFS), idmap_mounts }));
+        return Ok(Attached::Directory(Root { path: directory.join(ROOTFS), idmap_mounts }));
     };
-    Ok(Attached::Device { disk: folder.join(name), state: state(folder)?, size })
+    Ok(Attached::Device { disk: directory.join(name), state: state(directory)?, size })
 }
 
 /// Describes a mounted volume whose disk is a device.
-pub(crate) fn attach_device(folder: &Path, device: PathBuf) -> io::Result<Attached> {
+pub(crate) fn attach_device(directory: &Path, device: PathBuf) -> io::Result<Attached> {
     let size = length(&device)?;
-    Ok(Attached::Device { disk: device, state: state(folder)?, size })
+    Ok(Attached::Device { disk: device, state: state(directory)?, size })
 }
 
-/// The folder for the engine's small files.
-fn state(folder: &Path) -> io::Result<PathBuf> {
-    let state = folder.join(STATE);
+/// The directory for the engine's small files.
+fn state(directory: &Path) -> io::Result<PathBuf> {
+    let state = directory.join(STATE);
     match std::fs::DirBuilder::new().mode(0o700).create(&state) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         Ok(()) | Err(_) => Ok(state),
     }
 }
 
-/// Whether the volume has its disk elsewhere: its folder holds neither a disk nor a tree.
-pub(crate) fn is_elsewhere(folder: &Path) -> io::Result<bool> {
-    Ok(find(folder)?.0 == Content::Files && !folder.join(ROOTFS).try_exists()?)
+/// Whether the volume has its disk elsewhere: its directory holds neither a disk nor a tree.
+pub(crate) fn is_elsewhere(directory: &Path) -> io::Result<bool> {
+    Ok(find(directory)?.0 == Content::Files && !directory.join(ROOTFS).try_exists()?)
 }
 
 /// The raw disk or ISO image of a volume: a file, or a block device, whose length is only found by seeking to its end.
@@ -115,10 +115,10 @@ fn file_of(content: Content) -> Option<&'static str> {
 /// Names of disks and ISO images.
 pub(crate) const IMAGES: [&str; 2] = [DISK, ISO];
 
-/// What a folder holds, and the size of its disk or ISO image.
-fn find(folder: &Path) -> io::Result<(Content, u64)> {
+/// What a directory holds, and the size of its disk or ISO image.
+fn find(directory: &Path) -> io::Result<(Content, u64)> {
     for (content, name) in [(Content::Block, DISK), (Content::Iso, ISO)] {
-        match std::fs::symlink_metadata(folder.join(name)) {
+        match std::fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => return Ok((content, found?.len())),
         }
@@ -127,25 +127,25 @@ fn find(folder: &Path) -> io::Result<(Content, u64)> {
 }
 
 /// Creates an empty disk or ISO image of size 0.
-pub(crate) fn create(folder: &Path, content: Content) -> io::Result<()> {
+pub(crate) fn create(directory: &Path, content: Content) -> io::Result<()> {
     let Some(name) = file_of(content) else { return Ok(()) };
-    File::options().write(true).create_new(true).mode(0o600).open(folder.join(name)).map(drop)
+    File::options().write(true).create_new(true).mode(0o600).open(directory.join(name)).map(drop)
 }
 
-/// Refuses a folder whose content is not of this kind, and returns the size of its disk. `origin` is named in errors.
-pub(crate) fn check(folder: &Path, content: Content, origin: &str) -> Result<u64, Error> {
-    refuse_links(folder, origin)?;
-    let (found, size) = find(folder).map_err(|error| failed(folder, error))?;
+/// Refuses a directory whose content is not of this kind, and returns the size of its disk. `origin` is named in errors.
+pub(crate) fn check(directory: &Path, content: Content, origin: &str) -> Result<u64, Error> {
+    refuse_links(directory, origin)?;
+    let (found, size) = find(directory).map_err(|error| failed(directory, error))?;
     same(found, content, origin).map(|()| size)
 }
 
-/// Refuses a folder in which the host would follow a link. `origin` is named in errors.
-pub(crate) fn refuse_links(folder: &Path, origin: &str) -> Result<(), Error> {
-    for (name, is_folder) in OPENED {
-        match std::fs::symlink_metadata(folder.join(name)) {
+/// Refuses a directory in which the host would follow a link. `origin` is named in errors.
+pub(crate) fn refuse_links(directory: &Path, origin: &str) -> Result<(), Error> {
+    for (name, is_directory) in OPENED {
+        match std::fs::symlink_metadata(directory.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(folder, error)),
-            Ok(found) if (is_folder && found.is_dir()) || (!is_folder && found.is_file()) => {}
+            Err(error) => return Err(failed(directory, error)),
+            Ok(found) if (is_directory && found.is_dir()) || (!is_directory && found.is_file()) => {}
             // It would lead to files of the host.
             Ok(_) => return Err(Error::invalid(origin, format!("its {name} is of the wrong type"))),
         }
@@ -168,17 +168,23 @@ pub(crate) fn same(found: Content, wanted: Content, origin: &str) -> Result<(), 
 
 /// Refuses a new volume whose origin is of another kind, and sets the size of a disk: the requested one, or else at
 /// least `least`. `origin` is named in errors.
-pub(crate) fn fit(folder: &Path, content: Content, size: Option<u64>, least: u64, origin: &str) -> Result<(), Error> {
-    let found = check(folder, content, origin)?;
+pub(crate) fn fit(
+    directory: &Path,
+    content: Content,
+    size: Option<u64>,
+    least: u64,
+    origin: &str,
+) -> Result<(), Error> {
+    let found = check(directory, content, origin)?;
     match (content, size) {
         (Content::Files, _) | (Content::Iso, None) => Ok(()),
         // It was created just now.
-        (Content::Iso, Some(_)) if found == 0 => set_size(folder, size),
+        (Content::Iso, Some(_)) if found == 0 => set_size(directory, size),
         (Content::Iso, Some(size)) if size == found => Ok(()),
         (Content::Iso, Some(size)) => {
             Err(Error::invalid(origin, format!("its ISO image has {found} bytes, and {size} were requested")))
         }
-        (Content::Block, _) => grow(folder, new_size(found, size, least, origin)?),
+        (Content::Block, _) => grow(directory, new_size(found, size, least, origin)?),
     }
 }
 
@@ -195,25 +201,25 @@ pub(crate) fn new_size(found: u64, size: Option<u64>, least: u64, origin: &str) 
 }
 
 /// Gives a disk or ISO image under construction this size, which may be smaller. Its content is not adapted.
-pub(crate) fn set_size(folder: &Path, size: Option<u64>) -> Result<(), Error> {
+pub(crate) fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error> {
     let work = || -> io::Result<()> {
-        let (content, _) = find(folder)?;
+        let (content, _) = find(directory)?;
         let (Some(name), Some(size)) = (file_of(content), size) else { return Ok(()) };
         let size = if content == Content::Block { rounded(size) } else { size };
-        File::options().write(true).open(folder.join(name))?.set_len(size)
+        File::options().write(true).open(directory.join(name))?.set_len(size)
     };
-    work().map_err(|error| failed(folder, error))
+    work().map_err(|error| failed(directory, error))
 }
 
 /// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
-pub(crate) fn grow(folder: &Path, size: u64) -> Result<(), Error> {
-    if let (Content::Iso, found) = find(folder).map_err(|error| failed(folder, error))? {
+pub(crate) fn grow(directory: &Path, size: u64) -> Result<(), Error> {
+    if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
         let why = format!("an ISO image keeps its size of {found} bytes");
         return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
     }
     let size = rounded(size);
     let work = || -> io::Result<Option<u64>> {
-        let disk = File::options().read(true).write(true).open(folder.join(DISK))?;
+        let disk = File::options().read(true).write(true).open(directory.join(DISK))?;
         let found = disk.metadata()?.len();
         if size < found {
             return Ok(Some(found));
@@ -222,7 +228,7 @@ pub(crate) fn grow(folder: &Path, size: u64) -> Result<(), Error> {
         has_grown(&disk, size)?;
         Ok(None)
     };
-    match work().map_err(|error| failed(folder, error))? {
+    match work().map_err(|error| failed(directory, error))? {
         None => Ok(()),
         Some(found) => Err(cannot_shrink(found, size)),
     }
@@ -249,8 +255,8 @@ pub(crate) fn rounded(size: u64) -> u64 {
     size.max(1).checked_next_multiple_of(BLOCK).unwrap_or(u64::MAX - u64::MAX % BLOCK)
 }
 
-fn failed(folder: &Path, error: io::Error) -> Error {
-    Error::io(folder.display().to_string(), "prepare disk", error)
+fn failed(directory: &Path, error: io::Error) -> Error {
+    Error::io(directory.display().to_string(), "prepare disk", error)
 }
 
 #[cfg(test)]
@@ -260,27 +266,30 @@ mod tests {
     #[test]
     fn sizes() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, block) = (dir.path(), Content::Block);
-        assert!(fit(folder, Content::Files, None, 0, "it").is_ok());
-        assert!(fit(folder, block, None, 0, "it").is_err(), "there is no disk");
-        create(folder, block).unwrap();
-        assert!(fit(folder, Content::Files, None, 0, "it").is_err());
-        fit(folder, block, None, DEFAULT_SIZE, "it").unwrap();
-        assert_eq!(find(folder).unwrap(), (block, 10 << 30));
-        fit(folder, block, Some((10 << 30) + 1), 0, "it").unwrap();
-        assert_eq!(find(folder).unwrap(), (block, (10 << 30) + BLOCK), "rounded up");
-        let refused = fit(folder, block, Some(1 << 30), 0, "image x").unwrap_err();
+        let (directory, block) = (dir.path(), Content::Block);
+        assert!(fit(directory, Content::Files, None, 0, "it").is_ok());
+        assert!(fit(directory, block, None, 0, "it").is_err(), "there is no disk");
+        create(directory, block).unwrap();
+        assert!(fit(directory, Content::Files, None, 0, "it").is_err());
+        fit(directory, block, None, DEFAULT_SIZE, "it").unwrap();
+        assert_eq!(find(directory).unwrap(), (block, 10 << 30));
+        fit(directory, block, Some((10 << 30) + 1), 0, "it").unwrap();
+        assert_eq!(find(directory).unwrap(), (block, (10 << 30) + BLOCK), "rounded up");
+        let refused = fit(directory, block, Some(1 << 30), 0, "image x").unwrap_err();
         assert!(refused.to_string().starts_with("image x: its disk of "), "{refused}");
-        let refused = grow(folder, 1 << 30).unwrap_err();
+        let refused = grow(directory, 1 << 30).unwrap_err();
         assert!(refused.to_string().starts_with("size: a disk cannot shrink"), "{refused}");
-        assert!(std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(folder.join(DISK)).unwrap()) < 64, "sparse");
-        set_size(folder, Some(1 << 20)).unwrap();
-        assert_eq!(find(folder).unwrap(), (block, 1 << 20), "a state may have a smaller disk");
-        assert!(!is_elsewhere(folder).unwrap());
-        std::fs::remove_file(folder.join(DISK)).unwrap();
-        assert!(is_elsewhere(folder).unwrap());
-        std::fs::create_dir(folder.join(ROOTFS)).unwrap();
-        assert!(!is_elsewhere(folder).unwrap());
+        assert!(
+            std::os::unix::fs::MetadataExt::blocks(&std::fs::metadata(directory.join(DISK)).unwrap()) < 64,
+            "sparse"
+        );
+        set_size(directory, Some(1 << 20)).unwrap();
+        assert_eq!(find(directory).unwrap(), (block, 1 << 20), "a state may have a smaller disk");
+        assert!(!is_elsewhere(directory).unwrap());
+        std::fs::remove_file(directory.join(DISK)).unwrap();
+        assert!(is_elsewhere(directory).unwrap());
+        std::fs::create_dir(directory.join(ROOTFS)).unwrap();
+        assert!(!is_elsewhere(directory).unwrap());
     }
 
     #[test]
@@ -316,16 +325,16 @@ mod tests {
     #[test]
     fn an_iso_image_has_its_exact_size() {
         let dir = tempfile::tempdir().unwrap();
-        let (folder, iso) = (dir.path(), Content::Iso);
-        create(folder, iso).unwrap();
-        fit(folder, iso, Some(4_321), DEFAULT_SIZE, "it").unwrap();
-        fit(folder, iso, None, DEFAULT_SIZE, "it").unwrap();
-        grow(folder, 4_321).unwrap();
-        assert_eq!(find(folder).unwrap(), (iso, 4_321));
-        assert!(grow(folder, 8_192).is_err());
-        let refused = fit(folder, iso, Some(8_192), 0, "the upload").unwrap_err();
+        let (directory, iso) = (dir.path(), Content::Iso);
+        create(directory, iso).unwrap();
+        fit(directory, iso, Some(4_321), DEFAULT_SIZE, "it").unwrap();
+        fit(directory, iso, None, DEFAULT_SIZE, "it").unwrap();
+        grow(directory, 4_321).unwrap();
+        assert_eq!(find(directory).unwrap(), (iso, 4_321));
+        assert!(grow(directory, 8_192).is_err());
+        let refused = fit(directory, iso, Some(8_192), 0, "the upload").unwrap_err();
         assert_eq!(refused.to_string(), "the upload: its ISO image has 4321 bytes, and 8192 were requested");
-        let refused = fit(folder, Content::Block, None, 0, "the upload").unwrap_err();
+        let refused = fit(directory, Content::Block, None, 0, "the upload").unwrap_err();
         assert_eq!(refused.to_string(), "the upload: holds an ISO image, not the disk of a virtual machine");
     }
 }

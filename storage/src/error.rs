@@ -34,7 +34,7 @@ pub enum Error {
     /// No space.
     #[error("{place}: no space left ({step})")]
     NoSpace {
-        /// The pool or folder that is full.
+        /// The pool or directory that is full.
         place: String,
         /// The step that failed.
         step: String,
@@ -78,7 +78,7 @@ pub enum Error {
     /// The host failed.
     #[error("{place}: {step}")]
     Host {
-        /// The pool, volume or folder.
+        /// The pool, volume or directory.
         place: String,
         /// The step that failed.
         step: String,
@@ -112,7 +112,7 @@ impl Error {
         Error::NotFound { what: what.into() }
     }
 
-    /// Names the pool that is full, instead of a folder in it.
+    /// Names the pool that is full, instead of a directory in it.
     pub(crate) fn in_pool(self, pool: &str) -> Self {
         match self {
             Error::NoSpace { step, source, .. } => Error::NoSpace { place: pool.to_owned(), step, source },

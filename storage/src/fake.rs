@@ -1,4 +1,4 @@
-//! A fake pool: volumes are records in memory and folders below a given one.
+//! A fake pool: volumes are records in memory and directories below a given one.
 //!
 //! It passes the conformance suite, except that volumes lack the content of their images: files that a test writes into
 //! a root appear in its snapshots, copies and streams. Faults can be injected.
@@ -125,16 +125,16 @@ fn fault(method: &'static str, kind: ErrorKind) -> Error {
     }
 }
 
-/// Removes a folder; a missing one is a success.
-fn clear(folder: &Path) -> Result<(), Error> {
-    match std::fs::remove_dir_all(folder) {
+/// Removes a directory; a missing one is a success.
+fn clear(directory: &Path) -> Result<(), Error> {
+    match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(host(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 fn host(error: std::io::Error) -> Error {
-    Error::io("fake pool", "make folder", error)
+    Error::io("fake pool", "make directory", error)
 }
 
 #[async_trait]
@@ -161,11 +161,11 @@ impl Volumes for FakeStore {
         {
             return Err(Error::not_found(format!("image {fp} in the fake pool")));
         }
-        let folder = self.path(volume.id);
-        clear(&self.snapshots_folder(volume.id))?;
-        clear(&folder)?;
-        std::fs::create_dir_all(&folder).and_then(|()| make_empty(&folder, volume)).map_err(host)?;
-        disk::fit(&folder, volume.content, volume.size, disk::DEFAULT_SIZE, "fake pool")?;
+        let directory = self.path(volume.id);
+        clear(&self.snapshots_directory(volume.id))?;
+        clear(&directory)?;
+        std::fs::create_dir_all(&directory).and_then(|()| make_empty(&directory, volume)).map_err(host)?;
+        disk::fit(&directory, volume.content, volume.size, disk::DEFAULT_SIZE, "fake pool")?;
         state.volumes.insert(volume.id, Volume::new(volume));
         self.attach(volume.id)
     }
@@ -183,7 +183,7 @@ impl Volumes for FakeStore {
         let state = self.enter("resize")?;
         complete(&state, id)?;
         match (self.attach(id)?, size) {
-            (Attached::Folder(_), size) => self.limited(size),
+            (Attached::Directory(_), size) => self.limited(size),
             (Attached::Device { .. }, Some(size)) => disk::grow(&self.path(id), size),
             (Attached::Device { .. }, None) => Ok(()),
         }
@@ -192,7 +192,7 @@ impl Volumes for FakeStore {
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
         let mut state = self.enter("destroy")?;
         state.volumes.remove(&id);
-        clear(&self.snapshots_folder(id))?;
+        clear(&self.snapshots_directory(id))?;
         clear(&self.path(id))
     }
 

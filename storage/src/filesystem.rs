@@ -1,4 +1,4 @@
-//! Features and free space of the file system below a folder.
+//! Features and free space of the file system below a directory.
 
 use std::io;
 use std::path::Path;

@@ -9,16 +9,16 @@ use basalt_runtime::CommandRunner;
 /// The host, as drivers need it.
 #[derive(Debug, Clone)]
 pub struct StorageHost {
-    /// The agent's state folder; everything without a `source` of its own is below it.
+    /// The agent's state directory; everything without a `source` of its own is below it.
     pub state_dir: PathBuf,
     /// Runs host commands.
     pub runner: Arc<dyn CommandRunner>,
-    /// The name of the state folder: several may be on one machine, and each has pools of its own.
+    /// The name of the state directory: several may be on one machine, and each has pools of its own.
     pub member: MemberName,
 }
 
 impl StorageHost {
-    /// The folder of a pool's volumes.
+    /// The directory of a pool's volumes.
     pub fn pool_dir(&self, pool: &PoolName) -> PathBuf {
         self.state_dir.join("storage-pools").join(pool.as_str())
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! upload --bytes--> Import (hashes) --finish: scan, rename--> ImageStore  <fp>, <fp>.rootfs
 //! ImageFiles --inspect--> ImageMetadata
-//!            --unpack---> metadata.yaml, templates/, and rootfs/ or root.img   in a new folder of a pool
+//!            --unpack---> metadata.yaml, templates/, and rootfs/ or root.img   in a new directory of a pool
 //! TreeView --publish--> Import              an image of a volume
 //! ```
 //!

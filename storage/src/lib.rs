@@ -4,14 +4,14 @@
 //!  agent --import--> ImageStore (archives by fingerprint)
 //!    |
 //!    +--> Store, an open pool, served by dir | btrfs | zfs | fake:
-//!    |      Images      ensure --unpack--> image folder / dataset@readonly
-//!    |      Volumes     ensure, open --> Attached: a folder (rootfs/) or a disk (root.img); dir: a copy, others: a clone
+//!    |      Images      ensure --unpack--> image directory / dataset@readonly
+//!    |      Volumes     ensure, open --> Attached: a directory (rootfs/) or a disk (root.img); dir: a copy, others: a clone
 //!    |      Snapshots   take, restore, view
 //!    |      Streams     copy, send, receive --tree stream--> Streams of another member
 //!    |                  build --> Build: any other content, state by state
 //!    |      Native      the same in the format of the file system, where it has one
 //!    +--> backup        volumes as files of LXD and Incus, and volumes made of such files
-//!    +--> vault         backups in another place: encrypted, with only what has changed
+//!    +--> backup target         backups in another place: encrypted, with only what has changed
 //!    +--shift-->  owner ids of a tree, where the file system has no idmapped mounts
 //!  every access to a tree that a guest or an image controls: beneath::Tree
 //! ```
@@ -27,9 +27,9 @@
 //! **Not here.** Which images, volumes and snapshots should exist, and the connection between members: both are the
 //! agent's.
 
-pub mod beneath;
 pub mod btrfs;
 mod build;
+pub mod confined;
 pub mod copy;
 mod dir;
 pub mod disk;

@@ -22,7 +22,7 @@ pub(crate) fn configured_size(pool: &PoolName, config: &BTreeMap<String, String>
     }
 }
 
-/// The pools that have a file of this kind in a state folder.
+/// The pools that have a file of this kind in a state directory.
 pub(crate) fn found(state_dir: &Path, kind: &str) -> io::Result<Vec<(PoolName, PathBuf)>> {
     let files = match std::fs::read_dir(state_dir.join("disks")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

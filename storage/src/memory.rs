@@ -7,19 +7,19 @@ use std::path::{Path, PathBuf};
 
 use basalt_model::PoolName;
 
-use crate::beneath::Tree;
+use crate::confined::Tree;
 use crate::{Error, StorageHost};
 
-const FOLDER: &str = "disks";
+const DIRECTORY: &str = "disks";
 
-/// The memory of one pool: a small file in the state folder.
+/// The memory of one pool: a small file in the state directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Memory {
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
-    /// The folder, file, device or dataset that holds the pool.
+    /// The directory, file, device or dataset that holds the pool.
     place: PathBuf,
-    /// The same, relative to the state folder if it is there: that can be moved.
+    /// The same, relative to the state directory if it is there: that can be moved.
     stored: PathBuf,
     /// `pool NAME`, for errors.
     pool: String,
@@ -29,7 +29,7 @@ impl Memory {
     /// That of the pool at this place.
     pub(crate) fn new(host: &StorageHost, pool: &PoolName, place: &Path) -> Self {
         Memory {
-            folder: host.state_dir.join(FOLDER),
+            directory: host.state_dir.join(DIRECTORY),
             name: name(pool),
             place: place.to_owned(),
             stored: place.strip_prefix(&host.state_dir).unwrap_or(place).to_owned(),
@@ -38,7 +38,7 @@ impl Memory {
     }
 
     fn is_made(&self) -> io::Result<bool> {
-        match std::fs::read(self.folder.join(&self.name)) {
+        match std::fs::read(self.directory.join(&self.name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             found => Ok(found? == self.stored.as_os_str().as_encoded_bytes()),
         }
@@ -63,17 +63,17 @@ impl Memory {
             if self.is_made()? {
                 return Ok(());
             }
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
-            let folder = Tree::open(&self.folder)?;
-            folder.replace(&self.name, self.stored.as_os_str().as_encoded_bytes(), 0o600)?;
-            folder.sync()
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            let directory = Tree::open(&self.directory)?;
+            directory.replace(&self.name, self.stored.as_os_str().as_encoded_bytes(), 0o600)?;
+            directory.sync()
         };
         keep().map_err(|error| Error::io(&self.pool, "remember its place", error))
     }
 
     /// Forgets a pool that is about to be removed.
     pub(crate) fn forget(&self) -> Result<(), Error> {
-        match std::fs::remove_file(self.folder.join(&self.name)) {
+        match std::fs::remove_file(self.directory.join(&self.name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(Error::io(&self.pool, "forget its place", error))
             }
@@ -82,9 +82,9 @@ impl Memory {
     }
 }
 
-/// Whether the data of a pool is not in its folder: that is where its disk is mounted.
+/// Whether the data of a pool is not in its directory: that is where its disk is mounted.
 pub(crate) fn is_mounted_only(state_dir: &Path, pool: &PoolName) -> io::Result<bool> {
-    match std::fs::read(state_dir.join(FOLDER).join(name(pool))) {
+    match std::fs::read(state_dir.join(DIRECTORY).join(name(pool))) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         found => Ok(found? != Path::new("storage-pools").join(pool.as_str()).as_os_str().as_encoded_bytes()),
     }
@@ -126,7 +126,7 @@ mod tests {
         }
         std::fs::rename(&before, &after).unwrap();
         let moved = at(&after, "storage-pools/fast");
-        assert!(moved.refuse_lost().is_err(), "a state folder can be moved");
+        assert!(moved.refuse_lost().is_err(), "a state directory can be moved");
         moved.forget().unwrap();
         moved.forget().unwrap();
         moved.refuse_lost().unwrap();

@@ -12,30 +12,30 @@ use basalt_runtime::CommandRunner;
 use crate::{Error, StorageHost, Store, btrfs, dir, loop_file, memory, state_id, zfs, zpool};
 
 impl StorageHost {
-    /// The host of a state folder, which gets a name now if it has none. Blocks.
+    /// The host of a state directory, which gets a name now if it has none. Blocks.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
         let member = state_id::identify(&state_dir)
-            .map_err(|error| Error::io(state_dir.display().to_string(), "identify state folder", error))?;
+            .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
         Ok(StorageHost { state_dir, runner, member })
     }
 
-    /// Gives a state folder the name that a lost one had, so that it opens the pools of that. A folder with pools in it
+    /// Gives a state directory the name that a lost one had, so that it opens the pools of that. A directory with pools in it
     /// keeps the name under which they were made. Blocks.
     pub fn name_again(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
         let named = left_pools(state_dir).and_then(|pools| match pools.is_empty() {
             true => state_id::store_name(state_dir, name),
             false => state_id::identify(state_dir).map(drop),
         });
-        named.map_err(|error| Error::io(state_dir.display().to_string(), "name state folder", error))
+        named.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
     }
 }
 
 /// Opens a pool on this host, creates it if it does not exist, and removes incomplete objects of a crashed run.
 ///
-/// Keys of `config`, all optional. dir: `source` (a folder). zfs: `source` (a file, a block device, or an existing pool
+/// Keys of `config`, all optional. dir: `source` (a directory). zfs: `source` (a file, a block device, or an existing pool
 /// or dataset), `size` (of a new file; 20 % of the free space between 5 and 30 GiB by default), `zfs.pool_name`
-/// (`basalt-<member>-<pool>` by default), `volume.zfs.blocksize`. btrfs: `source` (a file, a block device, or a folder on
+/// (`basalt-<member>-<pool>` by default), `volume.zfs.blocksize`. btrfs: `source` (a file, a block device, or a directory on
 /// btrfs), `size` as for zfs, `btrfs.mount_options`. Other keys are ignored.
 pub async fn open_pool(
     host: &StorageHost,
@@ -92,7 +92,7 @@ pub async fn remove_pool(
     }
 }
 
-/// Makes an existing pool this state folder's, with all that is in it, when the one that it belongs to has gone. Refused
+/// Makes an existing pool this state directory's, with all that is in it, when the one that it belongs to has gone. Refused
 /// with [`Error::Busy`] while another agent uses it; [`Error::NotFound`] if there is no pool at its source.
 pub async fn take_pool(
     host: &StorageHost,
@@ -107,12 +107,12 @@ pub async fn take_pool(
     }
 }
 
-/// The pools in a state folder, whether the cluster knows them or not. Blocks.
+/// The pools in a state directory, whether the cluster knows them or not. Blocks.
 pub fn left_pools(state_dir: &Path) -> io::Result<Vec<(PoolName, PoolKind)>> {
     let (zfs, btrfs) = (zpool::in_files(state_dir)?, btrfs::in_files(state_dir)?);
     let mut found = Vec::new();
     for (name, _) in dir::found(state_dir)? {
-        // One on btrfs is in the same place as plain folders while it is mounted.
+        // One on btrfs is in the same place as plain directories while it is mounted.
         if !btrfs.contains(&name) && !memory::is_mounted_only(state_dir, &name)? {
             found.push((name, PoolKind::Dir));
         }

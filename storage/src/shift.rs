@@ -4,7 +4,7 @@
 //!  Done(map) --journal, mark--> Moving(from, to) --walk: owners, ACLs--> re-apply journal --mark--> Done(to)
 //! ```
 //!
-//! The state is in `idmap.json`, next to the root in the volume's own folder; no file means guest ids. **Invariant.**
+//! The state is in `idmap.json`, next to the root in the volume's own directory; no file means guest ids. **Invariant.**
 //! `from` and `to` never overlap, unless they begin with the same id, so each id tells by itself whether it was moved, and
 //! the walk can be repeated after a crash. A move between other overlapping maps goes through guest ids. Changing an
 //! owner clears set-uid bits and file capabilities; they are saved in `idmap.journal`, durably, before the first change,
@@ -12,7 +12,7 @@
 //!
 //! Guest ids beyond the map are on disk as they are, until a larger map includes them: the guest sees them as the
 //! overflow id, and the kernel ignores their set-uid bits. The guest must not run meanwhile. The state and the journal
-//! are in the volume's folder, so a snapshot or copy of the whole folder includes those of its own tree; both are only
+//! are in the volume's directory, so a snapshot or copy of the whole directory includes those of its own tree; both are only
 //! made of a tree without an unfinished move ([`recover`]).
 
 mod acl;
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use foreign::{IdRange, Ids, translate};
 
 use crate::Error;
-use crate::beneath::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit};
 
 const STATE: &str = "idmap.json";
 
@@ -100,7 +100,7 @@ impl Move {
 }
 
 /// Moves the ids of the tree at `root` to the map (`base` 0 for guest ids), from any state, even that after a crash. If
-/// the tree has the map already, this costs one small read. The volume's folder becomes passable for the guest's root
+/// the tree has the map already, this costs one small read. The volume's directory becomes passable for the guest's root
 /// and nobody else: without an idmapped mount, LXC walks to the root with the guest's ids.
 pub async fn shift(root: &Path, base: u32, size: u32) -> Result<(), Error> {
     let root = root.to_owned();
@@ -165,7 +165,7 @@ impl Unshift {
 }
 
 fn volume(root: &Path) -> Result<Tree, Error> {
-    let parent = root.parent().ok_or_else(|| Error::invalid(root.display().to_string(), "has no parent folder"))?;
+    let parent = root.parent().ok_or_else(|| Error::invalid(root.display().to_string(), "has no parent directory"))?;
     Tree::open(parent).map_err(|error| failed(root, "open volume", error))
 }
 
@@ -178,7 +178,7 @@ fn run(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> 
         return Err(Error::invalid("id map", format!("{}+{} overlaps the guest's ids", target.base, target.size)));
     }
     let volume = volume(root)?;
-    let name = root.file_name().ok_or_else(|| Error::invalid(root.display().to_string(), "names no folder"))?;
+    let name = root.file_name().ok_or_else(|| Error::invalid(root.display().to_string(), "names no directory"))?;
     let tree = volume.subtree(name).map_err(|error| failed(root, "open root", error))?;
     let mut advance = || -> io::Result<bool> {
         match read_state(&volume)?.unwrap_or(State::Done(IdMap::guest(target.size))) {
@@ -215,9 +215,9 @@ fn finish(volume: &Tree, tree: &Tree, change: Move, step: &mut dyn FnMut() -> io
     })?;
     step()?;
     journal::apply(volume, tree, change)?;
-    let folder = volume.node("")?;
-    folder.chown(change.to.base, 0)?;
-    folder.chmod(if change.to.base == 0 { 0o700 } else { 0o100 })?;
+    let directory = volume.node("")?;
+    directory.chown(change.to.base, 0)?;
+    directory.chmod(if change.to.base == 0 { 0o700 } else { 0o100 })?;
     // Everything must be on disk before the state says so.
     rustix::fs::syncfs(volume.reopen()?)?;
     step()?;

@@ -1,8 +1,8 @@
-//! The name of a state folder on its machine.
+//! The name of a state directory on its machine.
 //!
-//! Several agents may share a machine, so zpools and the stamps of pools name the state folder that they belong to. The
-//! name is stored in the folder itself: it survives a move, and does not depend on how the path is written. Releases
-//! without that file used a digest of the path as written; their name is taken from the pools in the folder.
+//! Several agents may share a machine, so zpools and the stamps of pools name the state directory that they belong to. The
+//! name is stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases
+//! without that file used a digest of the path as written; their name is taken from the pools in the directory.
 
 use std::fs::File;
 use std::io;
@@ -14,12 +14,12 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
-use crate::beneath::Tree;
+use crate::confined::Tree;
 use crate::{dir, zpool};
 
 const FILE: &str = "storage-id";
 
-/// The folder's name; a folder without one gets it now.
+/// The directory's name; a directory without one gets it now.
 pub(crate) fn identify(state_dir: &Path) -> io::Result<MemberName> {
     if let Some(KnownName { name, certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
@@ -33,7 +33,7 @@ pub(crate) fn identify(state_dir: &Path) -> io::Result<MemberName> {
     Ok(name)
 }
 
-/// Whether `other` is a copy of the state folder with this `name`: a different folder with the same name.
+/// Whether `other` is a copy of the state directory with this `name`: a different directory with the same name.
 pub(crate) fn is_copy(state_dir: &Path, other: &Path, name: &MemberName) -> io::Result<bool> {
     if is_same(state_dir, other)? {
         return Ok(false);
@@ -41,7 +41,7 @@ pub(crate) fn is_copy(state_dir: &Path, other: &Path, name: &MemberName) -> io::
     Ok(known_name(other)?.is_some_and(|known| known.name == *name))
 }
 
-/// Whether a `basaltd` runs with this state folder: it keeps its pid file locked.
+/// Whether a `basaltd` runs with this state directory: it keeps its pid file locked.
 pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
     let file = match File::open(state_dir.join("basaltd.pid")) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -56,26 +56,26 @@ pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Whether both paths lead to the same folder, or the second one to none.
+/// Whether both paths lead to the same directory, or the second one to none.
 fn is_same(state_dir: &Path, other: &Path) -> io::Result<bool> {
     let Some(other) = inode(other)? else { return Ok(true) };
     Ok(inode(state_dir)? == Some(other))
 }
 
-fn inode(folder: &Path) -> io::Result<Option<(u64, u64)>> {
-    match std::fs::metadata(folder) {
+fn inode(directory: &Path) -> io::Result<Option<(u64, u64)>> {
+    match std::fs::metadata(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
         found => found.map(|found| Some((found.dev(), found.ino()))),
     }
 }
 
-/// A folder's name, and whether everything that determines it could be read.
+/// A directory's name, and whether everything that determines it could be read.
 struct KnownName {
     name: MemberName,
     certain: bool,
 }
 
-/// The stored name of the folder, or the one under which its pools were created.
+/// The stored name of the directory, or the one under which its pools were created.
 fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     match std::fs::read_to_string(state_dir.join(FILE)) {
         Ok(text) => return Ok(Some(KnownName { name: parse_name(text.trim())?, certain: true })),
@@ -85,7 +85,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     let (zpools, certain) = zpool::owners(state_dir)?;
     let dirs = dir::found(state_dir)?.into_iter().map(|(_, member)| member);
     let found: Vec<MemberName> = dirs.chain(zpools).collect();
-    // The path may have been written in two ways: the current one is preferred. A folder in use may have all its pools
+    // The path may have been written in two ways: the current one is preferred. A directory in use may have all its pools
     // elsewhere.
     let typed = new_name(state_dir, &digest(state_dir))?;
     let in_use = state_dir.join("raft").try_exists()?;
@@ -107,7 +107,7 @@ fn digest(state_dir: &Path) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A unique name that begins with the folder's own, to be recognisable.
+/// A unique name that begins with the directory's own, to be recognisable.
 fn new_name(state_dir: &Path, unique: &str) -> io::Result<MemberName> {
     let base = state_dir.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
     let plain: String = base.chars().filter(char::is_ascii_alphanumeric).take(20).collect();
@@ -127,11 +127,11 @@ pub(crate) fn normalise(path: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// A folder as release 5699558 left it, with the name that it derived from this path.
-    fn released(folder: &Path) {
-        let pool = folder.join("storage-pools/default");
+    /// A directory as release 5699558 left it, with the name that it derived from this path.
+    fn released(directory: &Path) {
+        let pool = directory.join("storage-pools/default");
         std::fs::create_dir_all(&pool).unwrap();
-        std::fs::create_dir(folder.join("raft")).unwrap();
+        std::fs::create_dir(directory.join("raft")).unwrap();
         std::fs::write(pool.join("pool.json"), r#"{"pool":"default","member":"basaltb27bbe08"}"#).unwrap();
     }
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_keeps_its_name_when_it_moves() {
+    fn a_directory_keeps_its_name_when_it_moves() {
         let dir = tempfile::tempdir().unwrap();
         let (here, there) = (dir.path().join("here"), dir.path().join("there"));
         std::fs::create_dir(&here).unwrap();
@@ -151,11 +151,11 @@ mod tests {
         std::fs::rename(&here, &there).unwrap();
         assert_eq!(identify(&there).unwrap(), name);
         std::fs::create_dir(&here).unwrap();
-        assert_ne!(identify(&here).unwrap(), name, "a new folder in its place gets a new name");
+        assert_ne!(identify(&here).unwrap(), name, "a new directory in its place gets a new name");
     }
 
     #[test]
-    fn a_folder_of_an_older_release_is_adopted() {
+    fn a_directory_of_an_older_release_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
         released(dir.path());
         assert_eq!(identify(dir.path()).unwrap().as_str(), "basaltb27bbe08");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_whose_pools_are_elsewhere_has_the_name_of_its_path() {
+    fn a_directory_whose_pools_are_elsewhere_has_the_name_of_its_path() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("raft")).unwrap();
         let name = identify(dir.path()).unwrap();
@@ -183,9 +183,9 @@ mod tests {
     fn copies_are_distinguished_from_moves() {
         let dir = tempfile::tempdir().unwrap();
         let [here, copy, other, link] = ["here", "copy", "other", "link"].map(|name| dir.path().join(name));
-        for folder in [&here, &copy] {
-            std::fs::create_dir(folder).unwrap();
-            released(folder);
+        for directory in [&here, &copy] {
+            std::fs::create_dir(directory).unwrap();
+            released(directory);
         }
         std::fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&here, &link).unwrap();

@@ -134,20 +134,20 @@ pub async fn make_files(
     origin: Origin<'_>,
     size: Option<u64>,
 ) -> Result<Root, Error> {
-    store.volumes.ensure(&new_files(id, epoch, size), origin).await.map(folder)
+    store.volumes.ensure(&new_files(id, epoch, size), origin).await.map(directory)
 }
 
 /// The root of a container, if its volume exists.
 pub async fn open_root(store: &Store, id: VolumeId) -> Result<Option<Root>, Error> {
-    Ok(store.volumes.open(id).await?.map(folder))
+    Ok(store.volumes.open(id).await?.map(directory))
 }
 
-fn folder(attached: Attached) -> Root {
-    attached.root().expect("the volume of a container is a folder")
+fn directory(attached: Attached) -> Root {
+    attached.root().expect("the volume of a container is a directory")
 }
 
 fn root_of(attached: Result<Attached, Error>) -> Root {
-    folder(ok(attached))
+    directory(ok(attached))
 }
 
 fn id() -> VolumeId {

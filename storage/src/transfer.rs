@@ -13,7 +13,7 @@
 //!
 //! **Invariants.** A stream comes from another member but contains data from a guest, so nothing in it is trusted:
 //! [`block`] detects damage, [`record`] limits every length and name, and [`unpack`] creates entries through
-//! [`crate::beneath`], in a new folder that nobody else knows. **Failure.** The build of a bad stream is dropped. A sender
+//! [`crate::confined`], in a new directory that nobody else knows. **Failure.** The build of a bad stream is dropped. A sender
 //! whose receiver has gone fails with its next block, and vice versa.
 //!
 //! **Not here.** Sending only what has changed: a stream with many snapshots contains each file once per snapshot. See

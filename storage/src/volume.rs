@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::shift::IdMap;
 
-/// The folder in a volume that becomes `/`.
+/// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
 /// Owner of a volume.
@@ -23,7 +23,7 @@ pub enum Owner {
     Custom,
 }
 
-/// Owner and mode of the top folder of a volume that begins empty.
+/// Owner and mode of the top directory of a volume that begins empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Initial {
     /// Owner, as a guest sees it.
@@ -127,7 +127,7 @@ impl NewVolume {
 /// Content that a new volume begins with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin<'a> {
-    /// An empty folder, or an empty disk.
+    /// An empty directory, or an empty disk.
     Empty,
     /// A copy of an image that [`crate::Images::ensure`] has unpacked in the pool.
     Image(&'a Fingerprint),
@@ -151,13 +151,13 @@ pub struct FoundVolume {
 /// A volume that is ready for use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Attached {
-    /// A mounted folder.
-    Folder(Root),
+    /// A mounted directory.
+    Directory(Root),
     /// A disk, or an ISO image.
     Device {
         /// A raw image or a block device.
         disk: PathBuf,
-        /// A folder for the engine's small files, such as NVRAM. Snapshots, copies and streams carry it with the disk.
+        /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams carry it with the disk.
         state: PathBuf,
         /// Bytes that the guest sees.
         size: u64,
@@ -168,31 +168,31 @@ impl Attached {
     /// The root of a container.
     pub fn root(self) -> Option<Root> {
         match self {
-            Attached::Folder(root) => Some(root),
+            Attached::Directory(root) => Some(root),
             Attached::Device { .. } => None,
         }
     }
 
-    /// The volume's own folder. The agent may keep small files in it.
+    /// The volume's own directory. The agent may keep small files in it.
     pub fn volume(&self) -> &Path {
         match self {
-            Attached::Folder(root) => root.volume(),
+            Attached::Directory(root) => root.volume(),
             Attached::Device { state, .. } => state.parent().unwrap_or(state),
         }
     }
 }
 
-/// A folder that is ready to become `/`.
+/// A directory that is ready to become `/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root {
-    /// The folder that becomes `/`. Its parent is the volume's own folder, which the agent may keep small files in.
+    /// The directory that becomes `/`. Its parent is the volume's own directory, which the agent may keep small files in.
     pub path: PathBuf,
     /// Whether the file system can be mounted with an id map. If not, the tree must be [shifted](crate::shift::shift).
     pub idmap_mounts: bool,
 }
 
 impl Root {
-    /// The volume's own folder. It is closed (0700) to everybody but its owner, so that set-uid programs of a guest
+    /// The volume's own directory. It is closed (0700) to everybody but its owner, so that set-uid programs of a guest
     /// cannot be reached by users of the host.
     pub fn volume(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
@@ -220,7 +220,7 @@ pub struct TreeView {
 }
 
 impl TreeView {
-    /// For drivers: the volume's folder, the id map of its tree, and resources to hold as long as the view exists.
+    /// For drivers: the volume's directory, the id map of its tree, and resources to hold as long as the view exists.
     pub fn new(volume: PathBuf, map: Option<IdMap>, lease: Option<Box<dyn Debug + Send + Sync>>) -> Self {
         TreeView { volume, map, device: None, begun: None, _lease: lease }
     }
@@ -242,17 +242,17 @@ impl TreeView {
         let view = TreeView::new(attached.volume().to_owned(), None, None);
         match attached {
             Attached::Device { disk, .. } if !disk.starts_with(&view.volume) => view.with_device(disk.clone()),
-            Attached::Folder(_) | Attached::Device { .. } => view,
+            Attached::Directory(_) | Attached::Device { .. } => view,
         }
     }
 
-    /// The volume's own folder: its root, with files from the image (`metadata.yaml`, `templates`) and small files of ours
+    /// The volume's own directory: its root, with files from the image (`metadata.yaml`, `templates`) and small files of ours
     /// next to it. Its disk may be there or [elsewhere](crate::disk_of).
     pub fn volume(&self) -> &Path {
         &self.volume
     }
 
-    /// The folder that becomes `/`. Its content is the guest's: access it only through [`crate::beneath`].
+    /// The directory that becomes `/`. Its content is the guest's: access it only through [`crate::confined`].
     pub fn root(&self) -> PathBuf {
         self.volume.join(ROOTFS)
     }

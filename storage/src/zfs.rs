@@ -18,12 +18,12 @@
 //! Data is never copied here. The newest snapshot is restored by `rollback`. Any other is restored by making the volume
 //! a clone of it, while the old dataset stays as a branch with all its snapshots. A copy is a clone, and so is each
 //! snapshot that is copied along (a branch of the new volume). A snapshot that is removed while clones need it is
-//! renamed to `@kept-*`, and destroyed with the last of them. zfs-fuse has no `.zfs` folder, so snapshots are also read
+//! renamed to `@kept-*`, and destroyed with the last of them. zfs-fuse has no `.zfs` directory, so snapshots are also read
 //! through clones. So is a volume that is sent in its current state: the receiver gets the state of one moment,
 //! whatever is written meanwhile.
 //!
 //! `<root>` is a zpool of our own on a sparse file (the default) or on a given file or block device, or an existing
-//! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's folder, and are mounted on demand.
+//! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are mounted on demand.
 //! Our zpools are in no cache file: after a reboot they are imported when the pool is opened, and by nothing else.
 //!
 //! Only commands and options are used that zfs-fuse 0.7 (of 2011) supports too, but for [`zvol`] and [`native`], which it

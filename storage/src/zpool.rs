@@ -1,4 +1,4 @@
-//! Names of our zpools: the default ones, and what they tell about the state folder that the zpools belong to.
+//! Names of our zpools: the default ones, and what they tell about the state directory that the zpools belong to.
 
 mod label;
 
@@ -15,7 +15,7 @@ pub(crate) fn default_name(owner: &MemberName, pool: &PoolName) -> String {
     format!("basalt-{owner}-{pool}")
 }
 
-/// The pools whose zpools are on the default files in a state folder.
+/// The pools whose zpools are on the default files in a state directory.
 pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut found = Vec::new();
     for (pool, path) in loop_file::found(state_dir, "img")? {
@@ -24,7 +24,7 @@ pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     Ok(found)
 }
 
-/// Names of the members under which the zpools in or linked from a state folder were created, and whether all could be
+/// Names of the members under which the zpools in or linked from a state directory were created, and whether all could be
 /// read: a broken disk must not prevent the use of the other pools.
 pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
     let disks = match std::fs::read_dir(state_dir.join("disks")) {

@@ -73,11 +73,11 @@ async fn dir() {
     testing::transfer_between(&store, &other).await;
     testing::transfer_between(&other, &store).await;
 
-    // Leftovers of a crash: a folder without a stamp, snapshots without a volume, and files in tmp.
+    // Leftovers of a crash: a directory without a stamp, snapshots without a volume, and files in tmp.
     let half = id();
     let base = host.pool_dir(&name);
-    for folder in [half.to_string(), format!("{half}.{}", uuid::Uuid::new_v4())] {
-        std::fs::create_dir_all(base.join("snapshots").join(folder).join("x")).unwrap();
+    for directory in [half.to_string(), format!("{half}.{}", uuid::Uuid::new_v4())] {
+        std::fs::create_dir_all(base.join("snapshots").join(directory).join("x")).unwrap();
     }
     std::fs::create_dir_all(base.join("instances").join(half.to_string()).join("rootfs/x")).unwrap();
     std::fs::create_dir_all(base.join("tmp/9/rootfs")).unwrap();
@@ -110,11 +110,11 @@ async fn dir() {
 struct Small(PathBuf);
 
 impl Small {
-    fn mount(folder: PathBuf) -> Self {
-        std::fs::create_dir(&folder).unwrap();
+    fn mount(directory: PathBuf) -> Self {
+        std::fs::create_dir(&directory).unwrap();
         let (kind, flags) = (Some("tmpfs"), nix::mount::MsFlags::empty());
-        nix::mount::mount(kind, &folder, kind, flags, Some("size=64m")).unwrap();
-        Small(folder)
+        nix::mount::mount(kind, &directory, kind, flags, Some("size=64m")).unwrap();
+        Small(directory)
     }
 }
 
@@ -139,7 +139,7 @@ async fn a_full_dir_pool_loses_nothing() {
     assert_eq!(std::fs::read_dir(small.0.join("tmp")).unwrap().count(), 0);
 }
 
-/// Two members that name one shared folder would destroy each other's volumes.
+/// Two members that name one shared directory would destroy each other's volumes.
 #[tokio::test]
 async fn a_pool_has_one_owner_and_gets_another_when_that_has_gone() {
     let dir = tempfile::tempdir().unwrap();
@@ -199,9 +199,9 @@ async fn a_pool_that_is_away_is_not_made_again() {
     assert!(open().await.unwrap().volumes.list().await.unwrap().is_empty());
 }
 
-/// Release 5699558 identified its folder by a digest of the path, and stored no name in it.
+/// Release 5699558 identified its directory by a digest of the path, and stored no name in it.
 #[tokio::test]
-async fn a_state_folder_can_be_moved_and_its_path_written_differently() {
+async fn a_state_directory_can_be_moved_and_its_path_written_differently() {
     let dir = tempfile::tempdir().unwrap();
     let (before, after) = (dir.path().join("before"), dir.path().join("after"));
     let released = StorageHost { state_dir: before.clone(), ..host(dir.path()) };
@@ -223,7 +223,7 @@ async fn a_state_folder_can_be_moved_and_its_path_written_differently() {
 }
 
 #[tokio::test]
-async fn dir_refuses_foreign_folders() {
+async fn dir_refuses_foreign_directories() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("precious");
     std::fs::create_dir(&source).unwrap();

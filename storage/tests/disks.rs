@@ -19,7 +19,7 @@ use basalt_storage::{
 
 const MIB: u64 = 1 << 20;
 
-/// A pool in a folder, an image store, and `qemu-img`.
+/// A pool in a directory, an image store, and `qemu-img`.
 struct Setup {
     dir: tempfile::TempDir,
     images: ImageStore,
@@ -71,7 +71,7 @@ impl Setup {
         let volume = NewVolume::root(InstanceId(uuid::Uuid::new_v4()), Epoch(1), Content::Block, size);
         match self.pool.volumes.ensure(&volume, Origin::Image(fp)).await? {
             Attached::Device { disk, size, .. } => Ok((volume, disk, size)),
-            Attached::Folder(root) => panic!("{root:?} instead of a disk"),
+            Attached::Directory(root) => panic!("{root:?} instead of a disk"),
         }
     }
 }
@@ -134,11 +134,11 @@ async fn images_become_disks_and_disks_images() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_image_of_the_other_kind_is_refused_by_name() {
     let Some(setup) = Setup::make().await else { return };
-    let machine = setup.import(std::env::consts::ARCH, &setup.qcow2("disk").await).await.unwrap().fingerprint;
-    setup.unpack(&machine).await.unwrap();
+    let vm = setup.import(std::env::consts::ARCH, &setup.qcow2("disk").await).await.unwrap().fingerprint;
+    setup.unpack(&vm).await.unwrap();
     let (container, files) = testing::image(&setup.dir.path().join("containers")).await.unwrap();
     setup.pool.images.ensure(&container, &files, &Progress::new()).await.unwrap();
-    for (fp, content) in [(&machine, Content::Files), (&container, Content::Block)] {
+    for (fp, content) in [(&vm, Content::Files), (&container, Content::Block)] {
         let volume = NewVolume::root(InstanceId(uuid::Uuid::new_v4()), Epoch(1), content, None);
         let refused = setup.pool.volumes.ensure(&volume, Origin::Image(fp)).await.unwrap_err();
         assert!(refused.to_string().contains(fp.as_str()), "{refused}");

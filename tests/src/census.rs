@@ -1,5 +1,5 @@
 //! A census of the hosts, taken from outside the product and compared with what the cluster reports: no orphaned volume,
-//! runtime folder, cgroup, link or guest, and no instance with two homes.
+//! runtime directory, cgroup, link or guest, and no instance with two homes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -45,7 +45,7 @@ pub struct Census {
 pub fn of(node: &Node) -> Result<Census> {
     let runtimes = ["lxc", "qemu", "micro"].iter().flat_map(|engine| ids_in(&node.dir.join(engine))).collect();
     let mut census = Census { runtimes, ..Census::default() };
-    for pool in folders(&node.dir.join("storage-pools")) {
+    for pool in directories(&node.dir.join("storage-pools")) {
         census.volumes.extend(ids_in(&Path::new(&pool).join("instances")));
     }
     for line in host::try_run(&["zfs", "list", "-H", "-o", "name,basalt:state-dir"]).unwrap_or_default().lines() {
@@ -55,7 +55,7 @@ pub fn of(node: &Node) -> Result<Census> {
         }
     }
     (census.standbys, census.volumes) = census.volumes.into_iter().partition(|id| is_standby(id));
-    for hierarchy in folders(Path::new("/sys/fs/cgroup")) {
+    for hierarchy in directories(Path::new("/sys/fs/cgroup")) {
         census.cgroups.extend(ids_in(&Path::new(&hierarchy).join(&node.cgroup)));
     }
     census.cgroups.extend(ids_in(&Path::new("/sys/fs/cgroup").join(&node.cgroup)));
@@ -95,8 +95,8 @@ pub fn guests(node: &Node) -> BTreeMap<String, Guest> {
 
 /// Programs on a node whose command lines name the instance: its engine, and what that needs.
 pub fn programs(node: &Node, id: &str) -> Vec<String> {
-    let folder = node.dir.display().to_string();
-    host::pids().into_iter().map(command_line).filter(|line| line.contains(id) && line.contains(&folder)).collect()
+    let directory = node.dir.display().to_string();
+    host::pids().into_iter().map(command_line).filter(|line| line.contains(id) && line.contains(&directory)).collect()
 }
 
 pub(crate) fn command_line(pid: i32) -> String {
@@ -109,14 +109,14 @@ fn started(pid: i32) -> Option<u64> {
     stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
 }
 
-fn folders(folder: &Path) -> Vec<String> {
-    let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
+fn directories(directory: &Path) -> Vec<String> {
+    let Ok(entries) = std::fs::read_dir(directory) else { return Vec::new() };
     entries.flatten().filter(|e| e.path().is_dir()).map(|e| e.path().display().to_string()).collect()
 }
 
-fn ids_in(folder: &Path) -> BTreeSet<String> {
+fn ids_in(directory: &Path) -> BTreeSet<String> {
     let name = |path: &String| path.rsplit('/').next().map(str::to_owned);
-    folders(folder).iter().filter_map(name).filter(|n| is_id(n)).collect()
+    directories(directory).iter().filter_map(name).filter(|n| is_id(n)).collect()
 }
 
 /// A UUID in its usual form.
@@ -135,8 +135,8 @@ fn is_standby(id: &str) -> bool {
 
 /// Whether nothing is left on a node of volumes that were on their way.
 pub fn is_clean(node: &Node) -> bool {
-    let is_empty = |folder: &Path| std::fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none());
-    let pools = folders(&node.dir.join("storage-pools"));
+    let is_empty = |directory: &Path| std::fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none());
+    let pools = directories(&node.dir.join("storage-pools"));
     pools.iter().all(|pool| is_empty(&Path::new(pool).join("tmp"))) && is_empty(&node.dir.join("transfers"))
 }
 
@@ -150,7 +150,7 @@ pub fn agree(bed: &Testbed, within: Duration) -> Result<()> {
 
 fn compare(bed: &Testbed) -> Result<()> {
     let instances = bed.leader()?.api().instances()?;
-    // Their folders look like those of instances. Earlier releases have none, and some clusters no such pool.
+    // Their directories look like those of instances. Earlier releases have none, and some clusters no such pool.
     let volumes = bed.leader()?.api().get("/1.0/storage-pools/default/volumes/custom?recursion=1").unwrap_or_default();
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     for node in &bed.nodes {
@@ -175,7 +175,7 @@ fn compare_node(node: &Node, census: &Census, home: &[&Value], own: usize) -> Re
     let (found, instances) = (census.volumes.len(), home.len());
     ensure!(found == instances + own, "{name}: {found} volumes, {instances} instances and {own} storage volumes");
     let stray = |found: &BTreeSet<String>| found.difference(&census.volumes).cloned().collect::<Vec<_>>();
-    ensure!(stray(&census.runtimes).is_empty(), "{name}: orphan runtime folders {:?}", stray(&census.runtimes));
+    ensure!(stray(&census.runtimes).is_empty(), "{name}: orphan runtime directories {:?}", stray(&census.runtimes));
     ensure!(stray(&census.cgroups).is_empty(), "{name}: orphan cgroups {:?}", stray(&census.cgroups));
     let running: Vec<&&Value> = home.iter().filter(|i| i["status"] == "Running" || i["status"] == "Frozen").collect();
     ensure!(

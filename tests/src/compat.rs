@@ -133,7 +133,8 @@ impl Drop for Row {
         }
         // The test runner names each thread after its test.
         let thread = std::thread::current();
-        let written = folder().and_then(|folder| write(&folder, thread.name().unwrap_or_default(), &self.record));
+        let written =
+            directory().and_then(|directory| write(&directory, thread.name().unwrap_or_default(), &self.record));
         if let Err(error) = written {
             // A cell without a result is not compared, so a lost result must not go unnoticed.
             assert!(std::thread::panicking(), "record the result of {}: {error:#}", self.record.feature);
@@ -192,11 +193,11 @@ impl Rows {
     }
 }
 
-/// Folder of the results: `compat` in cargo's target folder.
+/// Directory of the results: `compat` in cargo's target directory.
 ///
 /// # Errors
 /// If this program was not built by cargo.
-pub fn folder() -> Result<PathBuf> {
+pub fn directory() -> Result<PathBuf> {
     Ok(host::target()?.join("compat"))
 }
 
@@ -217,14 +218,14 @@ fn slug(feature: &str) -> String {
     plain.split_whitespace().collect::<Vec<_>>().join("-")
 }
 
-/// All results since the folder was last emptied.
+/// All results since the directory was last emptied.
 ///
 /// # Errors
 /// If a file cannot be read or parsed.
-pub fn records(folder: &Path) -> Result<Vec<Record>> {
+pub fn records(directory: &Path) -> Result<Vec<Record>> {
     let mut found = Vec::new();
     for client in Client::ALL {
-        let Ok(entries) = std::fs::read_dir(folder.join(client.program())) else { continue };
+        let Ok(entries) = std::fs::read_dir(directory.join(client.program())) else { continue };
         for entry in entries {
             let path = entry?.path();
             let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;

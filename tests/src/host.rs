@@ -29,12 +29,12 @@ pub fn try_run<S: AsRef<str>>(argv: &[S]) -> Option<String> {
     run(argv).ok()
 }
 
-/// Finds a program in `PATH` or the system folders.
+/// Finds a program in `PATH` or the system directories.
 pub fn which(program: &str) -> Option<PathBuf> {
     let path = std::env::var("PATH").unwrap_or_default();
     path.split(':')
         .chain(["/usr/sbin", "/sbin", "/usr/bin", "/bin"])
-        .map(|folder| Path::new(folder).join(program))
+        .map(|directory| Path::new(directory).join(program))
         .find(|file| file.is_file())
 }
 
@@ -49,14 +49,14 @@ pub fn cargo() -> Command {
     cargo
 }
 
-/// Cargo's target folder, which contains the running program.
+/// Cargo's target directory, which contains the running program.
 ///
 /// # Errors
 /// If this program was not built by cargo.
 pub fn target() -> Result<PathBuf> {
     let exe = std::env::current_exe().context("path of this program")?;
-    let target = exe.ancestors().find(|folder| folder.join("CACHEDIR.TAG").is_file());
-    target.map(Path::to_owned).context("this program does not lie in a target folder")
+    let target = exe.ancestors().find(|directory| directory.join("CACHEDIR.TAG").is_file());
+    target.map(Path::to_owned).context("this program does not lie in a target directory")
 }
 
 /// Waits for the lock with this name, which is held until the file is dropped. Each test is a process of its own, so
@@ -98,10 +98,10 @@ pub fn alive(pid: i32) -> bool {
         .unwrap_or(false)
 }
 
-/// Mount points under a folder, innermost first.
-pub fn mounts_under(folder: &Path) -> Vec<String> {
+/// Mount points under a directory, innermost first.
+pub fn mounts_under(directory: &Path) -> Vec<String> {
     let text = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let prefix = format!("{}/", folder.display());
+    let prefix = format!("{}/", directory.display());
     let mut found: Vec<String> = text
         .lines()
         .filter_map(|l| l.split(' ').nth(4))

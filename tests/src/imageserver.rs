@@ -28,15 +28,15 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Creates one, and writes its certificate into `folder`.
+    /// Creates one, and writes its certificate into `directory`.
     ///
     /// # Errors
     /// If that fails.
-    pub fn new(folder: &Path) -> Result<Self> {
+    pub fn new(directory: &Path) -> Result<Self> {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let issuer = rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate()?)?;
-        let file = folder.join("ca.pem");
+        let file = directory.join("ca.pem");
         std::fs::write(&file, issuer.pem()).context("write the authority's certificate")?;
         Ok(Self { issuer, file })
     }
@@ -216,14 +216,14 @@ pub struct Parts {
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 
 impl Parts {
-    /// Builds the busybox image as parts, in `folder`; each call builds a different image.
+    /// Builds the busybox image as parts, in `directory`; each call builds a different image.
     ///
     /// # Errors
     /// If a program is missing or fails.
-    pub fn make(folder: &Path) -> Result<Self> {
+    pub fn make(directory: &Path) -> Result<Self> {
         let number = COUNT.fetch_add(1, Ordering::SeqCst);
-        let tree = folder.join(format!("tree{number}"));
-        let at = |name: &str| folder.join(format!("{number}-{name}"));
+        let tree = directory.join(format!("tree{number}"));
+        let at = |name: &str| directory.join(format!("{number}-{name}"));
         std::fs::create_dir_all(&tree).context("make the tree")?;
         image::busybox_root(&tree)?;
         let yaml = std::fs::read_to_string(tree.join("metadata.yaml")).context("metadata.yaml")?;

@@ -21,15 +21,15 @@ use crate::{host, wait};
 pub struct Program {
     pub name: &'static str,
     daemon: &'static str,
-    /// Variable with its folder.
-    folder: &'static str,
+    /// Variable with its directory.
+    directory: &'static str,
     /// Port of its HTTPS listener; Basalt has 8443 on the same address.
     port: u16,
 }
 
 pub const INCUS: Program =
-    Program { name: "incus", daemon: "/usr/libexec/incus/incusd", folder: "INCUS_DIR", port: 18443 };
-pub const LXD: Program = Program { name: "lxd", daemon: "/usr/bin/lxd", folder: "LXD_DIR", port: 18444 };
+    Program { name: "incus", daemon: "/usr/libexec/incus/incusd", directory: "INCUS_DIR", port: 18443 };
+pub const LXD: Program = Program { name: "lxd", daemon: "/usr/bin/lxd", directory: "LXD_DIR", port: 18444 };
 
 /// One daemon.
 #[derive(Debug)]
@@ -161,12 +161,12 @@ impl Drop for Incus {
 impl Member {
     fn start(program: &'static Program, bed: &Testbed, node: &Node) -> Result<Self> {
         let dir = bed.dir().join(format!("{}-{}", program.name, node.name));
-        std::fs::create_dir_all(dir.join("conf")).context("Incus's folder")?;
+        std::fs::create_dir_all(dir.join("conf")).context("Incus's directory")?;
         let log = std::fs::File::create(dir.join("out.log")).context("Incus's log")?;
         // Each program in this chain replaces itself with the next: the process becomes the daemon.
         let process = node
             .inside(Path::new("env"))
-            .arg(format!("{}={}", program.folder, dir.display()))
+            .arg(format!("{}={}", program.directory, dir.display()))
             .args(["sh", "-c", "ulimit -n 65536; exec \"$@\"", "sh", program.daemon, "--group", "root", "--logfile"])
             .arg(dir.join("daemon.log"))
             .stdin(Stdio::null())

@@ -18,7 +18,7 @@
 //!    host, wait (programs of the host; conditions with deadlines)        vm (a machine with another kernel)
 //! ```
 //!
-//! **Invariants.** A testbed touches nothing outside its namespaces, its folder and the cgroups of its instances. It
+//! **Invariants.** A testbed touches nothing outside its namespaces, its directory and the cgroups of its instances. It
 //! removes everything again: when it is dropped, when its test panics and, for a test process that was killed, when the
 //! next testbed starts. Nothing here waits by sleeping until something is likely true; every wait is for a condition,
 //! with a deadline ([`wait`]).

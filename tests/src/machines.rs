@@ -63,16 +63,16 @@ fn cpu_time(pid: i32) -> Duration {
 /// Describes the virtual machines of a node: the ends of their logs, their sockets for vsock, and their programs.
 fn describe(node: &Node) -> String {
     let found = std::fs::read_dir(node.dir.join("qemu")).into_iter().flatten().flatten();
-    let folders = found.map(|entry| entry.path()).filter(|path| path.is_dir());
-    folders.map(|folder| description(&folder, &programs(&folder))).collect()
+    let directories = found.map(|entry| entry.path()).filter(|path| path.is_dir());
+    directories.map(|directory| description(&directory, &programs(&directory))).collect()
 }
 
-fn description(folder: &Path, programs: &[String]) -> String {
-    let mut text = format!("---- machine in {} ----\n", folder.display());
+fn description(directory: &Path, programs: &[String]) -> String {
+    let mut text = format!("---- machine in {} ----\n", directory.display());
     for log in ["console.log", "vsock.log", "qemu.log"] {
-        text.push_str(&format!("{log}:\n{}\n", tail(&folder.join(log))));
+        text.push_str(&format!("{log}:\n{}\n", tail(&directory.join(log))));
     }
-    let sockets = std::fs::read_dir(folder.join("vsock")).into_iter().flatten().flatten();
+    let sockets = std::fs::read_dir(directory.join("vsock")).into_iter().flatten().flatten();
     let sockets: Vec<String> = sockets.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     text.push_str(&format!("vsock: {}\nprograms:\n{}\n", sockets.join(", "), programs.join("\n")));
     if programs.iter().any(|program| program.contains(VSOCK) && !program.contains(WORKER)) {
@@ -90,11 +90,11 @@ fn tail(log: &Path) -> String {
 }
 
 /// The programs that use a VM's directory, each with its CPU time and the names of its threads.
-fn programs(folder: &Path) -> Vec<String> {
-    let folder = folder.display().to_string();
+fn programs(directory: &Path) -> Vec<String> {
+    let directory = directory.display().to_string();
     let described = |pid: i32| {
         let line = census::command_line(pid);
-        let program = line.split(' ').next().filter(|_| line.contains(&folder))?;
+        let program = line.split(' ').next().filter(|_| line.contains(&directory))?;
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
         let names = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("comm")).ok());
         let names: Vec<String> = names.map(|name| name.trim().to_owned()).collect();
@@ -132,15 +132,15 @@ mod tests {
 
     #[test]
     fn a_vsock_that_has_died_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("console.log"), "\x1b[2Jbooted\r\n\r\n~ # ").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("console.log"), "\x1b[2Jbooted\r\n\r\n~ # ").unwrap();
         let alive = format!("7 /usr/local/bin/{VSOCK}: {VSOCK}, {WORKER}");
-        let text = description(folder.path(), &[alive]);
+        let text = description(directory.path(), &[alive]);
         assert!(
             text.contains("console.log:\n[2Jbooted\n~ # \nvsock.log:\n\n") && !text.contains("no longer"),
             "{text}"
         );
-        let text = description(folder.path(), &[format!("7 /usr/local/bin/{VSOCK}: {VSOCK}")]);
+        let text = description(directory.path(), &[format!("7 /usr/local/bin/{VSOCK}: {VSOCK}")]);
         assert!(text.ends_with("it serves this guest no longer\n"), "{text}");
     }
 }

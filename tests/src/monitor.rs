@@ -36,9 +36,9 @@ pub fn write_kernel(path: &Path, code: &[u8]) -> Result<()> {
     Ok(std::fs::write(path, file)?)
 }
 
-/// Sends a request to the monitor with this runtime folder, and waits for its answer.
-pub fn ask<T: DeserializeOwned>(folder: &Path, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<T> {
-    let (stream, line) = (UnixStream::connect(folder.join("control.sock"))?, serde_json::to_string(request)? + "\n");
+/// Sends a request to the monitor with this runtime directory, and waits for its answer.
+pub fn ask<T: DeserializeOwned>(directory: &Path, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<T> {
+    let (stream, line) = (UnixStream::connect(directory.join("control.sock"))?, serde_json::to_string(request)? + "\n");
     let files: Vec<_> = file.iter().map(AsRawFd::as_raw_fd).collect();
     let beside: Vec<_> = file.iter().map(|_| ControlMessage::ScmRights(&files)).collect();
     sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(line.as_bytes())], &beside, MsgFlags::MSG_NOSIGNAL, None)?;
@@ -51,18 +51,18 @@ pub fn ask<T: DeserializeOwned>(folder: &Path, request: &Request, file: Option<B
 #[derive(Debug)]
 pub struct Monitor {
     pub process: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Monitor {
     /// Starts an empty machine that would boot this code.
     pub fn start(code: &[u8]) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let file = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir()?;
+        let file = |name: &str| directory.path().join(name);
         write_kernel(&file("kernel"), code)?;
         std::fs::create_dir(file("share"))?;
         let config = Config {
-            folder: folder.path().to_owned(),
+            directory: directory.path().to_owned(),
             user: NOBODY,
             processors: 1,
             memory: MEMORY,
@@ -79,7 +79,7 @@ impl Monitor {
         command.args(["-c", r#"exec "$@" 3<&0"#, "sh"]).arg(testbed::programs().join("basalt-vmm"));
         command.arg("run").args([file("config"), file("pid")]).stderr(File::create(file("log"))?);
         let process = command.stdin(OwnedFd::from(UnixListener::bind(file("control.sock"))?)).spawn()?;
-        Ok(Monitor { process, folder })
+        Ok(Monitor { process, directory })
     }
 
     /// Starts a machine that runs this code.
@@ -92,12 +92,12 @@ impl Monitor {
     }
 
     pub fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub fn ask<T: DeserializeOwned>(&self, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<T> {
         let log = || std::fs::read_to_string(self.file("log")).unwrap_or_default();
-        ask(self.folder.path(), request, file).map_err(|error| anyhow!("{request:?}: {error}; {}", log()))
+        ask(self.directory.path(), request, file).map_err(|error| anyhow!("{request:?}: {error}; {}", log()))
     }
 
     pub fn tell(&self, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Programs from Python's package index, each in its own virtual environment below cargo's target folder.
+//! Programs from Python's package index, each in its own virtual environment below cargo's target directory.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,14 +13,14 @@ use crate::host;
 /// If it cannot be installed, e.g. without a network: a reason to skip.
 pub fn with(package: &str) -> Result<PathBuf> {
     let _lock = host::lock(package)?;
-    let folder = host::target()?.join(package.replace("==", "-"));
-    let python = folder.join("bin/python");
+    let directory = host::target()?.join(package.replace("==", "-"));
+    let python = directory.join("bin/python");
     // Written last, so it is missing after an interrupted installation.
-    let complete = folder.join("installed");
+    let complete = directory.join("installed");
     if complete.exists() {
         return Ok(python);
     }
-    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder))?;
+    run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory))?;
     run(Command::new(&python).args(["-m", "pip", "install", "-q", "--disable-pip-version-check", package]))?;
     std::fs::write(&complete, package).context("mark the environment as complete")?;
     Ok(python)

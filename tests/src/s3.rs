@@ -194,8 +194,8 @@ fn list(request: &Request, state: &State) -> String {
     let (prefix, delimiter, after) = (value("prefix"), value("delimiter"), value("continuation-token"));
     let found = state.objects.keys().filter_map(|key| {
         let rest = key.strip_prefix(prefix.as_str())?;
-        let folder = rest.split_once('/').filter(|_| !delimiter.is_empty());
-        Some(folder.map_or_else(|| key.clone(), |(folder, _)| format!("{prefix}{folder}/")))
+        let directory = rest.split_once('/').filter(|_| !delimiter.is_empty());
+        Some(directory.map_or_else(|| key.clone(), |(directory, _)| format!("{prefix}{directory}/")))
     });
     let found: BTreeSet<String> = found.filter(|name| *name > after).collect();
     let page: Vec<&String> = found.iter().take(PAGE).collect();

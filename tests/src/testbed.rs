@@ -1,4 +1,4 @@
-//! Several nodes on one machine. Each is a real `basaltd` with its own network namespace and state folder; a bridge
+//! Several nodes on one machine. Each is a real `basaltd` with its own network namespace and state directory; a bridge
 //! connects them.
 //!
 //! ```text
@@ -9,11 +9,11 @@
 //! ```
 //!
 //! Each node also has its own mount namespace, a slave of the host's, which differs only in `/sys`: that shows the
-//! node's links, which LXC looks up there, but the host's cgroups. Mounts that appear in the testbed's folder on the
+//! node's links, which LXC looks up there, but the host's cgroups. Mounts that appear in the testbed's directory on the
 //! host (as those of zfs-fuse do) appear in the nodes as well. A separate process, the *holder*, keeps both namespaces
 //! alive, so that a restarted agent finds the mounts of its predecessor.
 //!
-//! **Names.** A [`Slot`] is a number that one process holds by a file lock. Prefix, addresses and folder follow from
+//! **Names.** A [`Slot`] is a number that one process holds by a file lock. Prefix, addresses and directory follow from
 //! it, so any number of testbeds can run beside each other and a demo. **Clean-up** needs only the slot's record (see
 //! [`sweep`]): the same code runs when a testbed is dropped and after its process was killed.
 
@@ -34,7 +34,7 @@ use anyhow::{Context, Result};
 pub use fabric::{Cut, Fabric};
 pub use node::Node;
 pub use ovn::{Central, Switch};
-pub use programs::{basalt, basaltd, folder as programs};
+pub use programs::{basalt, basaltd, directory as programs};
 pub use slot::{Record, Slot};
 
 use crate::{host, wait};
@@ -56,7 +56,7 @@ pub struct Options {
     pub slow_raft: bool,
     /// Additional arguments for `basaltd`.
     pub arguments: Vec<String>,
-    /// A folder with another version of `basaltd` and `basalt`; `None` for those just built.
+    /// A directory with another version of `basaltd` and `basalt`; `None` for those just built.
     pub programs: Option<PathBuf>,
 }
 
@@ -131,7 +131,7 @@ impl Testbed {
         let fabric = Fabric::new(&slot);
         let mut bed = Self { slot, fabric, central: None, nodes: Vec::new(), keep: false };
         let dir = bed.slot.dir();
-        std::fs::create_dir_all(dir).context("the testbed's folder")?;
+        std::fs::create_dir_all(dir).context("the testbed's directory")?;
         host::run(&["mount", "--bind", path(dir), path(dir)])?;
         host::run(&["mount", "--make-shared", path(dir)])?;
         bed.fabric.up(options.host_link).context("the fabric")?;
@@ -238,7 +238,7 @@ impl Testbed {
         self.nodes.iter().find(|n| n.name == name).with_context(|| format!("no node {name}"))
     }
 
-    /// The folder of this testbed, for scratch files.
+    /// The directory of this testbed, for scratch files.
     pub fn dir(&self) -> &std::path::Path {
         self.slot.dir()
     }
@@ -249,9 +249,9 @@ impl Testbed {
     }
 }
 
-/// The folder as an argument. Its name is ours, and plain ASCII.
+/// The directory as an argument. Its name is ours, and plain ASCII.
 fn path(dir: &std::path::Path) -> &str {
-    dir.to_str().expect("the testbed's folder has a plain name")
+    dir.to_str().expect("the testbed's directory has a plain name")
 }
 
 /// Whether a member object is a voter.

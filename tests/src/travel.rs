@@ -82,7 +82,7 @@ pub fn home(api: &Api, name: &str) -> Result<String> {
 /// A file in the standby copy that a node keeps, if it has one.
 ///
 /// # Errors
-/// If the node's folders cannot be read.
+/// If the node's directories cannot be read.
 pub fn standby_file(node: &Node, path: &str) -> Result<Option<PathBuf>> {
     let Some(id) = census::of(node)?.standbys.pop_first() else { return Ok(None) };
     for pool in std::fs::read_dir(node.dir.join("storage-pools"))? {

@@ -1,7 +1,7 @@
 //! Small machines, emulated by QEMU, for tests that the host's own kernel or hardware cannot run.
 //!
 //! ```text
-//!  image.sh -----once----> kernel, initrd, root.ext4        below the folder `deep` of cargo's target folder
+//!  image.sh -----once----> kernel, initrd, root.ext4        below the directory `deep` of cargo's target directory
 //!  run() --disk of a job--> early.sh --> init.sh --> the job; what it prints comes over the serial console
 //! ```
 //!
@@ -63,20 +63,21 @@ pub fn run(job: &Job<'_>) -> Result<String> {
         }
         Kind::Kvm => ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 1 -m 6144"),
     };
-    let folder = host::target()?.join("deep").join(name);
-    let made = Command::new(format!("{SCRIPTS}/image.sh")).arg(&folder).arg(name).status().context("start image.sh")?;
+    let directory = host::target()?.join("deep").join(name);
+    let made =
+        Command::new(format!("{SCRIPTS}/image.sh")).arg(&directory).arg(name).status().context("start image.sh")?;
     if !made.success() {
         bail!("image.sh: {made}");
     }
-    let scratch = tempfile::tempdir_in(&folder).context("make a folder for the job")?;
-    let (disk, log) = (scratch.path().join("disk"), folder.join("log"));
+    let scratch = tempfile::tempdir_in(&directory).context("make a directory for the job")?;
+    let (disk, log) = (scratch.path().join("disk"), directory.join("log"));
     make_disk(job, &scratch.path().join("files"), &disk)?;
     // That of an earlier run must not count for this one.
     let _ = std::fs::remove_file(&log);
     println!("The machine prints to {}", log.display());
     let seconds = job.limit.as_secs().to_string();
     let drive = |path: &Path, options: &str| format!("if=virtio,format=raw,file={},{options}", path.display());
-    let path = |name: &str| folder.join(name).display().to_string();
+    let path = |name: &str| directory.join(name).display().to_string();
     let emulator = match job.kind {
         Kind::Zfs | Kind::Hypervisor => "qemu-system-x86_64".to_owned(),
         Kind::Kvm => path("emulator/usr/bin/qemu-system-x86_64"),
@@ -91,7 +92,7 @@ pub fn run(job: &Job<'_>) -> Result<String> {
             "console=ttyS0 quiet mitigations=off audit=0 panic=-1 no_timer_check tsc=reliable intel_iommu=on"
                 .to_owned(),
         ),
-        ("-drive", drive(&folder.join("root.ext4"), "snapshot=on,cache=unsafe")),
+        ("-drive", drive(&directory.join("root.ext4"), "snapshot=on,cache=unsafe")),
         ("-drive", drive(&disk, "readonly=on")),
         ("-device", "virtio-rng-pci".to_owned()),
         ("-serial", format!("file:{}", log.display())),

@@ -231,8 +231,8 @@ fn pools(bed: &Bed) {
     bed.shows(&["storage", "list"], &["spare", "PENDING"]);
     bed.run(&["storage", "create", "spare", "dir", "user.a=b"]);
     // Each member has opened the pool by now, and knows its space.
-    let folders = || bed.bed.nodes.iter().map(|node| node.dir.join("storage-pools/spare"));
-    assert!(folders().all(|folder| folder.is_dir()));
+    let directories = || bed.bed.nodes.iter().map(|node| node.dir.join("storage-pools/spare"));
+    assert!(directories().all(|directory| directory.is_dir()));
     bed.shows(&["storage", "list", "--format", "csv"], &["spare,dir"]);
     bed.shows(&["storage", "show", "spare"], &["status: Created", "user.a: b", &bed.bed.nodes[2].name]);
     bed.run(&["storage", "show", "spare", "--target", &bed.bed.nodes[1].name]);
@@ -249,7 +249,8 @@ fn pools(bed: &Bed) {
     bed.refused(&["storage", "delete", "default"], &["used"]);
     bed.run(&["storage", "delete", "spare"]);
     bed.refused(&["storage", "show", "spare"], &["not found"]);
-    wait::until_true("its folders are gone", TIMEOUT, || Ok(!folders().any(|folder| folder.exists()))).unwrap();
+    wait::until_true("its directories are gone", TIMEOUT, || Ok(!directories().any(|directory| directory.exists())))
+        .unwrap();
 }
 
 fn volumes(bed: &Bed) {

@@ -311,8 +311,8 @@ fn members_can_be_removed_down_to_one() {
     writes_on(last, "restarted");
 }
 
-fn empty(folder: &Path) {
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+fn empty(directory: &Path) {
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         let gone = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
         gone.unwrap();
@@ -399,9 +399,9 @@ fn an_agent_works_while_nobody_reads_its_log() {
 }
 
 /// Flips a bit in every 512 bytes of the first megabyte of each file, and returns the number of files.
-fn damage(folder: &Path) -> usize {
+fn damage(directory: &Path) -> usize {
     let mut count = 0;
-    for entry in std::fs::read_dir(folder).unwrap().flatten() {
+    for entry in std::fs::read_dir(directory).unwrap().flatten() {
         let path = entry.path();
         if path.is_dir() {
             count += damage(&path);

@@ -242,9 +242,12 @@ fn limits_and_kernel_settings() {
     assert!(!id.is_empty());
 
     // The limits that the kernel enforces, in either version of cgroups.
-    let folders = host::run(&["find", "/sys/fs/cgroup", "-path", &format!("*{}/*/payload", node.cgroup)]).unwrap();
+    let directories = host::run(&["find", "/sys/fs/cgroup", "-path", &format!("*{}/*/payload", node.cgroup)]).unwrap();
     let value = |file: &str| {
-        folders.lines().find_map(|f| std::fs::read_to_string(format!("{f}/{file}")).ok()).map(|v| v.trim().to_owned())
+        directories
+            .lines()
+            .find_map(|f| std::fs::read_to_string(format!("{f}/{file}")).ok())
+            .map(|v| v.trim().to_owned())
     };
     let one_of = |one: (&str, &str), two: (&str, &str)| {
         let found = (value(one.0), value(two.0));

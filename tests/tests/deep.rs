@@ -30,10 +30,10 @@ fn pools_survive_on_zfs_in_the_kernel_in_a_vm() {
     conforms(&["--exact", "conformance::zfs::pools_survive"]).unwrap();
 }
 
-/// The same on plain folders, where only the kernel can limit their space.
+/// The same on plain directories, where only the kernel can limit their space.
 #[test]
 #[ignore = "takes half an hour: make deep"]
-fn plain_folders_conform_with_quotas_in_a_vm() {
+fn plain_directories_conform_with_quotas_in_a_vm() {
     require!(facility::emulation());
     conforms(&["--ignored", "--exact", "conformance::quotas::plain_folders_limit_files_by_projects"]).unwrap();
 }
@@ -43,12 +43,12 @@ fn plain_folders_conform_with_quotas_in_a_vm() {
 #[ignore = "takes a quarter of an hour: make deep"]
 fn machines_run_on_kvm_and_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
-    let folder = tempfile::tempdir().unwrap();
-    let tiny = folder.path().join("tiny.tar.gz");
+    let directory = tempfile::tempdir().unwrap();
+    let tiny = directory.path().join("tiny.tar.gz");
     image::machine(&tiny).unwrap();
     let mut devices = HARDWARE.to_owned();
     for name in ["pci", "usb"] {
-        let (disk, mut content) = (folder.path().join(name), format!("{name} disk").into_bytes());
+        let (disk, mut content) = (directory.path().join(name), format!("{name} disk").into_bytes());
         content.resize(1 << 20, 0);
         std::fs::write(&disk, content).unwrap();
         devices.push_str(&format!(" -drive if=none,id={name},format=raw,file={}", disk.display()));
@@ -89,15 +89,15 @@ fn microvms_survive_their_agents_in_a_vm() {
 
 /// Runs these parts of the script.
 fn microvms(parts: &str) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (tiny, at) = (folder.path().join("tiny.tar.gz"), folder.path().to_str().context("a path is text")?);
+    let directory = tempfile::tempdir()?;
+    let (tiny, at) = (directory.path().join("tiny.tar.gz"), directory.path().to_str().context("a path is text")?);
     image::machine(&tiny)?;
     let kernel =
         "cd $0; tar -xf tiny.tar.gz; qemu-img convert rootfs.img raw; mcopy -i raw@@1M ::vmlinuz ::initrd.img .
         start=$(LC_ALL=C grep -abo 7zXZ vmlinuz | head -n 1); tail -c +${start%:*} vmlinuz | xz -d --single-stream >vmlinux";
     host::run(&["sh", "-ec", kernel, at])?;
     let mut files = vec![tiny, Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/deep/micro.sh")];
-    files.extend(["vmlinux", "initrd.img"].map(|name| folder.path().join(name)));
+    files.extend(["vmlinux", "initrd.img"].map(|name| directory.path().join(name)));
     files.extend(["basaltd", "basalt", "basalt-vmm"].map(|name| programs().join(name)));
     for client in ["incus", "lxc"] {
         files.push(host::which(client).with_context(|| format!("{client} is not installed"))?);

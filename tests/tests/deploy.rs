@@ -101,7 +101,7 @@ fn programs_from_a_git_url_run_a_container() {
     let programs = tempfile::tempdir_in(host::target().unwrap()).unwrap();
     let mut install = host::cargo();
     install.args(["install", "--quiet", "--locked", "--git", &format!("file://{TREE}"), "--root"]).arg(programs.path());
-    // Optimising would only take half an hour more. The folder is new, as cargo takes an earlier commit's crates for fresh.
+    // Optimising would only take half an hour more. The directory is new, as cargo takes an earlier commit's crates for fresh.
     install.arg("--debug").arg("--target-dir").arg(programs.path().join("target"));
     succeeds(install.args(["basaltd", "basalt", "basalt-vmm", "basalt-image"]).current_dir("/"));
     run("git.sh", "from-git", &[("PROGRAMS", programs.path().join("bin").as_os_str())]);

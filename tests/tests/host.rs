@@ -65,10 +65,10 @@ fn pid(api: &Api, name: &str) -> i64 {
 }
 
 /// Asks for a key as a program of the container's root does at `/dev/lxd/sock` or `/dev/incus/sock`.
-fn own_key(api: &Api, name: &str, folder: &str, key: &str) -> anyhow::Result<String> {
+fn own_key(api: &Api, name: &str, directory: &str, key: &str) -> anyhow::Result<String> {
     let pid = pid(api, name).to_string();
     let enter = ["nsenter", "--target", &pid, "--user", "--setuid", "0", "--setgid", "0"];
-    let socket = format!("/proc/{pid}/root/dev/{folder}/sock");
+    let socket = format!("/proc/{pid}/root/dev/{directory}/sock");
     let url = format!("http://host/1.0/config/{key}");
     host::run(&[&enter[..], &["curl", "--silent", "--show-error", "--fail", "--unix-socket", &socket, &url]].concat())
 }
@@ -335,10 +335,10 @@ fn hostile_images_are_refused_and_leave_nothing() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
     let node = &bed.nodes[0];
-    let folder = bed.dir().join("hostile");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = bed.dir().join("hostile");
+    std::fs::create_dir(&directory).unwrap();
     let before = images(node);
-    for bad in hostile::all(&folder).unwrap() {
+    for bad in hostile::all(&directory).unwrap() {
         let file = bad.file.to_str().unwrap();
         let import = node.basalt_raw(&["image", "import", file, "--alias", bad.name]).unwrap();
         // An import may check only the outside of the image; then its first use must fail.
@@ -351,7 +351,7 @@ fn hostile_images_are_refused_and_leave_nothing() {
         }
         assert!(!bad.canary.exists(), "{} wrote outside", bad.name);
         assert!(
-            std::fs::read_dir(folder.join("canaries")).unwrap().next().is_none(),
+            std::fs::read_dir(directory.join("canaries")).unwrap().next().is_none(),
             "{} wrote another file",
             bad.name
         );
@@ -372,16 +372,16 @@ fn hostile_images_are_refused_and_leave_nothing() {
 /// Names of all files and unpacked trees of images.
 fn images(node: &Node) -> Vec<String> {
     let mut names = Vec::new();
-    for folder in ["images", "storage-pools/default/images", "storage-pools/default/tmp"] {
-        let entries = std::fs::read_dir(node.dir.join(folder)).into_iter().flatten().flatten();
-        names.extend(entries.map(|e| format!("{folder}/{}", e.file_name().to_string_lossy())));
+    for directory in ["images", "storage-pools/default/images", "storage-pools/default/tmp"] {
+        let entries = std::fs::read_dir(node.dir.join(directory)).into_iter().flatten().flatten();
+        names.extend(entries.map(|e| format!("{directory}/{}", e.file_name().to_string_lossy())));
     }
     names.sort();
     names
 }
 
-fn size(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn size(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .map(|e| match e.metadata() {
             Ok(meta) if meta.is_dir() => size(&e.path()),
@@ -401,8 +401,8 @@ fn links_in_a_guest_are_not_followed_on_the_host() {
     let file = bed.dir().join("links.tar.gz");
     let mut archive = Archive::create(&file).unwrap();
     archive.metadata("links").unwrap();
-    archive.folder("rootfs", 0o755).unwrap();
-    archive.folder("rootfs/bin", 0o755).unwrap();
+    archive.directory("rootfs", 0o755).unwrap();
+    archive.directory("rootfs/bin", 0o755).unwrap();
     archive.file("rootfs/bin/busybox", 0o755, &std::fs::read("/bin/busybox").unwrap()).unwrap();
     // A guest may have any link in its own tree, but nothing on the host may follow it.
     for name in ["etc", "dev", "proc", "sys", "run", "tmp", "sbin"] {
@@ -423,7 +423,7 @@ fn a_full_pool_is_reported_and_recovers() {
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
     launch(&api, "c1", None, &Value::Null);
     let pool = node.dir.join("storage-pools/default");
-    // A small file system over the folder where volumes are created.
+    // A small file system over the directory where volumes are created.
     let small = pool.join("tmp");
     host::run(&["mount", "-t", "tmpfs", "-o", "size=256k", "none", small.to_str().unwrap()]).unwrap();
     node.restart().unwrap();

@@ -71,7 +71,7 @@ fn unfinished(bed: &Testbed) -> Vec<PathBuf> {
     names.filter(|path| text(path).contains("/import-")).collect()
 }
 
-/// The files of an image, and a scratch folder.
+/// The files of an image, and a scratch directory.
 struct Material {
     dir: tempfile::TempDir,
     unified: PathBuf,
@@ -87,11 +87,11 @@ impl Material {
         Self { dir, unified, parts }
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
-        let folder = self.dir.path().join(name);
-        let _ = std::fs::remove_dir_all(&folder);
-        std::fs::create_dir_all(&folder).unwrap();
-        folder
+    fn directory(&self, name: &str) -> PathBuf {
+        let directory = self.dir.path().join(name);
+        let _ = std::fs::remove_dir_all(&directory);
+        std::fs::create_dir_all(&directory).unwrap();
+        directory
     }
 }
 
@@ -134,9 +134,9 @@ fn files(rows: &mut Rows, cli: &Cli, bed: &Testbed, material: &Material) {
         assert_eq!(cli.line(&["image", "get-property", "basalt:uni", "colour"]), "blue");
     });
     rows.row("image: export (unified)", || {
-        let folder = material.folder(&format!("{name}-uni"));
-        cli.run(&["image", "export", "basalt:uni", text(&folder)]);
-        let files: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
+        let directory = material.directory(&format!("{name}-uni"));
+        cli.run(&["image", "export", "basalt:uni", text(&directory)]);
+        let files: Vec<PathBuf> = std::fs::read_dir(&directory).unwrap().map(|f| f.unwrap().path()).collect();
         assert_eq!(files.iter().map(|f| sum(f)).collect::<Vec<_>>(), [sum(&material.unified)], "{files:?}");
     });
     rows.row("image: import (split)", || {
@@ -147,9 +147,9 @@ fn files(rows: &mut Rows, cli: &Cli, bed: &Testbed, material: &Material) {
         cli.run(&["delete", "basalt:i1", "--force"]);
     });
     rows.row("image: export (split)", || {
-        let folder = material.folder(&format!("{name}-split"));
-        cli.run(&["image", "export", "basalt:split", text(&folder.join("image"))]);
-        let mut files: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
+        let directory = material.directory(&format!("{name}-split"));
+        cli.run(&["image", "export", "basalt:split", text(&directory.join("image"))]);
+        let mut files: Vec<PathBuf> = std::fs::read_dir(&directory).unwrap().map(|f| f.unwrap().path()).collect();
         files.sort();
         let sums: Vec<String> = files.iter().map(|f| sum(f)).collect();
         assert!(sums.contains(&sum(&parts.metadata)) && sums.contains(&sum(&parts.rootxz)), "{files:?}");
@@ -344,9 +344,9 @@ fn between_servers() {
             stranger.run(&["remote", "add", "open", &one.url(), "--accept-certificate", "--public"]);
             let list = stranger.json(&["image", "list", "open:", "--format", "json"]);
             assert_eq!(list.as_array().unwrap().len(), 1, "{list}");
-            let folder = material.folder(&format!("{client}-open"));
-            stranger.run(&["image", "export", "open:uni", text(&folder)]);
-            let files: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
+            let directory = material.directory(&format!("{client}-open"));
+            stranger.run(&["image", "export", "open:uni", text(&directory)]);
+            let files: Vec<PathBuf> = std::fs::read_dir(&directory).unwrap().map(|f| f.unwrap().path()).collect();
             assert_eq!(files.iter().map(|f| sum(f)).collect::<Vec<_>>(), [sum(&material.unified)]);
             set("public: true", "public: false");
             assert_eq!(

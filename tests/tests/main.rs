@@ -1,6 +1,7 @@
 //! The integration tests of this crate, as one program: each program is linked on its own, which costs build time.
 
 mod ansible;
+mod backup_target;
 mod backups;
 mod chaos;
 mod client;
@@ -27,5 +28,4 @@ mod testbed;
 mod transfers;
 mod travel;
 mod upgrade;
-mod vault;
 mod zones;

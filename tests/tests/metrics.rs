@@ -187,7 +187,7 @@ fn each_alert_fires_in_its_case_and_in_no_other() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A file system on its own block device, below the testbed's folder.
+/// A file system on its own block device, below the testbed's directory.
 struct Device {
     mount: std::path::PathBuf,
     /// E.g. `loop0` and `7:0`.

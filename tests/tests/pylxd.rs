@@ -20,7 +20,7 @@ fn library_features() {
     let bed = Cli::cluster().unwrap();
     let secret = token(&bed, "pylxd").unwrap();
     let follower = bed.follower().unwrap();
-    // Any of our clients provides the namespace and the folder for the script.
+    // Any of our clients provides the namespace and the directory for the script.
     let client = Cli::named(Client::Basalt, &bed, "pylxd").unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pylxd/walk.py");
     let (python, script) = (python.display().to_string(), script.display().to_string());

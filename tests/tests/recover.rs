@@ -15,10 +15,10 @@ use basalt_tests::{facility, host, require, wait};
 use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Folder of the pools without a place of their own.
+/// Directory of the pools without a place of their own.
 const POOLS: &str = "storage-pools";
 
-/// The folders of all volumes in a pool below the state folder.
+/// The directories of all volumes in a pool below the state directory.
 fn volumes(node: &Node) -> Vec<PathBuf> {
     let found = std::fs::read_dir(node.dir.join(POOLS).join("default/instances")).unwrap();
     found.map(|entry| entry.unwrap().path()).collect()
@@ -36,7 +36,7 @@ fn recorded(node: &Node, count: usize, words: &[&str]) {
     .unwrap();
 }
 
-/// Removes what is in the state folder, except for one folder.
+/// Removes what is in the state directory, except for one directory.
 fn empty(node: &Node, kept: &str) {
     let entries = std::fs::read_dir(&node.dir).unwrap().map(Result::unwrap);
     for entry in entries.filter(|entry| entry.file_name() != kept) {
@@ -47,7 +47,7 @@ fn empty(node: &Node, kept: &str) {
     }
 }
 
-/// Kills the agents, and removes what is in their state folders, except for one folder.
+/// Kills the agents, and removes what is in their state directories, except for one directory.
 fn lose_state(nodes: &[Node], kept: &str) {
     nodes.iter().for_each(Node::kill);
     nodes.iter().for_each(|node| empty(node, kept));
@@ -170,10 +170,10 @@ fn a_cluster_gets_the_volumes_of_all_members_back() {
     let bed = Testbed::cluster(&Options::fake(3)).unwrap();
     let [first, second, third] = &bed.nodes[..] else { panic!("three nodes") };
     let api = first.api();
-    // All members can reach these folders, as on a network share.
-    let create_pool = |pool: &str, folders: [&str; 3]| {
-        for (node, folder) in bed.nodes.iter().zip(folders) {
-            let own = json!({"name": pool, "driver": "dir", "config": {"source": bed.dir().join(folder)}});
+    // All members can reach these directories, as on a network share.
+    let create_pool = |pool: &str, directories: [&str; 3]| {
+        for (node, directory) in bed.nodes.iter().zip(directories) {
+            let own = json!({"name": pool, "driver": "dir", "config": {"source": bed.dir().join(directory)}});
             api.run("POST", &format!("/1.0/storage-pools?target={}", node.name), &own).unwrap();
         }
         api.run("POST", "/1.0/storage-pools", &json!({"name": pool, "driver": "dir"}))

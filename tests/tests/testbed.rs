@@ -56,8 +56,8 @@ fn cut_nodes_can_be_healed() {
 fn a_node_sees_its_own_links_and_the_cgroups() {
     require!(missing());
     let bed = Testbed::unstarted(&Options::fake(1)).unwrap();
-    let list = |folder: &str| {
-        let output = bed.nodes[0].inside("/bin/ls".as_ref()).arg(folder).output().unwrap();
+    let list = |directory: &str| {
+        let output = bed.nodes[0].inside("/bin/ls".as_ref()).arg(directory).output().unwrap();
         String::from_utf8_lossy(&output.stdout).split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
     let links = list("/sys/class/net");
@@ -71,11 +71,11 @@ fn a_node_sees_its_own_links_and_the_cgroups() {
 fn mounts_of_the_host_reach_the_nodes() {
     require!(missing());
     let bed = Testbed::unstarted(&Options::fake(1)).unwrap();
-    let folder = bed.dir().join("late");
-    std::fs::create_dir(&folder).unwrap();
-    let folder = folder.to_str().unwrap();
-    host::run(&["mount", "-t", "tmpfs", "none", folder]).unwrap();
-    let output = bed.nodes[0].inside("mountpoint".as_ref()).arg(folder).output().unwrap();
+    let directory = bed.dir().join("late");
+    std::fs::create_dir(&directory).unwrap();
+    let directory = directory.to_str().unwrap();
+    host::run(&["mount", "-t", "tmpfs", "none", directory]).unwrap();
+    let output = bed.nodes[0].inside("mountpoint".as_ref()).arg(directory).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -126,8 +126,8 @@ fn victim() {
 #[test]
 fn sweeps_after_a_killed_run() {
     require!(missing());
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("prefix");
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("prefix");
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "testbed::victim"])
         .env("BASALT_TESTBED_VICTIM", &out)
@@ -153,8 +153,8 @@ fn images_are_complete() {
         facility::skip("images", "busybox is not installed");
         return;
     }
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("root");
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().join("root");
     image::busybox_root(&root).unwrap();
     assert!(root.join("metadata.yaml").is_file());
     let output = Command::new(root.join("rootfs/bin/busybox")).arg("true").status().unwrap();
@@ -162,7 +162,7 @@ fn images_are_complete() {
     for applet in ["sbin/init", "sbin/udhcpc", "bin/sh"] {
         assert!(root.join("rootfs").join(applet).exists(), "{applet} is a broken link");
     }
-    let bad = image::hostile::all(folder.path()).unwrap();
+    let bad = image::hostile::all(directory.path()).unwrap();
     assert_eq!(bad.len(), 13);
     for hostile in &bad {
         // The archives must be on disk, but must not have done any harm yet.

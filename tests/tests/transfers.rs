@@ -21,23 +21,23 @@ const SECOND: Duration = Duration::from_secs(1);
 const SIZE: usize = 32 << 20;
 const RATE: &str = "8MiB";
 
-/// Path of everything in a folder, with its mode, owners and content.
+/// Path of everything in a directory, with its mode, owners and content.
 type Tree = BTreeMap<PathBuf, (u32, u32, u32, u64)>;
 
-fn tree(folder: &Path) -> Tree {
+fn tree(directory: &Path) -> Tree {
     let mut found = Tree::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut directories = vec![directory.to_owned()];
+    while let Some(next) = directories.pop() {
         for entry in std::fs::read_dir(&next).unwrap() {
             let path = entry.unwrap().path();
             let about = path.symlink_metadata().unwrap();
             let mut content = DefaultHasher::new();
             if about.is_dir() {
-                folders.push(path.clone());
+                directories.push(path.clone());
             } else if about.is_file() {
                 std::fs::read(&path).unwrap().hash(&mut content);
             }
-            let name = path.strip_prefix(folder).unwrap().to_owned();
+            let name = path.strip_prefix(directory).unwrap().to_owned();
             found.insert(name, (about.mode(), about.uid(), about.gid(), content.finish()));
         }
     }
@@ -54,9 +54,9 @@ fn root(node: &Node, id: &str) -> Option<PathBuf> {
 /// Gives a root file system something new to send.
 fn fill(root: &Path, random: &mut StdRng) {
     for number in 0..100 {
-        let folder = root.join(format!("etc/{}", number % 7));
-        std::fs::create_dir_all(&folder).unwrap();
-        std::fs::write(folder.join(format!("{number}.conf")), random.random::<u64>().to_string()).unwrap();
+        let directory = root.join(format!("etc/{}", number % 7));
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join(format!("{number}.conf")), random.random::<u64>().to_string()).unwrap();
     }
     // Without optimisation, random numbers for all of it take seconds.
     let mut part = vec![0; SIZE / 32];

@@ -1,6 +1,5 @@
 //! One module for each group of commands. Each function takes the parsed arguments and the [`Context`].
 
-pub(crate) mod afar;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod completion;
@@ -33,6 +32,7 @@ pub(crate) mod rebuild;
 pub(crate) mod recover;
 pub(crate) mod relocate;
 pub(crate) mod remote;
+pub(crate) mod remote_copy;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod storage;
@@ -106,7 +106,7 @@ pub(crate) enum Command {
     Snapshot(snapshot::Command),
     /// Keep encrypted backups in another place, by schedule
     ///
-    /// A target is a folder of any member, such as a mounted disk, or a bucket of an S3 store.
+    /// A target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
     /// Instances and storage volumes go to the one that their key backups.target names. The
     /// first backup of a month is whole, the others hold only what has changed.
     ///

@@ -1,6 +1,6 @@
 //! Configuration of the client: its certificate, and the remotes (clusters and image servers) by name.
 //!
-//! The folder is `$BASALT_CONF`, else `~/.config/basalt`, with the files `client.crt`, `client.key` and `remotes.toml`.
+//! The directory is `$BASALT_CONF`, else `~/.config/basalt`, with the files `client.crt`, `client.key` and `remotes.toml`.
 //! A remote is pinned to the certificate from its token, or to the one that the user confirmed.
 
 use std::collections::BTreeMap;
@@ -104,19 +104,19 @@ pub(crate) fn builtin(name: &str) -> Option<&'static str> {
     BUILTIN.iter().find(|(known, _)| *known == name).map(|(_, url)| *url)
 }
 
-/// The configuration folder and the socket of the local member.
+/// The configuration directory and the socket of the local member.
 #[derive(Debug, Clone)]
 pub(crate) struct Conf {
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     socket: PathBuf,
     observer: Option<Arc<dyn Observer>>,
 }
 
 impl Conf {
     pub(crate) fn new(environment: &Environment) -> Self {
-        let folder = environment.conf_dir.clone();
-        let folder = folder.or_else(|| environment.home.as_ref().map(|home| home.join(".config/basalt")));
-        Self { folder, socket: environment.socket(), observer: None }
+        let directory = environment.conf_dir.clone();
+        let directory = directory.or_else(|| environment.home.as_ref().map(|home| home.join(".config/basalt")));
+        Self { directory, socket: environment.socket(), observer: None }
     }
 
     /// The same configuration, for clients whose work `observer` sees.
@@ -136,14 +136,14 @@ impl Conf {
         }
     }
 
-    fn folder(&self) -> Result<&Path> {
-        self.folder.as_deref().context("no home folder found: set BASALT_CONF")
+    fn directory(&self) -> Result<&Path> {
+        self.directory.as_deref().context("no home directory found: set BASALT_CONF")
     }
 
     /// The remotes; none when the file does not exist.
     pub(crate) fn remotes(&self) -> Result<Remotes> {
-        let Some(folder) = &self.folder else { return Ok(Remotes::default()) };
-        let path = folder.join(REMOTES);
+        let Some(directory) = &self.directory else { return Ok(Remotes::default()) };
+        let path = directory.join(REMOTES);
         match std::fs::read_to_string(&path) {
             Ok(text) => toml::from_str(&text).with_context(|| format!("cannot parse {}", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Remotes::default()),
@@ -153,9 +153,9 @@ impl Conf {
 
     /// Writes the remotes atomically.
     pub(crate) fn save(&self, remotes: &Remotes) -> Result<()> {
-        let folder = self.folder()?;
-        std::fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let (path, new) = (folder.join(REMOTES), folder.join(format!("{REMOTES}.new")));
+        let directory = self.directory()?;
+        std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+        let (path, new) = (directory.join(REMOTES), directory.join(format!("{REMOTES}.new")));
         std::fs::write(&new, toml::to_string(remotes)?).with_context(|| format!("cannot write {}", new.display()))?;
         std::fs::rename(&new, &path).with_context(|| format!("cannot write {}", path.display()))
     }
@@ -163,7 +163,7 @@ impl Conf {
     /// The client certificate of this user, created on first use.
     pub(crate) fn identity(&self) -> Result<Identity> {
         let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-        Ok(Identity::load_or_generate(self.folder()?, &format!("basalt@{}", name.as_deref().unwrap_or("client")))?)
+        Ok(Identity::load_or_generate(self.directory()?, &format!("basalt@{}", name.as_deref().unwrap_or("client")))?)
     }
 
     /// A client of `remote`, or of the default one.
@@ -195,14 +195,14 @@ impl Conf {
 mod tests {
     use super::*;
 
-    fn conf(folder: &Path) -> Conf {
-        Conf::new(&Environment { conf_dir: Some(folder.to_owned()), ..Environment::default() })
+    fn conf(directory: &Path) -> Conf {
+        Conf::new(&Environment { conf_dir: Some(directory.to_owned()), ..Environment::default() })
     }
 
     #[test]
     fn remotes_are_remembered() {
-        let folder = tempfile::tempdir().unwrap();
-        let conf = conf(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let conf = conf(directory.path());
         assert_eq!(conf.remotes().unwrap(), Remotes::default());
         let remote =
             Remote { address: "https://a:8443".into(), fingerprint: "ab".repeat(32), protocol: None, project: None };

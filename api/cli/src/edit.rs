@@ -17,7 +17,7 @@ use crate::{output, yaml};
 
 /// How long a command that needs no input waits for some, in milliseconds. `ssh HOST basalt launch ...` leaves standard
 /// input open without ever writing to it.
-const PATIENCE: u16 = 5000;
+const TIMEOUT: u16 = 5000;
 
 /// Lets the user edit `object`, the writable part of `shown`. The result may contain the other fields of `shown` too.
 pub(crate) fn edit<T: Serialize + DeserializeOwned>(
@@ -89,7 +89,7 @@ fn is_shared() -> bool {
 fn is_ready() -> Result<bool> {
     let stdin = io::stdin();
     let mut wanted = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-    Ok(poll(&mut wanted, PollTimeout::from(PATIENCE)).context("cannot wait for standard input")? > 0)
+    Ok(poll(&mut wanted, PollTimeout::from(TIMEOUT)).context("cannot wait for standard input")? > 0)
 }
 
 /// All text on standard input.
@@ -139,7 +139,7 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        // A leftover in the folder for temporary files does no harm.
+        // A leftover in the directory for temporary files does no harm.
         let _ = std::fs::remove_file(&self.path);
     }
 }

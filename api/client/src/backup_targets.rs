@@ -14,7 +14,7 @@ use crate::objects::Object;
 use crate::path::Path;
 
 /// The place may be slow, and it is asked before there is an answer.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Object for BackupTarget {
     const COLLECTION: &'static str = "backup-targets";
@@ -29,7 +29,7 @@ fn backups(target: &str) -> Path {
 impl Client {
     /// What a target holds, oldest first.
     pub async fn stored_backups(&self, target: &str) -> Result<Vec<StoredBackup>> {
-        let call = self.call(Method::GET, backups(target).with("recursion", "1")).deadline(PATIENCE);
+        let call = self.call(Method::GET, backups(target).with("recursion", "1")).deadline(TIMEOUT);
         self.reply(call).await?.metadata()
     }
 
@@ -41,7 +41,7 @@ impl Client {
     /// Makes a new instance or volume of a backup.
     pub async fn restore_stored(&self, target: &str, backup: &str, wanted: &RestorePost) -> Result<Operation> {
         let call = self.call(Method::POST, backups(target).segment(backup)).json(encode(wanted)?);
-        self.started(call.deadline(PATIENCE)).await
+        self.started(call.deadline(TIMEOUT)).await
     }
 
     /// Restores a backup into a throw-away instance or volume.
@@ -51,6 +51,6 @@ impl Client {
 
     /// Removes a backup.
     pub async fn delete_stored(&self, target: &str, backup: &str) -> Result<()> {
-        self.reply(self.call(Method::DELETE, backups(target).segment(backup)).deadline(PATIENCE)).await.map(drop)
+        self.reply(self.call(Method::DELETE, backups(target).segment(backup)).deadline(TIMEOUT)).await.map(drop)
     }
 }

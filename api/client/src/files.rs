@@ -46,7 +46,7 @@ pub struct RemoteFile {
 #[derive(Debug)]
 pub enum Content {
     /// The names in it, sorted.
-    Folder(Vec<String>),
+    Directory(Vec<String>),
     /// The target of the link.
     Symlink(String),
     File(Download),
@@ -90,8 +90,8 @@ impl Download {
 
 /// The content of a new file.
 pub enum Source {
-    /// A folder. An existing one keeps its files and gets the new attributes.
-    Folder,
+    /// A directory. An existing one keeps its files and gets the new attributes.
+    Directory,
     /// A symlink with this target.
     Symlink(String),
     Bytes(Vec<u8>),
@@ -110,7 +110,7 @@ impl std::fmt::Debug for Source {
 impl Source {
     fn kind(&self) -> &'static str {
         match self {
-            Self::Folder => "directory",
+            Self::Directory => "directory",
             Self::Symlink(_) => "symlink",
             Self::Bytes(_) | Self::File(_) | Self::Reader(_) => "file",
         }
@@ -119,7 +119,7 @@ impl Source {
     /// The body of a request with this content. A reader reports no progress.
     pub(crate) async fn payload(self, progress: Progress) -> Result<Payload> {
         Ok(match self {
-            Self::Folder => Payload::Empty,
+            Self::Directory => Payload::Empty,
             Self::Symlink(target) => Payload::Bytes(target.into(), OCTETS),
             Self::Bytes(bytes) => Payload::Bytes(bytes.into(), OCTETS),
             Self::File(local) => Payload::Stream(Builder::new().file(&local)?.finish(progress), OCTETS),
@@ -129,7 +129,7 @@ impl Source {
 }
 
 /// Owner and permissions. Where absent, an existing file keeps its own, and a new one belongs to root with mode 0644
-/// (a folder 0750).
+/// (a directory 0750).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub uid: Option<u32>,
@@ -171,7 +171,7 @@ impl Client {
             Some("directory") => {
                 let (headers, body) = small(response, &doing).await?;
                 let response = Raw { status: http::StatusCode::OK, headers, body };
-                Content::Folder(Reply::open(doing, &response)?.metadata()?)
+                Content::Directory(Reply::open(doing, &response)?.metadata()?)
             }
             Some("symlink") => {
                 Content::Symlink(String::from_utf8_lossy(&small(response, &doing).await?.1).into_owned())
@@ -202,10 +202,10 @@ impl Client {
         self.reply(call).await.map(drop)
     }
 
-    /// Deletes a file or an empty folder.
+    /// Deletes a file or an empty directory.
     ///
     /// # Errors
-    /// When it does not exist, or is a folder that is not empty.
+    /// When it does not exist, or is a directory that is not empty.
     pub async fn delete_file(&self, tree: &Tree, file: &str) -> Result<()> {
         self.reply(self.call(Method::DELETE, path(tree, file))).await.map(drop)
     }

@@ -51,14 +51,14 @@ impl Identity {
         Ok((Self::from_pem(&made.0, &made.1)?, made.1))
     }
 
-    /// Loads `client.crt` and `client.key` from `folder`, and creates them if they do not exist.
-    pub fn load_or_generate(folder: &Path, name: &str) -> Result<Self> {
-        let (certificate, key) = (folder.join(CERTIFICATE), folder.join(KEY));
+    /// Loads `client.crt` and `client.key` from `directory`, and creates them if they do not exist.
+    pub fn load_or_generate(directory: &Path, name: &str) -> Result<Self> {
+        let (certificate, key) = (directory.join(CERTIFICATE), directory.join(KEY));
         match read(&certificate) {
             Ok(pem) => Self::from_pem(&pem, &read(&key).map_err(|e| at("read", &key, e))?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let (identity, key_pem) = Self::generate(name)?;
-                std::fs::create_dir_all(folder).map_err(|e| at("create", folder, e))?;
+                std::fs::create_dir_all(directory).map_err(|e| at("create", directory, e))?;
                 // The key first: the next call would take a certificate without a key for a complete pair.
                 write_private(&key, &key_pem).map_err(|e| at("write", &key, e))?;
                 write_private(&certificate, &identity.certificate_pem).map_err(|e| at("write", &certificate, e))?;
@@ -123,13 +123,13 @@ mod tests {
 
     #[test]
     fn a_second_load_gives_the_same_certificate() {
-        let folder = std::env::temp_dir().join(format!("basalt-identity-{}", uuid::Uuid::new_v4()));
-        let first = Identity::load_or_generate(&folder, "me").unwrap();
-        let second = Identity::load_or_generate(&folder, "other").unwrap();
+        let directory = std::env::temp_dir().join(format!("basalt-identity-{}", uuid::Uuid::new_v4()));
+        let first = Identity::load_or_generate(&directory, "me").unwrap();
+        let second = Identity::load_or_generate(&directory, "other").unwrap();
         assert_eq!(first.fingerprint(), second.fingerprint());
         assert_eq!(first.fingerprint().len(), 64);
         use std::os::unix::fs::PermissionsExt;
-        assert_eq!(std::fs::metadata(folder.join(KEY)).unwrap().permissions().mode() & 0o777, 0o600);
-        std::fs::remove_dir_all(folder).unwrap();
+        assert_eq!(std::fs::metadata(directory.join(KEY)).unwrap().permissions().mode() & 0o777, 0o600);
+        std::fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -192,7 +192,7 @@ fn file_name(path: &FilePath) -> String {
     path.file_name().and_then(|name| name.to_str()).unwrap_or("image").to_owned()
 }
 
-/// The file name that a member proposed, reduced to its last part: it must not lead out of the folder.
+/// The file name that a member proposed, reduced to its last part: it must not lead out of the directory.
 pub(crate) fn safe_name(proposed: &str, otherwise: &str) -> String {
     let name = FilePath::new(proposed).file_name().and_then(|name| name.to_str());
     name.filter(|name| !name.starts_with('.')).unwrap_or(otherwise).to_owned()

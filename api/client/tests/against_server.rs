@@ -97,13 +97,13 @@ impl Server {
             .with_state(self)
     }
 
-    /// Starts the server and returns a client of it, with the folder of the socket.
+    /// Starts the server and returns a client of it, with the directory of the socket.
     fn serve(self) -> (Client, tempfile::TempDir) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("unix.socket");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("unix.socket");
         let listener = Counted { listener: UnixListener::bind(&path).unwrap(), count: self.connections.clone() };
         tokio::spawn(async move { axum::serve(listener, self.router()).await });
-        (Client::unix(&path), folder)
+        (Client::unix(&path), directory)
     }
 }
 
@@ -283,7 +283,7 @@ async fn export(State(server): State<Server>) -> Response {
 async fn errors_keep_their_code_and_connections_are_reused() {
     let server = Server::new();
     let count = server.connections.clone();
-    let (client, _folder) = server.serve();
+    let (client, _directory) = server.serve();
     for _ in 0..20 {
         assert_eq!(client.server().await.unwrap().value.auth, "trusted");
         let error = client.instance("none").await.unwrap_err();
@@ -297,7 +297,7 @@ async fn errors_keep_their_code_and_connections_are_reused() {
 async fn exec_transfers_all_input_and_output() {
     let server = Server::new();
     let input = server.input.clone();
-    let (client, _folder) = server.serve();
+    let (client, _directory) = server.serve();
     const LENGTH: u64 = 64 << 20;
     let zeros = tokio::io::AsyncReadExt::take(tokio::io::repeat(0), LENGTH);
     let done = client.run("c1", &["cat"], zeros).await.unwrap();
@@ -309,7 +309,7 @@ async fn exec_transfers_all_input_and_output() {
 
 #[tokio::test]
 async fn a_socket_refused_after_the_end_gives_the_error_of_the_operation() {
-    let (client, _folder) = Server::new().serve();
+    let (client, _directory) = Server::new().serve();
     let error = client.run("c1", &["late"], tokio::io::empty()).await.unwrap_err();
     assert_eq!((error.to_string().as_str(), error.next_step()), ("Instance is not running", None));
 }
@@ -334,7 +334,7 @@ impl AsyncRead for Endless {
 async fn unread_input_stops_the_sender_and_a_signal_ends_the_program() {
     let server = Server::new();
     let controls = server.controls.clone();
-    let (client, _folder) = server.serve();
+    let (client, _directory) = server.serve();
     let read = Arc::new(AtomicUsize::new(0));
     let session = client.exec("c1", &Exec { command: vec!["hang".into()], ..Exec::default() }).await.unwrap();
     let (sender, control) = mpsc::channel(1);
@@ -358,7 +358,7 @@ async fn unread_input_stops_the_sender_and_a_signal_ends_the_program() {
 async fn a_console_has_input_output_and_a_size() {
     let server = Server::new();
     let controls = server.controls.clone();
-    let (client, _folder) = server.serve();
+    let (client, _directory) = server.serve();
     let session = client.console("c1", &Console::default()).await.unwrap();
     let (sender, control) = mpsc::channel(1);
     let (mut typed, input) = tokio::io::duplex(64);
@@ -379,8 +379,8 @@ async fn a_console_has_input_output_and_a_size() {
 
 #[tokio::test]
 async fn a_viewer_has_a_websocket_for_each_connection() {
-    let (client, folder) = Server::new().serve();
-    let path = folder.path().join("viewer");
+    let (client, directory) = Server::new().serve();
+    let path = directory.path().join("viewer");
     let listener = UnixListener::bind(&path).unwrap();
     let screen = client.screen("v1", basalt_client::ScreenProtocol::Spice, false).await.unwrap();
     let viewer = async {
@@ -400,7 +400,7 @@ async fn a_viewer_has_a_websocket_for_each_connection() {
 
 #[tokio::test]
 async fn waiting_survives_lost_requests_and_reports_progress() {
-    let (client, _folder) = Server::new().serve();
+    let (client, _directory) = Server::new().serve();
     let begun: Operation = serde_json::from_value(operation(TASK, 103, json!({}))).unwrap();
     let mut told = Vec::new();
     let ended = client
@@ -415,7 +415,7 @@ async fn waiting_survives_lost_requests_and_reports_progress() {
 
 #[tokio::test]
 async fn the_outcome_is_unknown_after_a_restart_of_the_member() {
-    let (client, _folder) = Server::new().serve();
+    let (client, _directory) = Server::new().serve();
     let begun: Operation = serde_json::from_value(operation(LOST, 103, json!({}))).unwrap();
     let error = client.wait(&begun).await.unwrap_err();
     assert!(matches!(error, Error::Forgotten), "{error:?}");
@@ -434,7 +434,7 @@ impl Observer for Ear {
 
 #[tokio::test]
 async fn warnings_of_members_reach_the_observer() {
-    let (client, _folder) = Server::new().serve();
+    let (client, _directory) = Server::new().serve();
     let ear = Arc::new(Ear::default());
     let client = client.observed(ear.clone());
     client.delete::<Network>("lan").await.unwrap();
@@ -447,10 +447,10 @@ async fn warnings_of_members_reach_the_observer() {
 async fn images_are_uploaded_and_downloaded_unchanged() {
     let server = Server::new();
     let uploaded = server.uploaded.clone();
-    let (client, _folder) = server.serve();
-    let folder = tempfile::tempdir().unwrap();
+    let (client, _directory) = server.serve();
+    let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, content: &[u8]| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, content).unwrap();
         path
     };
@@ -490,8 +490,8 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
 
 #[tokio::test]
 async fn an_early_refusal_of_an_upload_returns_its_reason() {
-    let (client, folder) = Server::new().serve();
-    let path = folder.path().join("large");
+    let (client, directory) = Server::new().serve();
+    let path = directory.path().join("large");
     std::fs::File::create(&path).unwrap().set_len(300 << 20).unwrap();
     let wanted = ImageUpload { source: ImageSource::Unified(path), public: false, properties: BTreeMap::new() };
     for _ in 0..10 {

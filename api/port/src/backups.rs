@@ -18,7 +18,7 @@ use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 
 use crate::error::PortError;
-use crate::volumes::Arrival;
+use crate::volumes::IncomingVolume;
 
 /// A file, piece by piece. An error ends it.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
@@ -49,7 +49,7 @@ pub trait BackupFile: Send {
     /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
     fn index(&self) -> &Index;
     /// Makes the rest the content of volume `id`. Its snapshots are those that the index names.
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival>;
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
 }
 
 /// Access to backup files. The API calls it only on the home of a volume.

@@ -70,7 +70,7 @@ pub struct Checked {
 
 /// View of logical networks from this member.
 #[async_trait]
-pub trait Sight: Send + Sync {
+pub trait HostDiagnostics: Send + Sync {
     /// Whether this member knows a southbound database. Hosts that are a chassis do.
     async fn looks(&self) -> bool;
     /// Returns the path of traffic through a network.
@@ -85,7 +85,7 @@ pub trait Sight: Send + Sync {
     /// Diagnoses a network from the members' reports about their switches, and returns problems first. Takes some
     /// seconds if there are any.
     async fn diagnose(&self, network: &Network, hosts: &BTreeMap<String, Host>) -> Vec<Finding>;
-    /// Whether this member meets the requirements of [`Sight::trace`].
+    /// Whether this member meets the requirements of [`HostDiagnostics::trace`].
     async fn traces(&self) -> bool;
     /// Traces the path that a packet would take.
     ///

@@ -2,7 +2,7 @@
 //! and ids are the guest's own (0 is its root user). No path, link or race leads out of it.
 //!
 //! A running guest includes everything mounted in it; a stopped one has only its root volume. Each call looks up the
-//! guest again, so a guest may start or stop between two calls. Open files and folders stay in the tree in which they
+//! guest again, so a guest may start or stop between two calls. Open files and directories stay in the tree in which they
 //! were opened.
 
 #[cfg(feature = "testing")]
@@ -119,7 +119,7 @@ pub struct OpenOptions {
     pub exclusive: bool,
 }
 
-/// Entry of a folder.
+/// Entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileEntry {
     pub name: OsString,
@@ -140,7 +140,7 @@ pub trait OpenFile: Send + Sync {
     async fn sync(&self) -> Result<(), FileError>;
 }
 
-/// Folder being listed.
+/// Directory being listed.
 #[async_trait]
 pub trait OpenDir: Send + Sync {
     /// Returns up to `count` further entries in any order, without `.` and `..`; none at the end of the list.
@@ -158,9 +158,9 @@ pub trait Files: Send + Sync {
     async fn open(&self, tree: Tree, path: &Path, how: OpenOptions) -> Result<Arc<dyn OpenFile>, FileError>;
     async fn open_dir(&self, tree: Tree, path: &Path) -> Result<Box<dyn OpenDir>, FileError>;
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError>;
-    /// Removes an entry of any type except a folder.
+    /// Removes an entry of any type except a directory.
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError>;
-    /// Removes an empty folder.
+    /// Removes an empty directory.
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError>;
     /// Moves an entry. If `to` exists, replaces it or fails, depending on `replace`.
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError>;

@@ -8,6 +8,7 @@
 //!
 //! **Failure.** Ports return a [`PortError`], whose text is shown to users.
 
+pub mod backup_targets;
 pub mod backups;
 pub mod clock;
 pub mod diagnostics;
@@ -20,7 +21,6 @@ pub mod remote;
 pub mod secret;
 pub mod speed;
 pub mod transfer;
-pub mod vaults;
 pub mod volumes;
 
 use std::collections::BTreeMap;
@@ -262,7 +262,7 @@ pub trait Telemetry: Send + Sync {
     /// cannot set up, each with the reason. [`PortError::Unavailable`] if it cannot apply anything at the moment. For
     /// guests, it waits for those that this version has changed: the reasons of those that do not follow are in the
     /// reports on their instances.
-    async fn in_force(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
+    async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError>;
 }
 
 /// Facts about this host for `GET /1.0` and `/1.0/resources`.

@@ -15,15 +15,15 @@ use tokio::sync::oneshot;
 
 use crate::error::PortError;
 use crate::remote::Tell;
-use crate::volumes::Arrival;
+use crate::volumes::IncomingVolume;
 
 /// What travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cargo {
+pub enum PayloadKind {
     /// The root volume of a container.
     Container,
     /// The root volume of a virtual machine.
-    Machine,
+    Vm,
     /// A storage volume with files.
     Files,
     /// A storage volume that is a disk or an ISO image.
@@ -53,8 +53,8 @@ pub enum Way {
 
 /// What is sent.
 #[derive(Debug, Clone)]
-pub struct Parcel {
-    pub cargo: Cargo,
+pub struct Payload {
+    pub payload_kind: PayloadKind,
     /// The root volume of an instance has the instance's id.
     pub volume: VolumeId,
     pub pool: PoolName,
@@ -85,7 +85,7 @@ pub trait Incoming: Send {
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
     /// Makes the content that of volume `id`, and its snapshots those that were chosen. Tells how far that is.
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn Arrival>;
+    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume>;
     /// Tells the other server why nothing comes of it.
     async fn refuse(self: Box<Self>, why: &str);
 }
@@ -99,7 +99,7 @@ pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
     fn check(&self, peer: &Peer) -> Result<(), PortError>;
     /// Sends a volume. Returns once the other server has all of it.
-    async fn send(&self, way: Way, parcel: Parcel, tell: Tell<'_>) -> Result<(), PortError>;
+    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError>;
     /// Waits for another server that sends something, and for what it says of it.
-    async fn open(&self, way: Way, cargo: Cargo) -> Result<Box<dyn Incoming>, PortError>;
+    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
 }

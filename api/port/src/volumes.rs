@@ -5,7 +5,7 @@
 //!                                                                    +--> deliver: the agent makes the volume of it
 //!  handler --> Command (Origin::External, this member is the home) --'
 //! ```
-//! What arrives is invisible until then, and discarded with its [`Arrival`]. So a handler can read it first, and propose
+//! What arrives is invisible until then, and discarded with its [`IncomingVolume`]. So a handler can read it first, and propose
 //! a record that says what it has found.
 
 use async_trait::async_trait;
@@ -25,7 +25,7 @@ pub struct VolumeUsage {
 
 /// Content from outside for one new volume. Dropping it discards it.
 #[async_trait]
-pub trait Arrival: Send {
+pub trait IncomingVolume: Send {
     /// Makes it the content of its volume, whose record exists and names this member as the home. Returns once the
     /// volume is complete.
     async fn deliver(self: Box<Self>) -> Result<(), PortError>;
@@ -37,7 +37,7 @@ pub trait VolumeUpload: Send {
     /// Appends to the image.
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError>;
     /// Ends the image. Returns its length, and the whole of it.
-    async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn Arrival>), PortError>;
+    async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError>;
 }
 
 /// Storage volumes of this member. The API calls it only on the home of a volume.

@@ -7,12 +7,12 @@ mod failover_without_standby;
 mod fixed_address;
 mod held_device;
 pub mod lost_interface;
-pub mod machine;
 mod nat;
 pub mod root_disk;
 mod saved_memory;
 pub mod taken_port;
 mod unsupported;
+pub mod vm;
 
 use std::collections::BTreeMap;
 
@@ -110,7 +110,7 @@ pub fn check(state: &ClusterState, table: &'static [Entry], config: &Map) -> Res
     keys::validate(table, config, state.feature_level).map_err(|wrong| Error::keys("config", &wrong))?;
     // Storage volumes have the same key.
     let key = &instance::BACKUPS_TARGET;
-    match key.of(config).filter(|target| !state.vaults.contains_key(target)) {
+    match key.of(config).filter(|target| !state.backup_targets.contains_key(target)) {
         None => Ok(()),
         Some(target) => {
             let why = format!("there is no backup target {target}: create it with `basalt backup target create`");

@@ -1,12 +1,12 @@
 //! Waits until the home of an instance has carried out a request, as the replicated state shows.
 
 pub mod backup;
+pub mod backup_target;
 mod configuration;
 mod failover;
 mod progress;
 mod root;
 mod transfer;
-pub mod vault;
 pub mod volume;
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ pub use transfer::{following, rounds, transferred};
 /// Interval between quorum checks.
 const LOOK: Duration = Duration::from_secs(5);
 /// How long a wait continues without a quorum.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the remains of a failed creation to disappear.
 const CLEANUP: Duration = Duration::from_secs(120);
 
@@ -54,7 +54,7 @@ async fn until<T>(
                 let since = blind.get_or_insert_with(Instant::now);
                 match stale {
                     false => blind = None,
-                    true if since.elapsed() > PATIENCE => {
+                    true if since.elapsed() > TIMEOUT => {
                         return Err(Error::Unavailable("quorum lost: check whether the change was applied".into()));
                     }
                     true => {}
@@ -277,9 +277,9 @@ pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: Snaps
         };
         match &snapshot.stage {
             Stage::Ready | Stage::Former => Some(Ok(())),
-            Stage::Doomed => gone(),
+            Stage::Deleting => gone(),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}")))),
-            Stage::Wanted | Stage::Coming => lost_home(view, home).map(Err),
+            Stage::Pending | Stage::Receiving => lost_home(view, home).map(Err),
         }
     })
     .await;

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   call --> FileServers --> a new stream --> INIT --> requests, responses in the same order --> closed
-//!   open file or folder: the same, and the stream stays with it
+//!   open file or directory: the same, and the stream stays with it
 //! ```
 //! **Invariants.** Each call has its own stream, so an abandoned call cannot disturb another. Responses are not
 //! trusted: packets are bounded, and invalid ones end the stream. Some server functions do more than [`Files`] promises
-//! (`remove` also removes folders, `rename` replaces the target); those cases are checked first.
+//! (`remove` also removes directories, `rename` replaces the target); those cases are checked first.
 //!
 //! **Failure.** A guest that stops in the middle of a call, or does not respond in time, counts as unreachable.
 
@@ -373,7 +373,7 @@ impl OpenFile for Opened {
     }
 }
 
-/// Folder being listed.
+/// Directory being listed.
 struct Listed {
     session: Mutex<Session>,
     handle: Vec<u8>,

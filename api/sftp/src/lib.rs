@@ -25,9 +25,9 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 
 use self::wire::{Code, MAX_DATA, MAX_PACKET, Packets, Request};
 
-/// Most files and folders that a session may have open.
+/// Most files and directories that a session may have open.
 const MAX_HANDLES: usize = 1024;
-/// Entries of a folder in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET`].
+/// Entries of a directory in one response. Names have at most 255 bytes, so this stays under [`MAX_PACKET`].
 const ENTRIES: usize = 128;
 /// Size in bytes at which buffered responses are sent, even if more requests are waiting.
 const FULL: usize = 512 * 1024;
@@ -42,7 +42,7 @@ const CREATE: u32 = 8;
 const TRUNCATE: u32 = 16;
 const EXCLUSIVE: u32 = 32;
 
-/// Modes of new files and folders if the client gives none.
+/// Modes of new files and directories if the client gives none.
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o755;
 
@@ -117,7 +117,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Link<S> {
     }
 }
 
-/// File or folder that a client has open.
+/// File or directory that a client has open.
 enum Handle {
     File(Arc<dyn OpenFile>),
     Dir(Box<dyn OpenDir>),
@@ -287,7 +287,7 @@ impl Session {
         let names: Vec<(&OsStr, String, Option<&FileAttributes>)> =
             entries.iter().map(|entry| (entry.name.as_os_str(), name(entry), Some(&entry.attributes))).collect();
         match names.is_empty() {
-            true => answers.status(id, Code::Eof, "end of folder"),
+            true => answers.status(id, Code::Eof, "end of directory"),
             false => answers.names(id, &names),
         }
         Ok(())

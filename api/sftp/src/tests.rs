@@ -143,11 +143,11 @@ async fn files_are_written_and_read() {
 }
 
 #[tokio::test]
-async fn folders_links_and_names() {
+async fn directories_links_and_names() {
     let files = Arc::new(MemoryFiles::default());
     let mut client = Client::new(&files).await;
     assert_eq!(client.call(14, &[text("/d"), number(0)]).await.code(), 0);
-    // Opening a folder succeeds but reading from it fails, as with open(2).
+    // Opening a directory succeeds but reading from it fails, as with open(2).
     let handle = client.open("/d", READ).await.handle();
     assert_eq!(client.call(5, &[handle.clone(), long(0), number(1)]).await.code(), Code::Failure as u32);
     assert_eq!(client.call(4, &[handle]).await.code(), 0);

@@ -87,14 +87,15 @@ pub(super) fn devices(view: &StateView, instance: &Instance) -> Devices {
 
 /// The kinds of events that a guest wants, with commas between them; all by default.
 #[derive(Deserialize)]
-struct Wish {
+struct Subscription {
     r#type: Option<String>,
 }
 
 /// Sends the events on a websocket or, to simple clients, as lines.
 pub(super) async fn listen(guest: &Guest<'_>, request: Request) -> Result<Response, Error> {
-    let Query(wish) = Query::<Wish>::try_from_uri(request.uri()).map_err(|e| Error::invalid("type", e.body_text()))?;
-    let kinds = wish.r#type.filter(|kinds| !kinds.is_empty()).unwrap_or_else(|| "config,device".to_owned());
+    let Query(subscription) =
+        Query::<Subscription>::try_from_uri(request.uri()).map_err(|e| Error::invalid("type", e.body_text()))?;
+    let kinds = subscription.r#type.filter(|kinds| !kinds.is_empty()).unwrap_or_else(|| "config,device".to_owned());
     let kinds: Vec<String> = kinds.split(',').map(|kind| kind.trim().to_owned()).collect();
     if let Some(other) = kinds.iter().find(|kind| !["config", "device"].contains(&kind.as_str())) {
         return Err(Error::invalid("type", format!("{other:?} is not config or device")));

@@ -202,7 +202,7 @@ pub(super) async fn create(call: Call, owner: Owner, body: wire::Post) -> Reply 
     reply::warned(reply::operation(&operation), warning)
 }
 
-/// Whether the pool has streams that LXD and Incus can read. Volumes of users are folders in theirs.
+/// Whether the pool has streams that LXD and Incus can read. Volumes of users are directories in theirs.
 fn has_streams(owner: &Owner, pool: PoolKind) -> bool {
     matches!(owner, Owner::Instance(_)) && pool.has_common_streams()
 }

@@ -21,7 +21,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::{etag, fresh, token};
+use crate::{etag, token, uninitialized};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -80,8 +80,8 @@ async fn put(call: Call, Json(body): Json<Put>) -> Reply {
     let listen = call.api.ports.listen;
     let api_address = match (given, &ticket) {
         (Some(given), _) => given,
-        (None, None) => fresh::address(listen),
-        (None, Some(_)) => reachable(listen, fresh::address(listen))?,
+        (None, None) => uninitialized::address(listen),
+        (None, Some(_)) => reachable(listen, uninitialized::address(listen))?,
     };
     let wanted = Bootstrap { name, api_address };
     let api = call.api.clone();
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_must_reach_a_machine_that_joins() {
+    fn others_must_reach_a_vm_that_joins() {
         let checked = |listen: &str, own: &str| reachable(listen.parse().unwrap(), own.to_owned());
         assert!(checked("[::]:8443", "127.0.0.1:8443").unwrap_err().to_string().starts_with("server_address: "));
         assert_eq!(checked("[::]:8443", "10.0.0.1:8443").unwrap(), "10.0.0.1:8443");

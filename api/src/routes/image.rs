@@ -30,7 +30,7 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
-use crate::routes::image::secret::Sight;
+use crate::routes::image::secret::Readable;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -175,9 +175,9 @@ async fn list(call: Call) -> Reply {
 }
 
 async fn get(call: Call, Segment(text): Segment<String>, request: Request) -> Reply {
-    let image = match call.sight(&text)? {
-        Sight::Here(image) => image,
-        Sight::At(node) => return call.forward(node, request).await,
+    let image = match call.readable(&text)? {
+        Readable::Here(image) => image,
+        Readable::At(node) => return call.forward(node, request).await,
     };
     reply::sync_etag(render(&call.view, &image), &tag(&image))
 }

@@ -11,7 +11,7 @@ pub(super) mod receive;
 
 use basalt_model::Timestamp;
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Offered, Parcel, Peer, Telling, Way};
+use basalt_port::migration::{Incoming, Offered, Payload, Peer, Telling, Way};
 use basalt_service::operation::{Handle, New};
 use basalt_types::operation::Class;
 use basalt_types::volume::Target;
@@ -71,7 +71,7 @@ pub(super) fn telling(handle: &Handle) -> Box<Telling> {
 }
 
 /// Sends a volume in an operation: to `target`, or to whoever connects.
-pub(super) fn send(call: &Call, new: New, target: Option<Target>, parcel: Parcel) -> Reply {
+pub(super) fn send(call: &Call, new: New, target: Option<Target>, payload: Payload) -> Reply {
     let peer = target.map(|target| peer(call, "target", target)).transpose()?;
     let class = if peer.is_some() { Class::Task } else { Class::Websocket };
     let (api, lease) = (call.api.clone(), call.lease());
@@ -82,7 +82,7 @@ pub(super) fn send(call: &Call, new: New, target: Option<Target>, parcel: Parcel
         };
         async move {
             let tell = telling(&handle);
-            permitted(&lease, api.ports.migrations.send(way, parcel, &*tell)).await?;
+            permitted(&lease, api.ports.migrations.send(way, payload, &*tell)).await?;
             Ok(Map::new())
         }
     });

@@ -9,12 +9,12 @@ mod forward;
 mod health;
 mod listen;
 mod logical;
+mod packet_path;
 mod peer;
 mod reach;
 mod state;
 mod subnet;
 mod trace;
-mod way;
 mod zone;
 
 use std::net::IpAddr;
@@ -32,7 +32,7 @@ use crate::filter::Filter;
 use crate::pending::{Waiting, What};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
-use crate::{etag, in_force};
+use crate::{await_applied, etag};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -315,7 +315,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     etag::check(&call.headers, || tag(present))?;
     spec::check_new(&call.view, present.kind.keys(), &given, &present.config)?;
     let config = subnet::concrete(&call.view, &present.project, present.kind, given, Some(present))?;
-    let concerned = in_force::concerns_hosts((&present.description, &present.config), (&description, &config));
+    let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
     let changed = concerned.then(|| present.id());
     let warnings = tunnel::incomplete(&config);
     let expect = call.bound_to(present.generation);

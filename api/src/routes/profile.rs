@@ -9,11 +9,11 @@ use basalt_service::spec;
 use basalt_types::network::Rename;
 use basalt_types::{Map, profile as wire};
 
+use crate::await_applied::{self, Late};
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::in_force::{self, Late};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
 use crate::{etag, render};
@@ -142,12 +142,13 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Reply {
     let hidden = spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
     let config = config(call, &present.config, changed.config)?;
     let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
-    spec::machine::check_users(&call.view, present, &after)?;
+    spec::vm::check_users(&call.view, present, &after)?;
     let mut warnings = spec::taken_port::warnings(&call.view, &devices, &present.devices);
     warnings.extend(hidden);
     warnings.extend(spec::root_disk::warning(&call.view, None, &devices, &present.devices));
-    let concerned = in_force::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
-        || devices != present.devices;
+    let concerned =
+        await_applied::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
+            || devices != present.devices;
     let update = ProfileCommand::Update {
         project: changed.project,
         name: changed.name,

@@ -31,7 +31,7 @@ use crate::merge::{self, MEMBERS};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Consistency, Route, Rules, WithoutCluster};
 use crate::routes::cluster::member;
-use crate::{etag, fresh, reference, token};
+use crate::{etag, reference, token, uninitialized};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -183,7 +183,7 @@ async fn patch(call: Call, request: Request) -> Reply {
 }
 
 async fn update(mut call: Call, request: Request, replace: bool) -> Reply {
-    if !call.view.initialised() && !fresh::creates_cluster(&call.method, &call.path, &call.headers) {
+    if !call.view.initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
         return Err(Error::NotInitialised);
     }
     let request = match call.to_target(request).await? {
@@ -199,7 +199,7 @@ async fn update(mut call: Call, request: Request, replace: bool) -> Reply {
     }
     let mut moved = address::take(&call, &mut wanted)?;
     if !call.view.initialised() {
-        fresh::begin(&call.api, moved.take()).await?;
+        uninitialized::begin(&call.api, moved.take()).await?;
         call.confirm().await?;
     }
     let own = own_keys(&call.view, &mut wanted, &shown, replace)?;

@@ -28,7 +28,7 @@ use crate::reply::{self, Reply};
 const CHUNK: usize = 128 * 1024;
 /// Longest target of a link, in bytes: no path is longer.
 const MAX_TARGET: usize = 4096;
-/// Memory limit for the names of a folder in one response, in bytes.
+/// Memory limit for the names of a directory in one response, in bytes.
 const MAX_NAMES: usize = 64 << 20;
 const FILE_MODE: u32 = 0o644;
 const DIR_MODE: u32 = 0o750;
@@ -105,10 +105,10 @@ pub(crate) async fn post(files: Arc<dyn Files>, tree: Tree, path: &str, headers:
     reply::empty()
 }
 
-/// Handles `DELETE INST/files?path=` for a file or an empty folder.
+/// Handles `DELETE INST/files?path=` for a file or an empty directory.
 ///
 /// # Errors
-/// The path does not exist, or the folder is not empty.
+/// The path does not exist, or the directory is not empty.
 pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply {
     let path = checked(path)?;
     let refused = |error| refusal(&path, error);
@@ -200,7 +200,7 @@ async fn upload(file: &dyn OpenFile, path: &Path, set: SetAttributes, body: Body
     }
 }
 
-/// Creates a folder; succeeds if it already exists.
+/// Creates a directory; succeeds if it already exists.
 async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, set: SetAttributes) -> Result<(), FileError> {
     match files.mkdir(tree, path, set.mode.unwrap_or(DIR_MODE)).await {
         Ok(()) => {}
@@ -226,7 +226,7 @@ async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) ->
     files.symlink(tree, target, path).await
 }
 
-/// Returns the names in a folder. Fails if they take more than `most` bytes.
+/// Returns the names in a directory. Fails if they take more than `most` bytes.
 async fn names(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Result<Vec<String>, FileError> {
     let mut dir = files.open_dir(tree, path).await?;
     let (mut names, mut bytes) = (Vec::new(), 0);
@@ -242,7 +242,7 @@ async fn names(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Resul
             names.push(name);
         }
         if bytes > most {
-            return Err(FileError::Other("the folder has too many entries for one answer; use SFTP".into()));
+            return Err(FileError::Other("the directory has too many entries for one answer; use SFTP".into()));
         }
     }
 }

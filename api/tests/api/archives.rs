@@ -12,7 +12,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Command, InstanceId, SnapshotId, StateView, VolumeId, volume};
 use basalt_port::PortError;
 use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
-use basalt_port::volumes::Arrival;
+use basalt_port::volumes::IncomingVolume;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -30,19 +30,19 @@ fn report(view: &StateView, backup: &Backup) -> Option<Command> {
     let instance = InstanceId(backup.volume.0);
     if let Some(volume) = view.volumes.get(&backup.volume) {
         let report = match backup.stage {
-            Stage::Wanted if fails => volume::Report::NotTaken { snapshot: id, reason: "no space".into() },
-            Stage::Wanted => volume::Report::Taken { snapshot: id, size: 0 },
-            Stage::Doomed => volume::Report::Removed(id),
-            Stage::Ready | Stage::Failed { .. } | Stage::Coming | Stage::Former => return None,
+            Stage::Pending if fails => volume::Report::NotTaken { snapshot: id, reason: "no space".into() },
+            Stage::Pending => volume::Report::Taken { snapshot: id, size: 0 },
+            Stage::Deleting => volume::Report::Removed(id),
+            Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
         };
         return Some(Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report }));
     }
     let (_, epoch) = view.instances.get(&instance)?.placement.home()?;
     Some(Command::Snapshot(match backup.stage {
-        Stage::Wanted if fails => SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() },
-        Stage::Wanted => SnapshotCommand::Taken { instance, id, epoch, size: 0 },
-        Stage::Doomed => SnapshotCommand::Forget { instance, id, epoch },
-        Stage::Ready | Stage::Failed { .. } | Stage::Coming | Stage::Former => return None,
+        Stage::Pending if fails => SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() },
+        Stage::Pending => SnapshotCommand::Taken { instance, id, epoch, size: 0 },
+        Stage::Deleting => SnapshotCommand::Forget { instance, id, epoch },
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
     }))
 }
 
@@ -92,7 +92,7 @@ impl BackupFile for File {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, _: Growth) -> Box<dyn Arrival> {
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, _: Growth) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.index.snapshots.len(), "each needs an id");
         Box::new(Content { id, file: *self })
     }
@@ -104,7 +104,7 @@ struct Content {
 }
 
 #[async_trait]
-impl Arrival for Content {
+impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let Content { id, file: File { index, rest, cluster } } = *self;
         let mut lines = rest.lines();

@@ -57,7 +57,7 @@ async fn a_late_body_does_not_cost_the_connection() {
 
 /// Starts a separate listener with these limits.
 async fn listen(world: &World, limits: Limits) -> (std::path::PathBuf, CancellationToken) {
-    let socket = world.folder.path().join("bounded");
+    let socket = world.directory.path().join("bounded");
     let shutdown = CancellationToken::new();
     let listener = UnixListener::bind(&socket).unwrap();
     tokio::spawn(serve_unix(listener, basalt_api::router(&world.nodes[0].api), limits, shutdown.clone()));

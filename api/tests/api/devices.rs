@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::client::Answer;
 use crate::world::World;
 
-fn folder() -> Value {
+fn directory() -> Value {
     json!({"type": "disk", "source": "/srv", "path": "/srv"})
 }
 
@@ -28,9 +28,10 @@ fn wanted(name: &str, kind: &str, devices: Value) -> Value {
 async fn each_engine_refuses_what_it_cannot_do() {
     let world = World::of(1).await;
     let client = world.client();
-    for (name, kind, good, (bad, key)) in
-        [("c1", "container", folder(), (drive(), "path")), ("v1", "virtual-machine", drive(), (device_file(), "type"))]
-    {
+    for (name, kind, good, (bad, key)) in [
+        ("c1", "container", directory(), (drive(), "path")),
+        ("v1", "virtual-machine", drive(), (device_file(), "type")),
+    ] {
         let url = format!("/1.0/instances/{name}");
         let refused = client.post("/1.0/instances", wanted(name, kind, json!({"data": bad}))).await.error(400);
         assert!(refused.contains(&format!("devices.data.{key}")), "{refused}");
@@ -50,16 +51,16 @@ async fn each_engine_refuses_what_it_cannot_do() {
 
 /// The root user of a machine is that of its member there.
 #[tokio::test]
-async fn machines_of_restricted_projects_get_folders_only_with_low_level_access() {
+async fn vms_of_restricted_projects_get_directories_only_with_low_level_access() {
     let world = World::of(1).await;
     let client = world.client();
     let config = json!({"restricted": "true", "restricted.devices.disk": "allow", "features.profiles": "false"});
     client.post("/1.0/projects", json!({"name": "p", "config": config})).await;
-    let (url, machine) = ("/1.0/instances?project=p", wanted("v1", "virtual-machine", json!({"data": folder()})));
-    let refused = client.post(url, machine.clone()).await.error(400);
+    let (url, vm) = ("/1.0/instances?project=p", wanted("v1", "virtual-machine", json!({"data": directory()})));
+    let refused = client.post(url, vm.clone()).await.error(400);
     assert!(refused.contains("devices.data.path: restricted.containers.lowlevel"), "{refused}");
     client.patch("/1.0/projects/p", json!({"config": {"restricted.containers.lowlevel": "allow"}})).await.ok();
-    client.done(client.post(url, machine).await).await;
+    client.done(client.post(url, vm).await).await;
 }
 
 #[tokio::test]
@@ -69,7 +70,7 @@ async fn profiles_may_hold_devices_for_both() {
     for (name, kind) in [("c1", "container"), ("v1", "virtual-machine")] {
         client.done(client.post("/1.0/instances", wanted(name, kind, json!({}))).await).await;
     }
-    client.patch("/1.0/profiles/default", json!({"devices": {"folder": folder(), "drive": drive()}})).await.ok();
+    client.patch("/1.0/profiles/default", json!({"devices": {"folder": directory(), "drive": drive()}})).await.ok();
     for (name, kind) in [("c1", "container"), ("v1", "virtual-machine")] {
         let state = format!("/1.0/instances/{name}/state");
         client.done(client.put(&state, json!({"action": "start"})).await).await;

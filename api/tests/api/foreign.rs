@@ -8,9 +8,9 @@
 use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
-use basalt_port::migration::{Cargo, Incoming, Migrations, Offered, Parcel, Peer, Telling, Way};
+use basalt_port::migration::{Incoming, Migrations, Offered, Payload, PayloadKind, Peer, Telling, Way};
 use basalt_port::remote::Tell;
-use basalt_port::volumes::Arrival;
+use basalt_port::volumes::IncomingVolume;
 use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Config;
 use futures_util::{SinkExt, StreamExt};
@@ -98,16 +98,16 @@ impl Migrations for FakeMigrations {
         }
     }
 
-    async fn send(&self, way: Way, parcel: Parcel, tell: Tell<'_>) -> Result<(), PortError> {
+    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError> {
         let (mut control, mut files) = connect(way).await?;
-        let offered = snapshots(&parcel.config);
-        assert_eq!(offered.len(), parcel.snapshots.len());
-        control.send(json!({"cargo": format!("{:?}", parcel.cargo), "snapshots": offered})).await?;
+        let offered = snapshots(&payload.config);
+        assert_eq!(offered.len(), payload.snapshots.len());
+        control.send(json!({"cargo": format!("{:?}", payload.payload_kind), "snapshots": offered})).await?;
         let answer = control.receive().await?;
         if let Some(why) = answer["why"].as_str() {
             return Err(PortError::Invalid(format!("the other server refuses it: {why}")));
         }
-        files.send(serde_json::to_value(&parcel.config).unwrap()).await?;
+        files.send(serde_json::to_value(&payload.config).unwrap()).await?;
         for name in answer["names"].as_array().unwrap() {
             files.send(name.clone()).await?;
         }
@@ -119,10 +119,10 @@ impl Migrations for FakeMigrations {
         }
     }
 
-    async fn open(&self, way: Way, cargo: Cargo) -> Result<Box<dyn Incoming>, PortError> {
+    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
         let (mut control, files) = connect(way).await?;
         let offer = control.receive().await?;
-        if offer["cargo"] != format!("{cargo:?}") {
+        if offer["cargo"] != format!("{payload_kind:?}") {
             return Err(PortError::Invalid("the other server sends something else".into()));
         }
         let snapshots: Vec<(String, u64)> = serde_json::from_value(offer["snapshots"].clone()).unwrap();
@@ -152,7 +152,7 @@ impl Incoming for Crate {
         serde_json::from_value(self.files.receive().await?).map_err(gone)
     }
 
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn Arrival> {
+    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.names.len(), "each needs an id");
         tell("rootfs: none of it".into());
         Box::new(Content(id, *self))
@@ -166,7 +166,7 @@ impl Incoming for Crate {
 struct Content(VolumeId, Crate);
 
 #[async_trait]
-impl Arrival for Content {
+impl IncomingVolume for Content {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let Content(id, Crate { mut control, mut files, names, cluster, .. }) = *self;
         for name in names.iter().map(String::as_str).chain([""]) {

@@ -16,7 +16,7 @@ const A: &str = "/1.0/instances/a";
 /// Serves the guest API of an instance, as its home does, on a socket of its own.
 fn serve(world: &World, name: &str, places: usize) -> Client {
     let id = world.state().instances.values().find(|i| i.name.as_str() == name).unwrap().id;
-    let socket = world.folder.path().join(format!("{name}.guest"));
+    let socket = world.directory.path().join(format!("{name}.guest"));
     let listener = UnixListener::bind(&socket).unwrap();
     let (api, places) = (world.nodes[0].api.clone(), Arc::new(Semaphore::new(places)));
     tokio::spawn(async move {

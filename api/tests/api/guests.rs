@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 pub(crate) struct ProcessGuests {
     /// Instances whose console log was cleared.
     cleared: Mutex<BTreeSet<InstanceId>>,
-    /// Folders of the sockets on which screens are served.
+    /// Directories of the sockets on which screens are served.
     screens: Mutex<Vec<tempfile::TempDir>>,
 }
 
@@ -118,10 +118,10 @@ impl Guests for ProcessGuests {
 
     /// The screen numbers its connections, and sends back what it gets.
     async fn screen(&self, _id: InstanceId, _protocol: ScreenProtocol) -> Result<PathBuf, PortError> {
-        let folder = tempfile::tempdir().map_err(internal)?;
-        let path = folder.path().join("screen.sock");
+        let directory = tempfile::tempdir().map_err(internal)?;
+        let path = directory.path().join("screen.sock");
         let listener = UnixListener::bind(&path).map_err(internal)?;
-        self.screens.lock().unwrap().push(folder);
+        self.screens.lock().unwrap().push(directory);
         std::thread::spawn(move || {
             for (number, viewer) in listener.incoming().enumerate() {
                 std::thread::spawn(move || {

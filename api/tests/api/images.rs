@@ -110,7 +110,7 @@ async fn split_images_and_what_is_none() {
     assert_eq!(client.get("/1.0/images").await.ok().as_array().unwrap().len(), 1);
 }
 
-fn from_afar(name: &str, alias: &str) -> serde_json::Value {
+fn from_remote(name: &str, alias: &str) -> serde_json::Value {
     json!({"name": name, "source": {"type": "image", "mode": "pull", "server": "https://far", "protocol": "simplestreams",
         "alias": alias}})
 }
@@ -190,16 +190,16 @@ async fn instances_from_afar_share_one_download() {
     let world = World::of(2).await;
     let client = world.client();
     world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
-    assert!(client.post("/1.0/instances", from_afar("a b", "tiny")).await.error(400).starts_with("name: "));
-    let mut bad = from_afar("c1", "tiny");
+    assert!(client.post("/1.0/instances", from_remote("a b", "tiny")).await.error(400).starts_with("name: "));
+    let mut bad = from_remote("c1", "tiny");
     bad["source"]["server"] = json!("http://far");
     assert!(client.post("/1.0/instances", bad).await.error(400).starts_with("source.server: "));
 
     let hold = world.remotes.hold.write().await;
     let answers = [
-        client.post("/1.0/instances", from_afar("c1", "tiny")).await,
-        client.post("/1.0/instances", from_afar("", "tiny")).await,
-        client.post("/1.0/instances", from_afar("c3", "tiny")).await,
+        client.post("/1.0/instances", from_remote("c1", "tiny")).await,
+        client.post("/1.0/instances", from_remote("", "tiny")).await,
+        client.post("/1.0/instances", from_remote("c3", "tiny")).await,
     ];
     for answer in &answers {
         let id = answer.json()["operation"].as_str().unwrap().to_owned();
@@ -233,9 +233,9 @@ async fn instances_from_afar_share_one_download() {
 
     // The cached image is updated automatically, so creating an instance does not need the image's server.
     world.remotes.images.lock().unwrap().clear();
-    client.done(client.post("/1.0/instances", from_afar("c4", "tiny")).await).await;
-    client.post("/1.0/instances", from_afar("c1", "none")).await.error(409);
-    let text = client.fails(client.post("/1.0/instances", from_afar("c5", "none")).await).await;
+    client.done(client.post("/1.0/instances", from_remote("c4", "tiny")).await).await;
+    client.post("/1.0/instances", from_remote("c1", "none")).await.error(409);
+    let text = client.fails(client.post("/1.0/instances", from_remote("c5", "none")).await).await;
     assert_eq!(text, "Image \"none\" not found");
     client.get("/1.0/instances/c5").await.error(404);
 
@@ -253,7 +253,7 @@ async fn a_download_that_nobody_waits_for_ends() {
     let client = world.client();
     world.remotes.images.lock().unwrap().insert("tiny".into(), b"first");
     let hold = world.remotes.hold.write().await;
-    let answer = client.post("/1.0/instances", from_afar("c1", "tiny")).await;
+    let answer = client.post("/1.0/instances", from_remote("c1", "tiny")).await;
     eventually("the download has begun", async || !world.remotes.pulls.lock().unwrap().is_empty()).await;
     client.delete(answer.json()["operation"].as_str().unwrap()).await.ok();
     assert_eq!(client.wait(&answer).await.status, "Cancelled");

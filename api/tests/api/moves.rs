@@ -65,7 +65,7 @@ async fn a_move_cannot_be_cancelled_once_the_guest_is_told_to_stop() {
 }
 
 #[tokio::test]
-async fn a_machine_that_stays_paused_at_its_new_home_is_no_success() {
+async fn a_vm_that_stays_paused_at_its_new_home_is_no_success() {
     let world = World::of(2).await;
     let moving = begun(&world).await;
     let state = world.state();
@@ -100,8 +100,8 @@ async fn a_plan_says_what_the_move_would_do() {
     // The leader is another member.
     let client = &world.nodes[1].client;
     world.create_on("a", true, "?target=node1").await;
-    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
-    let bound = json!({"name": "bound", "source": {"type": "none"}, "start": true, "devices": folder});
+    let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    let bound = json!({"name": "bound", "source": {"type": "none"}, "start": true, "devices": directory});
     client.done(client.post("/1.0/instances?target=node1", bound).await).await;
     let ask = async |path: &str, body: Value| client.post(&format!("/1.0/instances/{path}"), body).await;
     let moves = || json!({"migration": true});

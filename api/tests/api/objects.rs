@@ -1,6 +1,6 @@
 //! Profiles, projects, networks, pools, and the server itself.
 
-mod in_force;
+mod await_applied;
 
 use basalt_model::level::LEVEL_9;
 use serde_json::json;

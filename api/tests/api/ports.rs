@@ -23,7 +23,7 @@ use basalt_model::{
     Cluster, Command, Fingerprint, InstanceId, Mac, NetworkKey, NetworkName, NodeId, StateView, Timestamp, Version,
     VolumeId,
 };
-use basalt_port::diagnostics::{Checked, Question, Seen, Sight};
+use basalt_port::diagnostics::{Checked, HostDiagnostics, Question, Seen};
 use basalt_port::files::{
     FileAttributes, FileEntry, FileError, FileKind, Files, OpenDir, OpenFile, OpenOptions, SetAttributes, Tree,
 };
@@ -97,14 +97,14 @@ impl Peers for RouterPeers {
 
 /// State of OVN networks, set by tests.
 #[derive(Debug, Default)]
-pub(crate) struct FakeSight {
+pub(crate) struct FakeDiagnostics {
     pub(crate) looks: AtomicBool,
     pub(crate) seen: Mutex<Seen>,
     pub(crate) checked: Mutex<Vec<Checked>>,
 }
 
 #[async_trait]
-impl Sight for FakeSight {
+impl HostDiagnostics for FakeDiagnostics {
     async fn looks(&self) -> bool {
         self.looks.load(Ordering::SeqCst)
     }
@@ -209,7 +209,7 @@ impl Telemetry for FakeTelemetry {
     }
 
     /// Networks called `foreign0` cannot be set up.
-    async fn in_force(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
+    async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
         self.2.lock().unwrap().push((part, version));
         if part == HostPart::Northbound && self.3.load(Ordering::SeqCst) {
             return Err(PortError::Unavailable("no database".into()));
@@ -270,14 +270,14 @@ impl ImageParts for FakeParts {
 pub(crate) struct DiskImages(PathBuf);
 
 impl DiskImages {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        std::fs::create_dir_all(&folder).unwrap();
-        DiskImages(folder)
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        std::fs::create_dir_all(&directory).unwrap();
+        DiskImages(directory)
     }
 }
 
 struct Upload {
-    folder: PathBuf,
+    directory: PathBuf,
     name: String,
     metadata: File,
     rootfs: Option<File>,
@@ -296,7 +296,7 @@ impl ImageUpload for Upload {
     async fn rootfs(&mut self, bytes: Bytes) -> Result<(), PortError> {
         self.size += bytes.len() as u64;
         self.hashed.extend_from_slice(&bytes);
-        let path = self.folder.join(format!("{}.rootfs", self.name));
+        let path = self.directory.join(format!("{}.rootfs", self.name));
         let file = self.rootfs.get_or_insert_with(|| File::create(path).unwrap());
         file.write_all(&bytes).map_err(|e| PortError::Internal(e.to_string()))
     }
@@ -306,10 +306,10 @@ impl ImageUpload for Upload {
             return Err(PortError::Invalid("metadata.yaml is missing".into()));
         }
         let fingerprint = secret::sha256(&self.hashed);
-        let to = |suffix: &str| self.folder.join(format!("{fingerprint}{suffix}"));
-        std::fs::rename(self.folder.join(&self.name), to("")).unwrap();
+        let to = |suffix: &str| self.directory.join(format!("{fingerprint}{suffix}"));
+        std::fs::rename(self.directory.join(&self.name), to("")).unwrap();
         if self.rootfs.is_some() {
-            std::fs::rename(self.folder.join(format!("{}.rootfs", self.name)), to(".rootfs")).unwrap();
+            std::fs::rename(self.directory.join(format!("{}.rootfs", self.name)), to(".rootfs")).unwrap();
         }
         Ok(ImageFacts {
             size: self.size,
@@ -341,7 +341,7 @@ impl Images for DiskImages {
         let name = secret::random_secret();
         let metadata = File::create(self.0.join(&name)).map_err(|e| PortError::Internal(e.to_string()))?;
         let hashed = Vec::new();
-        Ok(Box::new(Upload { folder: self.0.clone(), name, metadata, rootfs: None, size: 0, hashed }))
+        Ok(Box::new(Upload { directory: self.0.clone(), name, metadata, rootfs: None, size: 0, hashed }))
     }
 
     async fn keep(&self, _: &Image) -> Result<(), PortError> {
@@ -362,7 +362,7 @@ impl Images for DiskImages {
 /// In-memory image server. Each name leads to one image, which stays the same until a test changes it.
 #[derive(Debug, Default)]
 pub(crate) struct FakeRemotes {
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Content by name, or by project and name.
     pub(crate) images: Mutex<BTreeMap<String, &'static [u8]>>,
     /// Names of all downloads so far, and a lock that makes downloads wait.
@@ -410,7 +410,7 @@ impl Remotes for FakeRemotes {
         tell("rootfs: 50% (1.00MB/s)".into());
         let _go = self.hold.read().await;
         let content = self.images.lock().unwrap()[&place(wanted)];
-        let mut upload = DiskImages(self.folder.clone()).begin().await?;
+        let mut upload = DiskImages(self.directory.clone()).begin().await?;
         upload.metadata(Bytes::from_static(content)).await?;
         let facts = upload.finish().await?;
         assert_eq!(Some(&facts.fingerprint), offer.fingerprint.as_ref());
@@ -481,7 +481,7 @@ impl Transfers for HalfWay {
     }
 }
 
-/// Guests with only an empty root folder: the file routes have separate tests next to their code.
+/// Guests with only an empty root directory: the file routes have separate tests next to their code.
 #[derive(Debug)]
 pub(crate) struct NoFiles;
 

@@ -27,7 +27,7 @@ async fn change(world: &World, body: Value) -> Memory {
 }
 
 #[tokio::test]
-async fn only_machines_that_are_set_up_for_it_have_their_memory_saved() {
+async fn only_vms_that_are_set_up_for_it_have_their_memory_saved() {
     let world = World::of(1).await;
     let client = world.client();
     world.create("c1", true).await;
@@ -46,7 +46,7 @@ async fn only_machines_that_are_set_up_for_it_have_their_memory_saved() {
 }
 
 #[tokio::test]
-async fn a_machine_goes_on_with_its_memory_if_clients_say_so() {
+async fn a_vm_goes_on_with_its_memory_if_clients_say_so() {
     let world = World::of(1).await;
     let client = world.client();
     start(&world, json!({"migration.stateful": "true"})).await;
@@ -67,7 +67,7 @@ async fn a_machine_goes_on_with_its_memory_if_clients_say_so() {
 }
 
 #[tokio::test]
-async fn a_machine_that_gets_the_memory_of_a_snapshot_runs() {
+async fn a_vm_that_gets_the_memory_of_a_snapshot_runs() {
     let world = World::of(1).await;
     let client = world.client();
     start(&world, json!({"migration.stateful": "true"})).await;

@@ -14,7 +14,7 @@ async fn lxc(world: &World, arguments: &[&str]) -> (i32, String, String) {
 }
 
 async fn stock(world: &World, program: &str, arguments: &[&str]) -> (i32, String, String) {
-    let home = world.folder.path().join("home");
+    let home = world.directory.path().join("home");
     std::fs::create_dir_all(&home).unwrap();
     let socket = &world.nodes[0].socket;
     let done = Command::new(program)

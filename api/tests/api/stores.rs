@@ -8,7 +8,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Origin, Report, Stage, Volume, VolumeSnapshot, Work};
 use basalt_model::{Cluster, Command, Fingerprint, PoolName, StateView, VolumeId, snapshot};
 use basalt_port::PortError;
-use basalt_port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
+use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use bytes::Bytes;
 
 use crate::world::LocalCluster;
@@ -31,14 +31,14 @@ pub(crate) fn reports(view: &StateView) -> Vec<Command> {
 fn of_volume(volume: &Volume) -> Option<Report> {
     let fails = volume.name.as_str().starts_with("full");
     match (&volume.stage, &volume.job.work) {
-        (Stage::Wanted, _) if volume.origin == Origin::External => None,
-        (Stage::Wanted, _) if fails => Some(Report::Failed { reason: "no space".into() }),
-        (Stage::Wanted, _) => Some(Report::Ready),
+        (Stage::Pending, _) if volume.origin == Origin::External => None,
+        (Stage::Pending, _) if fails => Some(Report::Failed { reason: "no space".into() }),
+        (Stage::Pending, _) => Some(Report::Ready),
         (Stage::Ready, Some(Work::Receive)) => None,
         (Stage::Ready, Some(_)) => {
             Some(Report::Ended { job: volume.job.number, failed: fails.then(|| "no space".into()) })
         }
-        (Stage::Doomed, _) => Some(Report::Gone),
+        (Stage::Deleting, _) => Some(Report::Gone),
         (Stage::Ready | Stage::Failed { .. }, _) => None,
     }
 }
@@ -46,14 +46,15 @@ fn of_volume(volume: &Volume) -> Option<Report> {
 fn of_snapshot(snapshot: &VolumeSnapshot) -> Option<Report> {
     let id = snapshot.id;
     match snapshot.stage {
-        snapshot::Stage::Wanted if snapshot.name.as_str().starts_with("full") => {
+        snapshot::Stage::Pending if snapshot.name.as_str().starts_with("full") => {
             Some(Report::NotTaken { snapshot: id, reason: "no space".into() })
         }
-        snapshot::Stage::Wanted => Some(Report::Taken { snapshot: id, size: 4096 }),
-        snapshot::Stage::Doomed => Some(Report::Removed(id)),
-        snapshot::Stage::Ready | snapshot::Stage::Failed { .. } | snapshot::Stage::Coming | snapshot::Stage::Former => {
-            None
-        }
+        snapshot::Stage::Pending => Some(Report::Taken { snapshot: id, size: 4096 }),
+        snapshot::Stage::Deleting => Some(Report::Removed(id)),
+        snapshot::Stage::Ready
+        | snapshot::Stage::Failed { .. }
+        | snapshot::Stage::Receiving
+        | snapshot::Stage::Former => None,
     }
 }
 
@@ -129,7 +130,7 @@ impl VolumeUpload for Upload {
         }
     }
 
-    async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn Arrival>), PortError> {
+    async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError> {
         let length = self.content.len();
         self.letter.uploads.lock().unwrap().insert(self.letter.volume.id, length);
         Ok((length as u64, Box::new(self.letter)))
@@ -144,7 +145,7 @@ struct Letter {
 }
 
 #[async_trait]
-impl Arrival for Letter {
+impl IncomingVolume for Letter {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
         let Volume { id, epoch, ref name, .. } = self.volume;
         if name.as_str().starts_with("lost") {

@@ -5,22 +5,22 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use basalt_model::command::VaultCommand;
-use basalt_model::vault::Vault;
-use basalt_model::{Command, SnapshotId, StateView, VaultName, VolumeId};
+use basalt_model::backup_target::BackupTarget;
+use basalt_model::command::BackupTargetCommand;
+use basalt_model::{BackupTargetName, Command, SnapshotId, StateView, VolumeId};
 use basalt_port::PortError;
+use basalt_port::backup_targets::{BackupTargets, Stored, StoredSeries};
 use basalt_port::backups::{BackupFile, Backups};
-use basalt_port::vaults::{Stored, StoredSeries, Vaults};
 use basalt_types::backup_file::Index;
 
 use crate::archives::FakeBackups;
 use crate::world::LocalCluster;
 
 /// What all targets hold, by target and volume.
-pub(crate) type Held = Vec<((VolumeId, VaultName), StoredSeries)>;
+pub(crate) type Held = Vec<((VolumeId, BackupTargetName), StoredSeries)>;
 
 #[derive(Debug)]
-pub(crate) struct FakeVaults {
+pub(crate) struct FakeBackupTargets {
     files: FakeBackups,
     held: Arc<Mutex<Held>>,
 }
@@ -28,20 +28,26 @@ pub(crate) struct FakeVaults {
 /// Returns what the homes report next on scheduled backups, and stores these.
 pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
     let mut held = held.lock().unwrap();
-    let report = |((volume, vault), id): ((VolumeId, VaultName), SnapshotId)| {
+    let report = |((volume, backup_target), id): ((VolumeId, BackupTargetName), SnapshotId)| {
         let backup = view.backups.get(&(volume, id)).filter(|backup| backup.is_ready())?;
-        let failed = vault.as_str().starts_with("crowded").then(|| "no space".to_owned());
+        let failed = backup_target.as_str().starts_with("crowded").then(|| "no space".to_owned());
         if failed.is_none() {
             let index = basalt_api::describe_backup(view, backup).unwrap();
-            store(&mut held, (volume, vault.clone()), index, id.to_string());
+            store(&mut held, (volume, backup_target.clone()), index, id.to_string());
         }
-        Some(Command::Vault(VaultCommand::End { vault, volume, id, at: basalt_port::clock::now(), failed }))
+        Some(Command::BackupTarget(BackupTargetCommand::End {
+            backup_target,
+            volume,
+            id,
+            at: basalt_port::clock::now(),
+            failed,
+        }))
     };
     let current = view.series.iter().filter_map(|(key, series)| Some((key.clone(), series.current?)));
     current.filter_map(report).collect()
 }
 
-fn store(held: &mut Held, key: (VolumeId, VaultName), index: Index, id: String) {
+fn store(held: &mut Held, key: (VolumeId, BackupTargetName), index: Index, id: String) {
     let new = Stored { id, created_at: basalt_port::clock::now(), size: 1, incremental: false };
     match held.iter_mut().find(|(known, _)| *known == key) {
         None => held.push((key.clone(), StoredSeries { id: key.0, index, backups: vec![new] })),
@@ -53,28 +59,33 @@ fn store(held: &mut Held, key: (VolumeId, VaultName), index: Index, id: String) 
     }
 }
 
-impl FakeVaults {
+impl FakeBackupTargets {
     pub(crate) fn new(cluster: LocalCluster, held: Arc<Mutex<Held>>) -> Self {
-        FakeVaults { files: FakeBackups::new(cluster), held }
+        FakeBackupTargets { files: FakeBackups::new(cluster), held }
     }
 }
 
 #[async_trait]
-impl Vaults for FakeVaults {
-    async fn begin(&self, vault: &Vault) -> Result<(), PortError> {
-        match vault.name.as_str().starts_with("locked") {
+impl BackupTargets for FakeBackupTargets {
+    async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError> {
+        match backup_target.name.as_str().starts_with("locked") {
             true => Err(PortError::Invalid("the key is another one".into())),
             false => Ok(()),
         }
     }
 
-    async fn list(&self, vault: &VaultName) -> Result<Vec<StoredSeries>, PortError> {
+    async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
         let held = self.held.lock().unwrap();
-        Ok(held.iter().filter(|((_, of), _)| of == vault).map(|(_, series)| series.clone()).collect())
+        Ok(held.iter().filter(|((_, of), _)| of == backup_target).map(|(_, series)| series.clone()).collect())
     }
 
-    async fn open(&self, vault: &VaultName, id: &str, check: bool) -> Result<Box<dyn BackupFile>, PortError> {
-        let all = self.list(vault).await?;
+    async fn open(
+        &self,
+        backup_target: &BackupTargetName,
+        id: &str,
+        check: bool,
+    ) -> Result<Box<dyn BackupFile>, PortError> {
+        let all = self.list(backup_target).await?;
         let found = all.iter().find(|series| series.backups.iter().any(|backup| backup.id == id));
         let index = &found.ok_or_else(|| PortError::NotFound("Backup".into()))?.index;
         if check && index.name.starts_with("damaged") {
@@ -84,9 +95,9 @@ impl Vaults for FakeVaults {
         self.files.open(Box::new(std::io::Cursor::new(file.into_bytes()))).await
     }
 
-    async fn remove(&self, vault: &VaultName, id: &str) -> Result<(), PortError> {
+    async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
         let mut held = self.held.lock().unwrap();
-        for (_, series) in held.iter_mut().filter(|((_, of), _)| of == vault) {
+        for (_, series) in held.iter_mut().filter(|((_, of), _)| of == backup_target) {
             match series.backups.iter().position(|backup| backup.id == id) {
                 Some(0) if series.backups.len() > 1 => return Err(PortError::Conflict("others build on it".into())),
                 Some(at) => drop(series.backups.remove(at)),

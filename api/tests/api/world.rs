@@ -35,10 +35,10 @@ use crate::client::Client;
 use crate::foreign::FakeMigrations;
 use crate::guests::ProcessGuests;
 use crate::ports::{
-    DiskImages, Facts, FakeParts, FakeRemotes, FakeSight, FakeTelemetry, HalfWay, NoFiles, RouterPeers,
+    DiskImages, Facts, FakeDiagnostics, FakeParts, FakeRemotes, FakeTelemetry, HalfWay, NoFiles, RouterPeers,
 };
 use crate::stores::{FakeVolumes, reports};
-use crate::targets::{self, FakeVaults, Held};
+use crate::targets::{self, FakeBackupTargets, Held};
 
 /// State that all members share.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ pub(crate) struct Node {
     pub(crate) client: Client,
     pub(crate) socket: PathBuf,
     pub(crate) cluster: LocalCluster,
-    pub(crate) sight: Arc<FakeSight>,
+    pub(crate) diagnostics: Arc<FakeDiagnostics>,
     pub(crate) volumes: Arc<FakeVolumes>,
     pub(crate) backups: Arc<FakeBackups>,
 }
@@ -143,7 +143,7 @@ pub(crate) struct World {
     pub(crate) peers: Arc<RouterPeers>,
     pub(crate) telemetry: Arc<FakeTelemetry>,
     pub(crate) remotes: Arc<FakeRemotes>,
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     shutdown: CancellationToken,
 }
 
@@ -215,7 +215,7 @@ impl World {
     }
 
     async fn build(state: ClusterState, members: u64, late: Duration) -> World {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let shutdown = CancellationToken::new();
         let view = watch::Sender::new(StateView::new(Version(1), Arc::new(state.clone())));
         let shared = Arc::new(Shared {
@@ -226,7 +226,7 @@ impl World {
             behind: Mutex::default(),
         });
         let telemetry = Arc::new(FakeTelemetry::default());
-        let remotes = Arc::new(FakeRemotes { folder: folder.path().join("images1"), ..FakeRemotes::default() });
+        let remotes = Arc::new(FakeRemotes { directory: directory.path().join("images1"), ..FakeRemotes::default() });
         let peers = Arc::new(RouterPeers::default());
         let (mut nodes, held) = (Vec::new(), Arc::<Mutex<Held>>::default());
         // A node without a cluster would look for the address of the default route.
@@ -238,10 +238,10 @@ impl World {
                 false => shared.view.clone(),
             };
             let cluster = LocalCluster { shared: shared.clone(), me: NodeId(number), view };
-            let sight = Arc::new(FakeSight::default());
+            let diagnostics = Arc::new(FakeDiagnostics::default());
             let volumes = Arc::new(FakeVolumes::new(cluster.clone()));
             let backups = Arc::new(FakeBackups::new(cluster.clone()));
-            let images = Arc::new(DiskImages::new(folder.path().join(format!("images{number}"))));
+            let images = Arc::new(DiskImages::new(directory.path().join(format!("images{number}"))));
             let (own, transfers) = (Arc::new(cluster.clone()), Arc::new(HalfWay));
             let tasks = TaskContext::new(own, images, remotes.clone(), transfers, shutdown.clone());
             let ports = Context {
@@ -251,10 +251,10 @@ impl World {
                 volumes: volumes.clone(),
                 backups: backups.clone(),
                 migrations: Arc::new(FakeMigrations(cluster.clone())),
-                vaults: Arc::new(FakeVaults::new(cluster.clone(), held.clone())),
+                backup_targets: Arc::new(FakeBackupTargets::new(cluster.clone(), held.clone())),
                 peers: Arc::new(peers.of(NodeId(number))),
                 telemetry: telemetry.clone(),
-                sight: sight.clone(),
+                diagnostics: diagnostics.clone(),
                 membership: Arc::new(Facts(cluster.clone())),
                 registry: prometheus::Registry::new(),
                 version: "0.1.0".into(),
@@ -263,13 +263,13 @@ impl World {
             };
             let api = Api::new(tasks, ports);
             peers.add(NodeId(number), basalt_api::router(&api));
-            let socket = folder.path().join(format!("{number}.socket"));
+            let socket = directory.path().join(format!("{number}.socket"));
             let listener = UnixListener::bind(&socket).unwrap();
             tokio::spawn(serve_unix(listener, basalt_api::router(&api), Limits::default(), shutdown.clone()));
-            nodes.push(Node { api, client: Client::new(&socket), socket, cluster, sight, volumes, backups });
+            nodes.push(Node { api, client: Client::new(&socket), socket, cluster, diagnostics, volumes, backups });
         }
         tokio::spawn(homes(nodes[0].cluster.clone(), held, shutdown.clone()));
-        World { nodes, shared, peers, telemetry, remotes, folder, shutdown }
+        World { nodes, shared, peers, telemetry, remotes, directory, shutdown }
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -477,12 +477,12 @@ fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
     let (instance, id) = (snapshot.instance, snapshot.id);
     let (_, epoch) = view.instances.get(&instance)?.placement.home()?;
     Some(Command::Snapshot(match snapshot.stage {
-        Stage::Wanted if snapshot.name.as_str().starts_with("full") => {
+        Stage::Pending if snapshot.name.as_str().starts_with("full") => {
             SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() }
         }
-        Stage::Wanted => SnapshotCommand::Taken { instance, id, epoch, size: 4096 },
-        Stage::Doomed => SnapshotCommand::Forget { instance, id, epoch },
-        Stage::Ready | Stage::Failed { .. } | Stage::Coming | Stage::Former => return None,
+        Stage::Pending => SnapshotCommand::Taken { instance, id, epoch, size: 4096 },
+        Stage::Deleting => SnapshotCommand::Forget { instance, id, epoch },
+        Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => return None,
     }))
 }
 

@@ -14,7 +14,7 @@ pub struct BackupTarget {
     /// `dir` or `s3`.
     pub driver: String,
     pub config: Map,
-    /// The member that has the folder; `none` for a store.
+    /// The member that has the directory; `none` for a store.
     pub location: String,
     /// What is backed up to it.
     pub used_by: Vec<String>,

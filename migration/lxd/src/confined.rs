@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  agent --stdin, stdout--> PROGRAM rsync JOB: a root of its own --exec--> rsync ... /volume/
-//!                             /volume   folders of the volume, as the other server expects them
+//!                             /volume   directories of the volume, as the other server expects them
 //!                             /usr ...  the program itself, read-only
 //! ```
 //! As a receiver, rsync does what the other server says: whatever that is, it cannot read or write anything else. All mounts
@@ -30,7 +30,7 @@ use crate::protocol::files;
 pub const COMMAND: &str = files::PROGRAM;
 /// Where rsync finds the volume.
 pub(super) const VOLUME: &str = "/volume/";
-/// Folders that programs need.
+/// Directories that programs need.
 const SYSTEM: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
 /// No volume takes longer. A connection that is lost ends it much earlier.
 const DEADLINE: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -42,14 +42,14 @@ pub struct Rsync {
     runner: Arc<dyn CommandRunner>,
     /// `basaltd`.
     program: PathBuf,
-    /// An empty folder. Only the processes themselves see what they mount there.
+    /// An empty directory. Only the processes themselves see what they mount there.
     scratch: PathBuf,
 }
 
 /// What one process does.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Job {
-    /// Folders and files of the volume by the names that they have in `/volume`. An empty name is the folder itself.
+    /// Directories and files of the volume by the names that they have in `/volume`. An empty name is the directory itself.
     pub(super) parts: Vec<(String, PathBuf)>,
     pub(super) sends: bool,
     pub(super) arguments: Vec<String>,
@@ -74,7 +74,7 @@ impl Rsync {
         let job = serde_json::to_string(job).map_err(|error| failed(error.into()))?;
         let invocation = Invocation::new(self.program.to_string_lossy())
             .args([COMMAND.to_owned(), self.scratch.to_string_lossy().into_owned(), job])
-            .folder("/")
+            .directory("/")
             .deadline(DEADLINE);
         self.runner.stream(invocation).await
     }
@@ -144,7 +144,7 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
     Ok(mount(NONE, "/", NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY | closed, NONE)?)
 }
 
-/// Shows a folder or file at another place, which is made if it is missing.
+/// Shows a directory or file at another place, which is made if it is missing.
 fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
     let at = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
     let make = || match from.metadata()?.is_dir() {

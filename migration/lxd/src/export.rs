@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_transfer::volume::VolumeSender;
-use basalt_transfer::{Library, Loan, Refusal, Request};
+use basalt_transfer::{Library, Refusal, Request, VolumeExport};
 
 /// Lends what was offered, and nothing else: whoever asks is not a member.
 #[derive(Debug)]
@@ -27,9 +27,9 @@ impl Offered {
 
 #[async_trait]
 impl Library for Offered {
-    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+    async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         match self.has(request) {
-            true => self.sender.lend(request).await,
+            true => self.sender.export_volume(request).await,
             false => Err(Refusal { why: "this was not offered".into(), passes: false }),
         }
     }

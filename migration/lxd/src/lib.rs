@@ -23,12 +23,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_port::PortError;
-use basalt_port::migration::{Cargo, Incoming, Migrations, Parcel, Peer, Way};
+use basalt_port::migration::{Incoming, Migrations, Payload, PayloadKind, Peer, Way};
 use basalt_port::remote::Tell;
 use basalt_remote::NodeRemotes;
 use basalt_remote::meter::Meter;
 use basalt_runtime::{ExecError, chain};
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::VolumeSender;
 
 use crate::protocol::header::Form;
@@ -40,7 +40,7 @@ pub use confined::{COMMAND, Rsync, run};
 pub struct NodeMigrations {
     pub remotes: Arc<NodeRemotes>,
     pub sender: Arc<VolumeSender>,
-    pub arrivals: Arc<Arrivals>,
+    pub incoming_volumes: Arc<IncomingVolumes>,
     pub rsync: Rsync,
 }
 
@@ -50,21 +50,21 @@ impl Migrations for NodeMigrations {
         self.remotes.judge(&link::url(peer, "")?)
     }
 
-    async fn send(&self, way: Way, parcel: Parcel, tell: Tell<'_>) -> Result<(), PortError> {
+    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError> {
         let sockets = self.connect(way).await?;
-        send::send(self, sockets, &parcel, tell).await
+        send::send(self, sockets, &payload, tell).await
     }
 
-    async fn open(&self, way: Way, cargo: Cargo) -> Result<Box<dyn Incoming>, PortError> {
+    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
         let sockets = self.connect(way).await?;
-        receive::open(self, sockets, cargo).await
+        receive::open(self, sockets, payload_kind).await
     }
 }
 
-fn form(cargo: Cargo) -> Form {
-    match cargo {
-        Cargo::Container | Cargo::Files => Form::Files,
-        Cargo::Machine | Cargo::Disk => Form::Disk,
+fn form(payload_kind: PayloadKind) -> Form {
+    match payload_kind {
+        PayloadKind::Container | PayloadKind::Files => Form::Files,
+        PayloadKind::Vm | PayloadKind::Disk => Form::Disk,
     }
 }
 

@@ -15,16 +15,16 @@ use basalt_backup::archive::owners;
 use basalt_model::keys::volume;
 use basalt_model::{Epoch, SnapshotId, Timestamp, VolumeId};
 use basalt_port::PortError;
-use basalt_port::migration::{Cargo, Incoming, Offered, Telling};
-use basalt_port::volumes::Arrival;
+use basalt_port::migration::{Incoming, Offered, PayloadKind, Telling};
+use basalt_port::volumes::IncomingVolume;
 use basalt_remote::meter::Meter;
 use basalt_step::StepError;
 use basalt_step::port_error::refused;
 use basalt_step::user_error::answer;
 use basalt_storage::shift::Ids;
 use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::external::{Arrivals, Fill};
-use basalt_transfer::{Connection, Link, Scratch, Target, Way, Wish, fetch};
+use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_transfer::{Connection, FetchOptions, Link, Scratch, Target, Way, fetch};
 use basalt_types::backup_file::{Config, Index};
 use tokio::fs::File;
 use tokio::io::DuplexStream;
@@ -51,29 +51,29 @@ const ROUNDED: u64 = 8192;
 pub(super) async fn open(
     node: &NodeMigrations,
     mut sockets: Sockets,
-    cargo: Cargo,
+    payload_kind: PayloadKind,
 ) -> Result<Box<dyn Incoming>, PortError> {
     let offer = tokio::time::timeout(ANSWER, header::receive(&mut sockets.control)).await;
     let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
-    let snapshots = offered(&offer, cargo);
+    let snapshots = offered(&offer, payload_kind);
     Ok(Box::new(Transfer {
         sockets,
-        cargo,
-        answer: offer.answer(form(cargo), &[], false),
+        payload_kind,
+        answer: offer.answer(form(payload_kind), &[], false),
         offer,
         snapshots,
         config: Config::default(),
-        arrivals: node.arrivals.clone(),
+        incoming_volumes: node.incoming_volumes.clone(),
         rsync: node.rsync.clone(),
         scratch: node.sender.scratch(),
     }))
 }
 
 /// Returns the snapshots of an offer, with the times that it has.
-fn offered(offer: &Header, cargo: Cargo) -> Vec<Offered> {
-    let micros = |created: i64| match cargo {
-        Cargo::Container | Cargo::Machine => created.saturating_mul(1_000_000),
-        Cargo::Files | Cargo::Disk => created / 1000,
+fn offered(offer: &Header, payload_kind: PayloadKind) -> Vec<Offered> {
+    let micros = |created: i64| match payload_kind {
+        PayloadKind::Container | PayloadKind::Vm => created.saturating_mul(1_000_000),
+        PayloadKind::Files | PayloadKind::Disk => created / 1000,
     };
     let is_known = offer.snapshots.len() == offer.names.len();
     let at = |number: usize| offer.snapshots.get(number).filter(|_| is_known)?.created.map(micros);
@@ -88,12 +88,12 @@ fn offered(offer: &Header, cargo: Cargo) -> Vec<Offered> {
 #[derive(Debug)]
 struct Transfer {
     sockets: Sockets,
-    cargo: Cargo,
+    payload_kind: PayloadKind,
     offer: Header,
     answer: Header,
     snapshots: Vec<Offered>,
     config: Config,
-    arrivals: Arc<Arrivals>,
+    incoming_volumes: Arc<IncomingVolumes>,
     rsync: Rsync,
     scratch: Scratch,
 }
@@ -105,7 +105,7 @@ impl Incoming for Transfer {
     }
 
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError> {
-        self.answer = self.offer.answer(form(self.cargo), names, refresh);
+        self.answer = self.offer.answer(form(self.payload_kind), names, refresh);
         self.answer.session = self.offer.session().cloned();
         let Sockets { control, files } = &mut self.sockets;
         header::send(control, &self.answer).await.map_err(lost)?;
@@ -118,7 +118,7 @@ impl Incoming for Transfer {
         Ok(self.config.clone())
     }
 
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn Arrival> {
+    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume> {
         Box::new(Landing { transfer: *self, id, snapshots, tell })
     }
 
@@ -165,10 +165,10 @@ impl std::fmt::Debug for Landing {
 }
 
 #[async_trait]
-impl Arrival for Landing {
+impl IncomingVolume for Landing {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, arrivals) = (self.id, Arc::clone(&self.transfer.arrivals));
-        arrivals.offer(id, self).await.map_err(refused)
+        let (id, incoming_volumes) = (self.id, Arc::clone(&self.transfer.incoming_volumes));
+        incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
 
@@ -215,7 +215,7 @@ impl Landing {
             "" => Point::Now,
             id => Point::Snapshot(id.parse().map_err(wrong)?),
         };
-        let wish = Wish {
+        let options = FetchOptions {
             source: offer.volume.parse().map_err(wrong)?,
             epoch: Epoch(offer.epoch),
             target_epoch: None,
@@ -231,7 +231,7 @@ impl Landing {
         let count = |bytes| add(&meter, bytes);
         let carry = async { tokio::try_join!(pass_out(from, out, &|_| ()), pass_in(input, to, &count)).map(drop) };
         let progress = Progress::new();
-        let mut fetched = std::pin::pin!(fetch(&link, target, &wish, &progress));
+        let mut fetched = std::pin::pin!(fetch(&link, target, &options, &progress));
         let lost = tokio::select! {
             fetched = &mut fetched => return Ok(fetched.map(drop)?),
             carried = carry => match carried {
@@ -270,7 +270,7 @@ impl Landing {
         ids: &Ids,
         times: usize,
     ) -> Result<(), StepError> {
-        let form = form(self.transfer.cargo);
+        let form = form(self.transfer.payload_kind);
         let size = (form == Form::Disk).then(|| self.transfer.disk(to));
         if let (Some(size), Some(most)) = (size, to.size)
             && size > most.saturating_add(ROUNDED)
@@ -284,13 +284,14 @@ impl Landing {
         let files = &mut self.transfer.sockets.files;
         let meter = Mutex::new(Meter::new("files", None, &*self.tell));
         let count = |bytes| add(&meter, bytes);
-        if self.transfer.cargo != Cargo::Disk {
+        if self.transfer.payload_kind != PayloadKind::Disk {
             for _ in 0..times {
-                tree::receive(&self.transfer.rsync, files, (&attached, self.transfer.cargo), features, &count).await?;
+                tree::receive(&self.transfer.rsync, files, (&attached, self.transfer.payload_kind), features, &count)
+                    .await?;
             }
         }
         match &attached {
-            Attached::Folder(root) => Ok(basalt_storage::shift::translate(&root.path, ids).await?),
+            Attached::Directory(root) => Ok(basalt_storage::shift::translate(&root.path, ids).await?),
             Attached::Device { disk, size, .. } => {
                 let failed = |error: io::Error| match error.kind() {
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -338,14 +339,14 @@ mod tests {
     fn times_are_understood_as_the_other_server_means_them() {
         let created = |created| Snapshot { name: "s1".into(), created, ..Snapshot::default() };
         let offer = |at| Header::offer(Form::Files, vec![created(at)]);
-        let seconds = offered(&offer(Some(1_767_225_600)), Cargo::Container);
+        let seconds = offered(&offer(Some(1_767_225_600)), PayloadKind::Container);
         assert_eq!(seconds[0].created_at, Timestamp(1_767_225_600_000_000));
-        let nanos = offered(&offer(Some(1_767_225_600_123_456_789)), Cargo::Disk);
+        let nanos = offered(&offer(Some(1_767_225_600_123_456_789)), PayloadKind::Disk);
         assert_eq!(nanos[0].created_at, Timestamp(1_767_225_600_123_456));
         for nothing in [None, Some(0), Some(-62_135_596_800)] {
-            assert_eq!(offered(&offer(nothing), Cargo::Machine)[0].created_at, Timestamp::NEVER, "{nothing:?}");
+            assert_eq!(offered(&offer(nothing), PayloadKind::Vm)[0].created_at, Timestamp::NEVER, "{nothing:?}");
         }
         let odd = Header { snapshots: Vec::new(), ..offer(Some(5)) };
-        assert_eq!(offered(&odd, Cargo::Files)[0].created_at, Timestamp::NEVER);
+        assert_eq!(offered(&odd, PayloadKind::Files)[0].created_at, Timestamp::NEVER);
     }
 }

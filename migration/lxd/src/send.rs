@@ -8,7 +8,7 @@ use std::time::Duration;
 use basalt_model::keys::pool::transfer_rate;
 use basalt_model::{Epoch, Timestamp};
 use basalt_port::PortError;
-use basalt_port::migration::{Cargo, Parcel};
+use basalt_port::migration::{Payload, PayloadKind};
 use basalt_port::remote::Tell;
 use basalt_remote::meter::Meter;
 use basalt_runtime::spawn_blocking;
@@ -39,11 +39,11 @@ const SURROUNDINGS: [&str; 2] = ["metadata.yaml", "templates"];
 pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
-    parcel: &Parcel,
+    payload: &Payload,
     tell: Tell<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let sent = Source { node, parcel, tell }.send(&mut control, &mut files).await;
+    let sent = Source { node, payload, tell }.send(&mut control, &mut files).await;
     if let Err(error) = &sent {
         // It may have gone.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -54,22 +54,22 @@ pub(super) async fn send(
 
 struct Source<'a> {
     node: &'a NodeMigrations,
-    parcel: &'a Parcel,
+    payload: &'a Payload,
     tell: Tell<'a>,
 }
 
 impl Source<'_> {
     async fn send(&self, control: &mut Socket, files: &mut Socket) -> Result<(), PortError> {
-        let Parcel { cargo, volume, point, .. } = self.parcel;
-        let (epoch, store, held) = self.node.sender.lend_out(*volume, *point).await.map_err(refused)?;
-        let form = form(*cargo);
+        let Payload { payload_kind, volume, point, .. } = self.payload;
+        let (epoch, store, held) = self.node.sender.start_export(*volume, *point).await.map_err(refused)?;
+        let form = form(*payload_kind);
         let offer = self.offer(&store, (form, epoch)).await?;
         header::send(control, &offer).await.map_err(lost)?;
         let answer = tokio::time::timeout(ANSWER, header::receive(control)).await;
         let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
         answer.check(&offer, form).map_err(lost)?;
         if answer.has_index() {
-            files.send_text(index::write(&self.parcel.config)?).await.map_err(lost)?;
+            files.send_text(index::write(&self.payload.config)?).await.map_err(lost)?;
             let receipt = tokio::time::timeout(ANSWER, files.receive_text(index::MOST)).await;
             let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
             index::Receipt::check(&receipt)?;
@@ -85,10 +85,10 @@ impl Source<'_> {
     }
 
     async fn offer(&self, store: &Store, (form, epoch): (Form, Epoch)) -> Result<Header, PortError> {
-        let Parcel { cargo, volume, point, snapshots, config, runs, .. } = self.parcel;
-        let of_snapshots = match cargo {
-            Cargo::Container | Cargo::Machine => config.snapshots.iter().map(of_instance).collect(),
-            Cargo::Files | Cargo::Disk => config.volume_snapshots.iter().map(of_volume).collect(),
+        let Payload { payload_kind, volume, point, snapshots, config, runs, .. } = self.payload;
+        let of_snapshots = match payload_kind {
+            PayloadKind::Container | PayloadKind::Vm => config.snapshots.iter().map(of_instance).collect(),
+            PayloadKind::Files | PayloadKind::Disk => config.volume_snapshots.iter().map(of_volume).collect(),
         };
         let view = self.view(store, point.map_or(Point::Now, Point::Snapshot)).await?;
         let (size, view) = spawn_blocking("measure disk", move || (length(&view), view))
@@ -96,19 +96,19 @@ impl Source<'_> {
             .map_err(|error| PortError::Internal(error.to_string()))?;
         let mut offer = Header::offer(form, of_snapshots);
         // Incus 6.0 ends if it is missing for a storage volume.
-        offer.size = size.map_err(lost)?.or((*cargo == Cargo::Files).then_some(0));
+        offer.size = size.map_err(lost)?.or((*payload_kind == PayloadKind::Files).then_some(0));
         offer.owners = shift(&view);
         offer.session = Some(Offer::new(*volume, epoch, *point, snapshots));
         Ok(if *runs { offer.while_running() } else { offer })
     }
 
     async fn view(&self, store: &Store, point: Point) -> Result<TreeView, PortError> {
-        store.snapshots.view(self.parcel.volume, point).await.map_err(error)
+        store.snapshots.view(self.payload.volume, point).await.map_err(error)
     }
 
     /// Lets the other cluster fetch the volume.
     async fn session(&self, epoch: Epoch, files: &mut Socket) -> Result<(), PortError> {
-        let Parcel { volume, point, snapshots, .. } = self.parcel;
+        let Payload { volume, point, snapshots, .. } = self.payload;
         let sender = &self.node.sender;
         let offered =
             Offered { sender: sender.clone(), volume: *volume, epoch, point: *point, snapshots: snapshots.clone() };
@@ -129,17 +129,19 @@ impl Source<'_> {
         (form, answer): (Form, &Header),
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        let Parcel { point, snapshots, config, runs, .. } = self.parcel;
-        let names = match self.parcel.cargo {
-            Cargo::Container | Cargo::Machine => config.snapshots.iter().map(|found| &found.name).collect::<Vec<_>>(),
-            Cargo::Files | Cargo::Disk => config.volume_snapshots.iter().map(|found| &found.name).collect(),
+        let Payload { point, snapshots, config, runs, .. } = self.payload;
+        let names = match self.payload.payload_kind {
+            PayloadKind::Container | PayloadKind::Vm => {
+                config.snapshots.iter().map(|found| &found.name).collect::<Vec<_>>()
+            }
+            PayloadKind::Files | PayloadKind::Disk => config.volume_snapshots.iter().map(|found| &found.name).collect(),
         };
         let wanted = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
         let point = point.map_or(Point::Now, Point::Snapshot);
         let again = (*runs && answer.comes_twice()).then_some(point);
         let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
         let main = shift(&self.view(store, point).await?);
-        if self.parcel.cargo == Cargo::Files && !main.is_empty() {
+        if self.payload.payload_kind == PayloadKind::Files && !main.is_empty() {
             let why = "the pool stores its files with the owners of a container, which the other server cannot know: copy it \
                        to another pool first";
             return Err(PortError::Invalid(why.into()));
@@ -162,13 +164,13 @@ impl Source<'_> {
         (form, features): (Form, Features),
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        let folder = view.volume();
-        let surroundings = SURROUNDINGS.map(|name| (name.to_owned(), folder.join(name)));
-        let parts: Vec<(String, PathBuf)> = match self.parcel.cargo {
-            Cargo::Container => surroundings.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
-            Cargo::Machine => surroundings.into(),
-            Cargo::Files => vec![(String::new(), view.root())],
-            Cargo::Disk => Vec::new(),
+        let directory = view.volume();
+        let surroundings = SURROUNDINGS.map(|name| (name.to_owned(), directory.join(name)));
+        let parts: Vec<(String, PathBuf)> = match self.payload.payload_kind {
+            PayloadKind::Container => surroundings.into_iter().chain([("rootfs".to_owned(), view.root())]).collect(),
+            PayloadKind::Vm => surroundings.into(),
+            PayloadKind::Files => vec![(String::new(), view.root())],
+            PayloadKind::Disk => Vec::new(),
         };
         if !parts.is_empty() {
             self.tree(parts, features, files).await?;
@@ -192,7 +194,7 @@ impl Source<'_> {
         parts.retain(|(_, path)| path.symlink_metadata().is_ok_and(|found| !found.is_symlink()));
         let mut arguments = files::sender(features, VOLUME);
         let view = self.node.sender.cluster.view();
-        if let Some(rate) = view.pools.get(&self.parcel.pool).and_then(|pool| transfer_rate(&pool.config)) {
+        if let Some(rate) = view.pools.get(&self.payload.pool).and_then(|pool| transfer_rate(&pool.config)) {
             arguments.insert(0, format!("--bwlimit={}", rate.div_ceil(1024)));
         }
         let job = Job { parts, sends: true, arguments };
@@ -205,7 +207,7 @@ impl Source<'_> {
         let ended = rsync.wait().await;
         joined.map_err(lost)?;
         match ended {
-            Err(error) if !files::is_good(error.exit_code(), self.parcel.runs) => Err(failed(rsync_failed(&error))),
+            Err(error) if !files::is_good(error.exit_code(), self.payload.runs) => Err(failed(rsync_failed(&error))),
             Ok(()) | Err(_) => Ok(()),
         }
     }

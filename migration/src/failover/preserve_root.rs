@@ -47,7 +47,7 @@ pub async fn set(ctx: &Context, view: &ClusterState, instance: &Instance) -> Res
             config: size.map(|size| ("size".to_owned(), size.to_string())).into_iter().collect::<BTreeMap<_, _>>(),
             created_at: ctx.clock.now(),
             generation: Generation(1),
-            stage: Stage::Wanted,
+            stage: Stage::Pending,
             job: Job::default(),
         };
         tracing::warn!(instance = %instance.name, volume = %volume.name, "keeping what this member had when it was lost");

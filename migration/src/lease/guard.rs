@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// First argument of the process.
 pub const COMMAND: &str = "guard";
 
-/// Name of the file in the state folder that says which process is the guard.
+/// Name of the file in the state directory that says which process is the guard.
 const RECORD: &str = "guard.json";
 /// What the process says once it has its first order.
 const READY: &str = "ready\n";
@@ -41,7 +41,7 @@ const TICK: Duration = Duration::from_millis(200);
 /// How long to look for another order before guests are killed.
 const GLANCE: Duration = Duration::from_millis(20);
 /// How long an order may take to arrive.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one attempt to kill a guest may take, and time between the first ones. Later ones are rarer.
 const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ impl Guard {
         order.push(b'\n');
         let mut orders = self.orders.lock().await;
         if let Some(sender) = &mut *orders
-            && matches!(timeout(PATIENCE, sender.write_all(&order)).await, Ok(Ok(())))
+            && matches!(timeout(TIMEOUT, sender.write_all(&order)).await, Ok(Ok(())))
         {
             return Ok(());
         }
@@ -123,20 +123,20 @@ impl Guard {
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
-            .folder("/");
+            .directory("/");
         let started = self.runner.attach(invocation, [reader.into(), told.into(), log.into()]).await;
         started.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
         let mut sender = pipe::Sender::from_owned_fd(writer.into())?;
         sender.write_all(order).await?;
         let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();
-        match timeout(PATIENCE, answer.next_line()).await?? {
+        match timeout(TIMEOUT, answer.next_line()).await?? {
             Some(line) if line == READY.trim_end() => Ok(sender),
-            Some(_) | None => Err(io::Error::other("its process ended at once: see guard.log in the state folder")),
+            Some(_) | None => Err(io::Error::other("its process ended at once: see guard.log in the state directory")),
         }
     }
 }
 
-/// Whether there is such a process for the node with this state folder.
+/// Whether there is such a process for the node with this state directory.
 pub fn is_alive(state_dir: &Path) -> bool {
     read(&state_dir.join(RECORD)).is_some_and(Process::alive)
 }

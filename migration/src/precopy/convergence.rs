@@ -13,7 +13,7 @@ const MOST: usize = 12;
 /// A round that takes at least this part of the one before has not become shorter.
 const SHRINKS: f64 = 0.8;
 /// Rounds that are made in the hope for a quieter guest if the budget is not met.
-const PATIENCE: usize = 4;
+const TIMEOUT: usize = 4;
 
 /// The rounds of one move.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Rounds {
         self.stuck = if shrinks { 0 } else { self.stuck + 1 };
         match self.budget {
             Some(budget) if took <= budget => Next::Stop,
-            Some(_) if self.stuck >= PATIENCE || self.done.len() >= 2 * MOST => Next::Refuse(took),
+            Some(_) if self.stuck >= TIMEOUT || self.done.len() >= 2 * MOST => Next::Refuse(took),
             Some(_) => Next::Round,
             None if self.stuck > 0 || self.done.len() >= MOST => Next::Stop,
             None => Next::Round,

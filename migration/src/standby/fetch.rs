@@ -35,7 +35,7 @@ pub(super) fn is_same_history(one: Epoch, other: Epoch) -> bool {
 
 /// A state on its way.
 #[derive(Debug)]
-pub(super) struct Coming<'a> {
+pub(super) struct Receiving<'a> {
     pub(super) source: &'a Source,
     pub(super) place: (&'a Store, &'a PoolName),
     /// The copy, with the epoch that it has or gets.
@@ -63,7 +63,7 @@ enum Sent {
     Again,
 }
 
-impl Coming<'_> {
+impl Receiving<'_> {
     /// Brings the state. Takes and returns the last time that streams did not fit.
     pub(super) async fn bring(&self, ctx: &Context, last: Option<Unfit>) -> Result<Option<Unfit>, StepError> {
         let (store, pool) = self.place;

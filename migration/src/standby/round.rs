@@ -12,7 +12,7 @@ use basalt_transfer::volume::standby::original;
 use basalt_transfer::volume::{self, Source};
 use uuid::Uuid;
 
-use super::fetch::{Coming, is_same_history};
+use super::fetch::{Receiving, is_same_history};
 use super::reachable;
 use crate::context::Context;
 
@@ -67,7 +67,8 @@ async fn refresh(
     let stamp = found.as_ref().map_or(history, |found| found.epoch);
     let to = NewVolume::custom(id, stamp, layout::content(instance.spec.kind), None);
     let to = NewVolume { replaces: true, follows: true, ..to };
-    let coming = Coming { source: &source, place: (&store, &pool), to: &to, found: found.as_ref(), snapshots: &kept };
+    let coming =
+        Receiving { source: &source, place: (&store, &pool), to: &to, found: found.as_ref(), snapshots: &kept };
     let unfit = ctx.pools.copies.unfit(instance.id).filter(|_| found.is_some());
     let unfit = coming.bring(ctx, unfit).await?;
     ctx.pools.copies.set(instance.id, (Disk::of(instance), moment), unfit).await;
@@ -146,7 +147,7 @@ mod tests {
             created_at: Timestamp(1),
             expires_at: Timestamp::NEVER,
             spec: web.spec,
-            stage: Stage::Wanted,
+            stage: Stage::Pending,
             size: 0,
         };
         state.snapshots.insert((web.id, id), taken);

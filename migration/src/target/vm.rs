@@ -9,7 +9,7 @@ use basalt_model::{InstanceId, NodeId};
 use basalt_step::StepError;
 
 use crate::context::{Agent, Context};
-use crate::vm_transport::{Departure, Line, written_volumes};
+use crate::vm_transport::{Line, OutgoingId, written_volumes};
 
 /// How often to look whether the old home is still there.
 const LOOK: Duration = Duration::from_secs(5);
@@ -23,40 +23,40 @@ fn migratable<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a dyn Migra
     driver(ctx, instance)?.migratable().ok_or_else(|| "its engine cannot move running guests".into())
 }
 
-fn departure(instance: &Instance, moving: &Move) -> Departure {
-    Departure { id: instance.id, target_epoch: moving.target_epoch }
+fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
+    OutgoingId { id: instance.id, target_epoch: moving.target_epoch }
 }
 
-/// How long its old home may take to say which hardware a machine needs.
+/// How long its old home may take to say which hardware a VM needs.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Checks whether the machine can start here with the hardware that it keeps.
+/// Checks whether the VM can start here with the hardware that it keeps.
 pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
-    let asked = ctx.machines.hardware(moving.from, departure(instance, moving));
+    let asked = ctx.vms.hardware(moving.from, migration_id(instance, moving));
     let late = |_| Err(StepError::PeerGone("its old home does not answer".into()));
     match tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late) {
         Ok(Some(hardware)) => Ok(migratable(ctx, instance)?.check_hardware(&hardware).await?),
         Ok(None) => Ok(()),
-        // It is checked again when the machine starts, and what keeps its home from answering also keeps it from sending.
+        // It is checked again when the VM starts, and what keeps its home from answering also keeps it from sending.
         Err(why) => {
-            tracing::warn!(instance = %instance.name, %why, "cannot ask which hardware a machine needs");
+            tracing::warn!(instance = %instance.name, %why, "cannot ask which hardware a VM needs");
             Ok(())
         }
     }
 }
 
-/// Asks the old home what the machine looks like, and checks whether it can go on here.
+/// Asks the old home what the VM looks like, and checks whether it can go on here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
     let plan = &moving.plan;
     if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
         return Err(StepError::Refused(why));
     }
-    let description = ctx.machines.describe(moving.from, departure(instance, moving)).await?;
+    let description = ctx.vms.describe(moving.from, migration_id(instance, moving)).await?;
     migratable(ctx, instance)?.check(&description).await?;
     Ok(description)
 }
 
-/// Removes a machine that waited for its memory when this member's agent was killed.
+/// Removes a VM that waited for its memory when this member's agent was killed.
 pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
     let driver = driver(ctx, instance)?;
     match driver.inspect(instance.id).await? {
@@ -68,7 +68,7 @@ pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -
     }
 }
 
-/// Takes over the machine, whose disk was copied while it ran. It is paused after that. `over` says that the move has ended in
+/// Takes over the VM, whose disk was copied while it ran. It is paused after that. `over` says that the move has ended in
 /// another way.
 pub(super) async fn take_over(
     agent: &Arc<dyn Agent>,
@@ -92,7 +92,7 @@ pub(super) async fn take_over(
     let spec = Arc::clone(agent).prepare_guest(view, &here).await?;
     let engine = migratable(ctx, instance)?;
     engine.expect(&spec, &description).await?;
-    let open = |line| ctx.machines.open(moving.from, departure(instance, moving), line);
+    let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to its old home: {error}"));
     let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
     let mut lines = Lines { memory, disk, volumes: Vec::new() };
@@ -117,17 +117,17 @@ async fn lost(ctx: &Context, member: NodeId) {
     }
 }
 
-/// Keeps packets for the machine from now on. It was paused at its old home.
+/// Keeps packets for the VM from now on. It was paused at its old home.
 pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return };
     let kept: Result<(), StepError> = async { Ok(migratable(ctx, instance)?.keep_packets(id).await?) }.await;
     if let Err(why) = kept {
-        tracing::warn!(instance = %instance.name, %why, "packets for the machine are lost until it goes on");
+        tracing::warn!(instance = %instance.name, %why, "packets for the VM are lost until it goes on");
     }
 }
 
-/// Makes sure that everything of the machine is here, and on disk. Its old home has said that it has sent all.
+/// Makes sure that everything of the VM is here, and on disk. Its old home has said that it has sent all.
 pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
     Ok(migratable(ctx, instance)?.settle(instance.id).await?)
 }

@@ -20,10 +20,10 @@ use crate::context::{Agent, Context};
 pub(super) struct Carried<'a> {
     ctx: &'a Context,
     instance: InstanceId,
-    volumes: Vec<Coming<'a>>,
+    volumes: Vec<Receiving<'a>>,
 }
 
-struct Coming<'a> {
+struct Receiving<'a> {
     record: &'a Volume,
     store: Store,
     source: Source,
@@ -44,7 +44,7 @@ impl<'a> Carried<'a> {
             if let Some(pool) = view.pools.get(&record.pool) {
                 agent.wait_for_pool(pool).await;
             }
-            let found = Coming::find(ctx, view, record, moving).await;
+            let found = Receiving::find(ctx, view, record, moving).await;
             volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
         }
         Ok(Carried { ctx, instance: instance.id, volumes })
@@ -58,7 +58,7 @@ impl<'a> Carried<'a> {
     /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
     pub(super) async fn check_room(&self) -> Result<(), StepError> {
         let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
-        for Coming { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
+        for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
             let Volume { id, name, pool, home, .. } = *record;
             // The transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfers.transport.usage(*home, *id).await else {
@@ -81,7 +81,7 @@ impl<'a> Carried<'a> {
     /// Fetches the volumes, or what they lack. More will change if the guest `runs`.
     pub(super) async fn fetch(&mut self, runs: bool) -> Result<(), StepError> {
         let ctx = self.ctx;
-        for Coming { record, store, source, to, has } in &mut self.volumes {
+        for Receiving { record, store, source, to, has } in &mut self.volumes {
             // Nobody writes to it.
             if *has && record.content == Content::Iso {
                 continue;
@@ -98,7 +98,7 @@ impl<'a> Carried<'a> {
     }
 }
 
-impl<'a> Coming<'a> {
+impl<'a> Receiving<'a> {
     async fn find(ctx: &Context, view: &ClusterState, record: &'a Volume, moving: &Move) -> Result<Self, StepError> {
         let (id, epoch) = (record.id, moving.target_epoch);
         let store = ctx.pools.get(&record.pool)?;
@@ -125,6 +125,6 @@ impl<'a> Coming<'a> {
             selection: Selection { point: Point::Now, snapshots },
             runs: false,
         };
-        Ok(Coming { record, store, source, to, has })
+        Ok(Receiving { record, store, source, to, has })
     }
 }

@@ -12,7 +12,7 @@ use crate::link::{Connection, Link};
 use crate::session::Session;
 
 /// How long a session may go without any progress. The sender keeps it a little longer.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 /// A connection that has lasted for this time was a good one.
 const LASTING: Duration = Duration::from_secs(30);
 /// How long it may take to open a connection, and the other end to greet.
@@ -55,7 +55,7 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
             (position, moved) = (session.window.position(), Instant::now());
             backoff.reset();
         }
-        if link.is_spent() || moved.elapsed() > PATIENCE {
+        if link.is_spent() || moved.elapsed() > TIMEOUT {
             return Err(Lost::Peer(error));
         }
         tracing::info!(session = %session.id, %error, "no connection to the sender of a volume; trying again");

@@ -23,7 +23,7 @@ pub(crate) use plan::{keep_checksums, remember, state};
 #[async_trait]
 pub trait Library: Send + Sync + Debug {
     /// Finds a volume, checks that this request may have it, and locks it. Dropped if the receiver goes away.
-    async fn lend(&self, request: &Request) -> Result<Loan, Refusal>;
+    async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal>;
 
     /// Waits until somebody else needs the volume more than this receiver, which may be gone for good.
     async fn recalled(&self, _request: &Request) {
@@ -33,7 +33,7 @@ pub trait Library: Send + Sync + Debug {
 
 /// A volume that can be read.
 #[derive(Debug)]
-pub struct Loan {
+pub struct VolumeExport {
     /// The pool that has it.
     pub store: Store,
     /// Whether it is sent as it is at one moment.
@@ -78,19 +78,19 @@ pub(crate) async fn send(
         }
     };
     tokio::pin!(over);
-    let lent = tokio::select! {
-        lent = lend(library, request) => lent,
+    let exported = tokio::select! {
+        exported = export_volume(library, request) => exported,
         () = &mut over => return Ok(()),
     };
-    let (loan, is_described) = match lent {
-        Ok(lent) => lent,
+    let (export, is_described) = match exported {
+        Ok(exported) => exported,
         Err(refusal) => return Ok(output.message(&Answer::Refused(refusal)).await?),
     };
-    limit.set([request.rate, loan.rate].into_iter().flatten().filter(|rate| *rate > 0).min());
-    packing.set(loan.compress);
-    let frozen = match (request.point, loan.freeze) {
+    limit.set([request.rate, export.rate].into_iter().flatten().filter(|rate| *rate > 0).min());
+    packing.set(export.compress);
+    let frozen = match (request.point, export.freeze) {
         (Some(_), _) | (None, Freeze::Never) => None,
-        (None, need) => match freeze(&loan.store, scratch, request.source).await {
+        (None, need) => match freeze(&export.store, scratch, request.source).await {
             Ok(snapshot) => Some(snapshot),
             Err(error) if need == Freeze::Always => {
                 let why = format!("cannot take a snapshot: {}", chain(&error));
@@ -103,28 +103,28 @@ pub(crate) async fn send(
             }
         },
     };
-    let source = Source { store: &loan.store, request, is_described };
+    let source = Source { store: &export.store, request, is_described };
     let sent = tokio::select! {
         biased;
         sent = source.send(frozen, &mut input, &mut output) => sent,
         () = &mut over => Ok(()),
     };
     if let Some(frozen) = frozen {
-        scratch.end(&loan.store, request.source, frozen).await;
+        scratch.end(&export.store, request.source, frozen).await;
     }
     sent
 }
 
 /// Locks the volume, and prepares it for a comparison if the receiver has to describe what it has.
-async fn lend(library: &dyn Library, request: &Request) -> Result<(Loan, bool), Refusal> {
-    let loan = library.lend(request).await?;
+async fn export_volume(library: &dyn Library, request: &Request) -> Result<(VolumeExport, bool), Refusal> {
+    let export = library.export_volume(request).await?;
     let refused = |error: basalt_storage::Error| Refusal { why: chain(&error), passes: false };
-    let is_described = is_described(&loan, request).await.map_err(refused)?;
+    let is_described = is_described(&export, request).await.map_err(refused)?;
     if is_described && request.point.is_none() {
         // Before a snapshot is taken, which then has the checksums, too.
-        remember(&loan.store, request.source).await;
+        remember(&export.store, request.source).await;
     }
-    Ok((loan, is_described))
+    Ok((export, is_described))
 }
 
 /// Takes a snapshot of the present state.

@@ -21,7 +21,7 @@ use basalt_storage::{NewVolume, Store};
 use tokio::sync::{oneshot, watch};
 
 /// How long the agent waits for the offer: it follows at once on the proposal that the agent has seen.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const ENDED: &str =
     "nothing waits for this content any more: it was deleted, took too long, or this member is stopping";
 
@@ -36,7 +36,7 @@ pub trait Fill: Send + Debug {
 
 /// Content that is about to arrive on this member.
 #[derive(Debug)]
-pub struct Arrivals {
+pub struct IncomingVolumes {
     cluster: Arc<dyn Cluster>,
     offers: Mutex<BTreeMap<VolumeId, Offer>>,
     /// The last refresh of each volume that has got its content, by the number of its request.
@@ -53,7 +53,7 @@ struct Offer {
 }
 
 /// Takes an offer back that the agent has not accepted.
-struct Withdrawal<'a>(&'a Arrivals, VolumeId);
+struct Withdrawal<'a>(&'a IncomingVolumes, VolumeId);
 
 impl Drop for Withdrawal<'_> {
     fn drop(&mut self) {
@@ -61,10 +61,10 @@ impl Drop for Withdrawal<'_> {
     }
 }
 
-impl Arrivals {
+impl IncomingVolumes {
     /// Creates the place to meet for the agent and those with content.
     pub fn new(cluster: Arc<dyn Cluster>) -> Self {
-        Arrivals { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
+        IncomingVolumes { cluster, offers: Mutex::default(), done: Mutex::default(), offered: watch::channel(()).0 }
     }
 
     fn offers(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Offer>> {
@@ -117,7 +117,7 @@ impl Arrivals {
 
     /// Creates or refreshes a volume from the content that is offered for it, or is about to be.
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
-        let offer = tokio::time::timeout(PATIENCE, self.next(to.id)).await;
+        let offer = tokio::time::timeout(TIMEOUT, self.next(to.id)).await;
         let Ok(Offer { content, mut filled }) = offer else {
             return Err("the content that was to be sent here never arrived".into());
         };
@@ -147,9 +147,9 @@ impl Arrivals {
 /// Whether a storage volume waits for content from outside.
 pub fn awaits_content(volume: &Volume) -> bool {
     match volume.stage {
-        Stage::Wanted => volume.origin == Origin::External,
+        Stage::Pending => volume.origin == Origin::External,
         Stage::Ready => volume.job.work == Some(Work::Receive),
-        Stage::Failed { .. } | Stage::Doomed => false,
+        Stage::Failed { .. } | Stage::Deleting => false,
     }
 }
 
@@ -222,10 +222,10 @@ mod tests {
 
     struct Bed {
         cluster: Arc<LocalCluster>,
-        arrivals: Arrivals,
+        incoming_volumes: IncomingVolumes,
         store: Store,
         to: NewVolume,
-        _folder: tempfile::TempDir,
+        _directory: tempfile::TempDir,
     }
 
     /// A member with a volume that waits for its content.
@@ -236,16 +236,18 @@ mod tests {
         let to = NewVolume::custom(volume.id, volume.epoch, volume.content, None);
         let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
         cluster.apply(&Command::Volume(create)).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, folder.path())));
-        Bed { arrivals: Arrivals::new(cluster.clone()), cluster, store, to, _folder: folder }
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, directory.path())));
+        Bed { incoming_volumes: IncomingVolumes::new(cluster.clone()), cluster, store, to, _directory: directory }
     }
 
     #[tokio::test]
     async fn the_agent_creates_what_is_offered() {
-        let Bed { arrivals, store, to, .. } = &bed();
-        let (offered, accepted) =
-            tokio::join!(arrivals.offer(to.id, Box::new(Letter("dear all"))), arrivals.accept(store, to));
+        let Bed { incoming_volumes, store, to, .. } = &bed();
+        let (offered, accepted) = tokio::join!(
+            incoming_volumes.offer(to.id, Box::new(Letter("dear all"))),
+            incoming_volumes.accept(store, to)
+        );
         assert_eq!((offered, accepted), (Ok(()), Ok(())));
         let root = store.volumes.open(to.id).await.unwrap().and_then(|attached| attached.root()).unwrap();
         assert_eq!(std::fs::read_to_string(root.path.join("letter")).unwrap(), "dear all");
@@ -253,13 +255,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_deletion_ends_the_transfer() {
-        let Bed { cluster, arrivals, store, to, .. } = &bed();
+        let Bed { cluster, incoming_volumes, store, to, .. } = &bed();
         let delete = async {
             tokio::task::yield_now().await;
             cluster.apply(&Command::Volume(VolumeCommand::Delete { id: to.id })).unwrap();
         };
         let (offered, accepted, ()) =
-            tokio::join!(arrivals.offer(to.id, Box::new(Silence)), arrivals.accept(store, to), delete);
+            tokio::join!(incoming_volumes.offer(to.id, Box::new(Silence)), incoming_volumes.accept(store, to), delete);
         assert!(offered.unwrap_err().to_string().contains("deleted"));
         assert!(accepted.unwrap_err().to_string().contains("cancelled"));
         assert!(store.volumes.find(to.id).await.unwrap().is_none());
@@ -267,25 +269,26 @@ mod tests {
 
     #[tokio::test]
     async fn what_fails_is_not_expected_again() {
-        let Bed { arrivals, store, to, .. } = &bed();
-        let (offered, accepted) = tokio::join!(arrivals.offer(to.id, Box::new(Late)), arrivals.accept(store, to));
+        let Bed { incoming_volumes, store, to, .. } = &bed();
+        let (offered, accepted) =
+            tokio::join!(incoming_volumes.offer(to.id, Box::new(Late)), incoming_volumes.accept(store, to));
         assert_eq!(offered, Err(StepError::Busy("it is in use".into())));
         assert_eq!(accepted, Err(StepError::Host("it is in use".into())));
     }
 
     #[tokio::test]
     async fn a_refresh_whose_end_could_not_be_reported_is_not_repeated() {
-        let Bed { arrivals, store, to, .. } = &bed();
-        let offer = arrivals.offer(to.id, Box::new(Letter("dear all")));
-        assert_eq!(tokio::join!(offer, arrivals.refresh(store, to, 3)), (Ok(()), Ok(())));
-        assert_eq!(arrivals.refresh(store, to, 3).now_or_never(), Some(Ok(())));
-        assert!(arrivals.refresh(store, to, 4).now_or_never().is_none(), "it waits for other content");
+        let Bed { incoming_volumes, store, to, .. } = &bed();
+        let offer = incoming_volumes.offer(to.id, Box::new(Letter("dear all")));
+        assert_eq!(tokio::join!(offer, incoming_volumes.refresh(store, to, 3)), (Ok(()), Ok(())));
+        assert_eq!(incoming_volumes.refresh(store, to, 3).now_or_never(), Some(Ok(())));
+        assert!(incoming_volumes.refresh(store, to, 4).now_or_never().is_none(), "it waits for other content");
     }
 
     /// As after a restart of this program: whoever had the content is gone.
     #[tokio::test(start_paused = true)]
     async fn content_that_nobody_offers_is_lost() {
-        let Bed { arrivals, store, to, .. } = &bed();
-        assert!(arrivals.accept(store, to).await.unwrap_err().to_string().contains("never arrived"));
+        let Bed { incoming_volumes, store, to, .. } = &bed();
+        assert!(incoming_volumes.accept(store, to).await.unwrap_err().to_string().contains("never arrived"));
     }
 }

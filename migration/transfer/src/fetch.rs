@@ -20,11 +20,11 @@ use basalt_storage::{Attached, NewVolume, Progress, Store};
 use crate::dial::{self, Lost};
 use crate::error::Error;
 use crate::link::Link;
-use crate::request::Wish;
+use crate::request::FetchOptions;
 use crate::scratch::Scratch;
 use crate::session::Session;
 use failure::{is_busy, is_of_pool, may_not_fit};
-use incoming::Arrival;
+use incoming::IncomingVolume;
 
 /// How often a transfer begins again because its sender has ended it: somebody else needed the volume, or it was restarted.
 const RESTARTS: usize = 10;
@@ -61,13 +61,18 @@ pub enum Way {
 
 /// Makes or refreshes a volume from one that another member has, or another pool. Idempotent: a complete volume with this
 /// epoch is kept, unless it is to be refreshed. All or nothing. `progress` counts bytes of the volume, sent or not.
-pub async fn fetch(link: &dyn Link, target: Target<'_>, wish: &Wish, progress: &Progress) -> Result<Attached, Error> {
+pub async fn fetch(
+    link: &dyn Link,
+    target: Target<'_>,
+    options: &FetchOptions,
+    progress: &Progress,
+) -> Result<Attached, Error> {
     if let Some(attached) = existing(target).await? {
         return Ok(attached);
     }
-    let mut arrival = Arrival::new(target, wish).await?;
-    let made = make(link, &mut arrival, progress).await;
-    arrival.clean_up().await;
+    let mut incoming_volume = IncomingVolume::new(target, options).await?;
+    let made = make(link, &mut incoming_volume, progress).await;
+    incoming_volume.clean_up().await;
     made
 }
 
@@ -84,11 +89,15 @@ async fn existing(target: Target<'_>) -> Result<Option<Attached>, Error> {
     }
 }
 
-async fn make(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -> Result<Attached, Error> {
+async fn make(
+    link: &dyn Link,
+    incoming_volume: &mut IncomingVolume<'_>,
+    progress: &Progress,
+) -> Result<Attached, Error> {
     let mut last = None;
     for _ in 0..RESTARTS {
-        match attempt(link, arrival, progress).await {
-            (Ok(()), _) => return arrival.finish().await,
+        match attempt(link, incoming_volume, progress).await {
+            (Ok(()), _) => return incoming_volume.finish().await,
             // Whether the session was lost, too, makes no difference.
             (Err(error), Some(_)) if is_of_pool(&error) => return Err(error),
             (Err(_), Some(Lost::Session)) => {
@@ -102,13 +111,13 @@ async fn make(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -
             }
             (Err(error), None) if is_busy(&error) => {
                 tracing::info!(error = chain(&error), "the pool is busy: asking for the volume again");
-                arrival.start_over();
+                incoming_volume.start_over();
                 last = Some(error);
                 tokio::time::sleep(PAUSE).await;
             }
-            (Err(error), None) if arrival.is_native() && may_not_fit(&error) => {
+            (Err(error), None) if incoming_volume.is_native() && may_not_fit(&error) => {
                 tracing::info!(error = chain(&error), "a native stream does not fit");
-                arrival.compare_instead()?;
+                incoming_volume.compare_instead()?;
             }
             (Err(error), None) => return Err(error),
         }
@@ -118,11 +127,15 @@ async fn make(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -
 }
 
 /// Runs one session; also returns how it was lost.
-async fn attempt(link: &dyn Link, arrival: &mut Arrival<'_>, progress: &Progress) -> (Result<(), Error>, Option<Lost>) {
+async fn attempt(
+    link: &dyn Link,
+    incoming_volume: &mut IncomingVolume<'_>,
+    progress: &Progress,
+) -> (Result<(), Error>, Option<Lost>) {
     let (session, mut input, mut output) = Session::new(uuid::Uuid::new_v4());
     let window = session.window.clone();
     let receive = async {
-        let received = arrival.receive(&mut input, &mut output, progress).await;
+        let received = incoming_volume.receive(&mut input, &mut output, progress).await;
         window.done();
         received
     };

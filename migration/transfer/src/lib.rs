@@ -15,7 +15,7 @@
 //!
 //! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
 //! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are
-//! compressed if the [`Loan`] asks for it and the receiver has said that it can read them.
+//! compressed if the [`VolumeExport`] asks for it and the receiver has said that it can read them.
 //!
 //! **Failure.** A session survives its connection: the receiver tries to connect for four minutes. If the sender was
 //! restarted meanwhile, the receiver describes what has come so far; a stream of a file system begins again. If the receiver
@@ -44,9 +44,9 @@ pub mod volume;
 mod window;
 
 pub use error::Error;
-pub use export::{Freeze, Library, Loan};
+pub use export::{Freeze, Library, VolumeExport};
 pub use fetch::{Target, Way, fetch};
 pub use link::{Connection, Link};
-pub use request::{Refusal, Request, Wish};
+pub use request::{FetchOptions, Refusal, Request};
 pub use scratch::Scratch;
 pub use sessions::{Here, Sessions};

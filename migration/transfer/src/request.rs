@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// A volume on another member, and what of it to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wish {
+pub struct FetchOptions {
     /// The volume.
     pub source: VolumeId,
     /// Epoch under which it is at home there.

@@ -11,17 +11,17 @@ use uuid::Uuid;
 /// The notes, one empty file `<volume>.<snapshot>` each.
 #[derive(Debug, Clone)]
 pub struct Scratch {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Scratch {
-    /// Notes in this folder, which is made when it is needed.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Scratch { folder: folder.into() }
+    /// Notes in this directory, which is made when it is needed.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Scratch { directory: directory.into() }
     }
 
     fn note(&self, volume: VolumeId, snapshot: SnapshotId) -> PathBuf {
-        self.folder.join(format!("{volume}.{snapshot}"))
+        self.directory.join(format!("{volume}.{snapshot}"))
     }
 
     /// Notes a snapshot that is about to be taken, or to arrive, and returns its id.
@@ -33,9 +33,9 @@ impl Scratch {
 
     /// Notes a snapshot that is about to be taken under this id.
     pub async fn add(&self, volume: VolumeId, snapshot: SnapshotId) -> io::Result<()> {
-        tokio::fs::create_dir_all(&self.folder).await?;
+        tokio::fs::create_dir_all(&self.directory).await?;
         tokio::fs::File::create(self.note(volume, snapshot)).await?;
-        tokio::fs::File::open(&self.folder).await?.sync_all().await
+        tokio::fs::File::open(&self.directory).await?.sync_all().await
     }
 
     /// Removes a snapshot and its note. If that fails, the next run tries again.
@@ -56,7 +56,7 @@ impl Scratch {
 
     /// The snapshots that are noted: those of running transfers, and those that a crash has left.
     pub async fn noted(&self) -> io::Result<Vec<(VolumeId, SnapshotId)>> {
-        let mut notes = match tokio::fs::read_dir(&self.folder).await {
+        let mut notes = match tokio::fs::read_dir(&self.directory).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             notes => notes?,
         };
@@ -90,8 +90,8 @@ impl Scratch {
 
     /// An unnamed file for what does not fit into memory.
     pub(crate) async fn file(&self) -> io::Result<tokio::fs::File> {
-        tokio::fs::create_dir_all(&self.folder).await?;
-        let path = self.folder.join(format!("{}.tmp", Uuid::new_v4().simple()));
+        tokio::fs::create_dir_all(&self.directory).await?;
+        let path = self.directory.join(format!("{}.tmp", Uuid::new_v4().simple()));
         let file = tokio::fs::File::options().read(true).write(true).create_new(true).open(&path).await?;
         match tokio::fs::remove_file(&path).await {
             // `noted` may have been faster.

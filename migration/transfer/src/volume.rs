@@ -9,7 +9,7 @@
 //! move the guest is down and stays down, because the home's view shows the move before the first byte is sent.
 //!
 //! **Failure.** Nothing of a volume is visible before all of it has come. What a transfer takes for itself is noted in the
-//! state folder, and removed by the next run if this one is killed.
+//! state directory, and removed by the next run if this one is killed.
 //!
 //! [`Pools::lock`]: crate::pool::Pools::lock
 
@@ -32,7 +32,7 @@ use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 use tokio::io::AsyncRead;
 
-use crate::{Here, Link, Target, Way, Wish};
+use crate::{FetchOptions, Here, Link, Target, Way};
 
 pub use request::VolumeRequest;
 pub use sender::VolumeSender;
@@ -121,7 +121,7 @@ pub async fn fetch(
         true => Box::new(Here(ctx.volume_sender.sessions())),
         false => ctx.transport.link(source.node),
     };
-    let wish = Wish {
+    let options = FetchOptions {
         source: source.volume,
         epoch: source.epoch,
         target_epoch: VolumeRequest::new(source, to).target_epoch,
@@ -131,7 +131,7 @@ pub async fn fetch(
     let scratch = ctx.volume_sender.scratch();
     let place = format!("pool {pool}");
     let target = Target { store, place: &place, to, refresh, scratch: &scratch, way };
-    crate::fetch(&*link, target, &wish, progress).await
+    crate::fetch(&*link, target, &options, progress).await
 }
 
 /// Makes a volume from one stream with all of it, which every release can send.

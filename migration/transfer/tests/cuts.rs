@@ -15,7 +15,7 @@ use basalt_storage::fake::FakeStore;
 use basalt_storage::{
     Attached, Content, ErrorKind, Guid, NewVolume, Point, Progress, Selection, StorageHost, Store, open_pool,
 };
-use basalt_transfer::{Connection, Error, Link, Scratch, Target, Way, Wish, fetch};
+use basalt_transfer::{Connection, Error, FetchOptions, Link, Scratch, Target, Way, fetch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use uuid::Uuid;
@@ -58,7 +58,7 @@ impl Member {
             scratch: &self.scratch,
             way: Way::Any,
         };
-        fetch(link, target, &order.wish, progress).await
+        fetch(link, target, &order.options, progress).await
     }
 
     /// Number of snapshots that transfers have noted and not removed.
@@ -69,7 +69,7 @@ impl Member {
 
 /// What is to be transferred.
 struct Order {
-    wish: Wish,
+    options: FetchOptions,
     to: NewVolume,
     refresh: bool,
 }
@@ -88,7 +88,7 @@ fn files(id: VolumeId) -> NewVolume {
 
 fn order(source: VolumeId, snapshots: &[(SnapshotId, SnapshotId)], to: NewVolume, refresh: bool) -> Order {
     let selection = Selection { point: Point::Now, snapshots: snapshots.to_vec() };
-    Order { wish: Wish { source, epoch: Epoch(1), target_epoch: None, selection, rate: None }, to, refresh }
+    Order { options: FetchOptions { source, epoch: Epoch(1), target_epoch: None, selection, rate: None }, to, refresh }
 }
 
 /// The states of a volume: its snapshots, then the present one.
@@ -234,7 +234,7 @@ async fn compressed_volumes_take_fewer_bytes_and_less_of_their_limit() {
     link.compress();
     let mut slow = order(source, &[], to, false);
     // Without compression, this would take 40 seconds.
-    slow.wish.rate = Some(200_000);
+    slow.options.rate = Some(200_000);
     let progress = Progress::new();
     tokio::time::timeout(Duration::from_secs(30), far.receive(&link, &slow, &progress)).await.unwrap().unwrap();
     let packed = link.received();

@@ -11,30 +11,36 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, Freeze, Here, Library, Loan, Refusal, Request, Scratch, Sessions, Target, Way, Wish, fetch,
+    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, Target, VolumeExport, Way, fetch,
 };
 use uuid::Uuid;
 
 /// Lends every volume of a pool.
 #[derive(Debug)]
-struct Lender {
+struct Exporter {
     store: Store,
     /// What the last request was to replace.
     replaced: Mutex<Vec<Guid>>,
 }
 
 #[async_trait]
-impl Library for Lender {
-    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+impl Library for Exporter {
+    async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         *self.replaced.lock().unwrap() = request.replaces.clone();
-        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress: false, held: Box::new(()) })
+        Ok(VolumeExport {
+            store: self.store.clone(),
+            freeze: Freeze::Always,
+            rate: None,
+            compress: false,
+            held: Box::new(()),
+        })
     }
 }
 
 /// A volume, and another pool that has a copy of it.
 struct Bench {
     near: Store,
-    lender: Arc<Lender>,
+    exporter: Arc<Exporter>,
     far: Store,
     link: Here,
     scratch: Scratch,
@@ -51,10 +57,10 @@ impl Bench {
         let [source, copy] = [(); 2].map(|()| VolumeId(Uuid::new_v4()));
         let made = NewVolume::custom(source, Epoch(1), Content::Files, None);
         let root = near.volumes.ensure(&made, Origin::Empty).await.unwrap().root().unwrap().path;
-        let lender = Arc::new(Lender { store: near.clone(), replaced: Mutex::default() });
+        let exporter = Arc::new(Exporter { store: near.clone(), replaced: Mutex::default() });
         let scratch = Scratch::new(dir.path().join("scratch"));
-        let link = Here(Sessions::new(lender.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
-        Bench { near, lender, far, link, scratch, source, root, copy, _dir: dir }
+        let link = Here(Sessions::new(exporter.clone(), scratch.clone(), Supervisor::new(Shutdown::new())));
+        Bench { near, exporter, far, link, scratch, source, root, copy, _dir: dir }
     }
 
     /// Changes the volume, and brings that to its copy.
@@ -65,9 +71,9 @@ impl Bench {
         let to = NewVolume::custom(self.copy, Epoch(epoch), Content::Files, None);
         let to = NewVolume { replaces: true, follows: true, ..to };
         let selection = Selection { point: Point::Now, snapshots: vec![(state, state)] };
-        let wish = Wish { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
         let target = Target { store: &self.far, place: "pool far", to: &to, refresh, scratch: &self.scratch, way };
-        let root = fetch(&self.link, target, &wish, &Progress::new()).await?.root().unwrap();
+        let root = fetch(&self.link, target, &options, &Progress::new()).await?.root().unwrap();
         assert_eq!(std::fs::read_to_string(root.path.join("file")).unwrap(), state.to_string());
         Ok(())
     }
@@ -84,7 +90,7 @@ async fn a_copy_that_was_compared_is_followed_by_streams_once_all_of_it_has_come
     assert_eq!(bench.far.volumes.find(bench.copy).await.unwrap().unwrap().epoch, Epoch(1), "it is as it was");
     let states = bench.far.snapshots.guids(bench.copy).await.unwrap();
     bench.follow(2, false, Way::Native).await.unwrap();
-    let replaced = bench.lender.replaced.lock().unwrap().clone();
+    let replaced = bench.exporter.replaced.lock().unwrap().clone();
     assert_eq!(replaced, states.into_iter().map(|(_, guid)| guid).collect::<Vec<_>>(), "they are kept until then");
     bench.follow(2, true, Way::Native).await.unwrap();
 }

@@ -11,24 +11,24 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, Freeze, Here, Library, Loan, Refusal, Request, Scratch, Sessions, Target, Way, Wish, fetch,
+    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, Target, VolumeExport, Way, fetch,
 };
 use tokio::sync::{Mutex, Notify};
 use uuid::Uuid;
 
 /// Lends a volume to one receiver at a time, until somebody else needs it.
 #[derive(Debug)]
-struct Lender {
+struct Exporter {
     store: Store,
     held: Arc<Mutex<()>>,
     needed: Notify,
 }
 
 #[async_trait]
-impl Library for Lender {
-    async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
+impl Library for Exporter {
+    async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let held = self.held.clone().lock_owned().await;
-        Ok(Loan {
+        Ok(VolumeExport {
             store: self.store.clone(),
             freeze: Freeze::Always,
             rate: None,
@@ -44,7 +44,7 @@ impl Library for Lender {
 
 /// A volume, the pool that it is to be copied to, and who lends it.
 struct Bench {
-    lender: Arc<Lender>,
+    exporter: Arc<Exporter>,
     far: Store,
     scratch: Scratch,
     source: VolumeId,
@@ -60,25 +60,25 @@ impl Bench {
         let root = near.volumes.ensure(&source, Origin::Empty).await.unwrap().root().unwrap();
         // More than what is sent without an answer.
         std::fs::write(root.path.join("large"), vec![1; 128 << 20]).unwrap();
-        let lender = Arc::new(Lender { store: near, held: Arc::default(), needed: Notify::new() });
-        Bench { lender, far, scratch, source: source.id, _dir: dir }
+        let exporter = Arc::new(Exporter { store: near, held: Arc::default(), needed: Notify::new() });
+        Bench { exporter, far, scratch, source: source.id, _dir: dir }
     }
 
     fn link(&self) -> Here {
-        Here(Sessions::new(self.lender.clone(), self.scratch.clone(), Supervisor::new(Shutdown::new())))
+        Here(Sessions::new(self.exporter.clone(), self.scratch.clone(), Supervisor::new(Shutdown::new())))
     }
 
     async fn fetch(&self, link: &Here, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
         let (store, scratch, way) = (&self.far, &self.scratch, Way::Any);
         let target = Target { store, place: "pool far", to, refresh: false, scratch, way };
         let selection = Selection::of(Point::Now);
-        let wish = Wish { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
-        fetch(link, target, &wish, progress).await
+        let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };
+        fetch(link, target, &options, progress).await
     }
 
     /// Whether nothing is left of a transfer at the home of the volume.
     async fn is_clean(&self) -> bool {
-        self.lender.store.snapshots.list(self.source).await.unwrap().is_empty()
+        self.exporter.store.snapshots.list(self.source).await.unwrap().is_empty()
     }
 }
 
@@ -95,7 +95,7 @@ async fn begun(progress: &Progress) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_receiver_keeps_no_volume_that_is_needed() {
     let (bench, to) = (Bench::new().await, new_volume());
-    let (lender, link) = (&bench.lender, bench.link());
+    let (exporter, link) = (&bench.exporter, bench.link());
     // The second time, it does not wait for what it was lent before.
     for _ in 0..2 {
         let progress = Progress::new();
@@ -105,11 +105,11 @@ async fn a_lost_receiver_keeps_no_volume_that_is_needed() {
         }
         // The receiver is gone, and may come back.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(lender.held.try_lock().is_err());
+        assert!(exporter.held.try_lock().is_err());
     }
-    lender.needed.notify_one();
+    exporter.needed.notify_one();
     let free = async {
-        while lender.held.try_lock().is_err() {
+        while exporter.held.try_lock().is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -127,7 +127,7 @@ async fn a_receiver_asks_again_for_a_volume_that_was_needed() {
             if is_begun {
                 begun(&progress).await;
             }
-            bench.lender.needed.notify_one();
+            bench.exporter.needed.notify_one();
         };
         let received = async { tokio::join!(bench.fetch(&link, &to, &progress), needed).0 };
         let received = tokio::time::timeout(Duration::from_secs(60), received).await;

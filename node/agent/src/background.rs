@@ -73,7 +73,7 @@ impl BackgroundTasks {
 }
 
 /// Returns how long the agent's first pass over the pools may take.
-pub(super) fn first_patience() -> Duration {
+pub(super) fn first_time_limit() -> Duration {
     if host_info::uptime() < BOOT { BOOT_POOL } else { SLOW_POOL }
 }
 
@@ -120,9 +120,9 @@ async fn watch_firewall(agent: Arc<Agent>) {
 }
 
 impl Agent {
-    /// Checks each storage pool in its own task, and waits at most `patience` for all of them. A check that hangs
+    /// Checks each storage pool in its own task, and waits at most `time_limit` for all of them. A check that hangs
     /// continues in its task; the pools are checked again when it ends.
-    pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, patience: Duration) {
+    pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
         let looks = self.ctx.pools.concerned(view).into_iter().filter_map(|name| {
             let turn = self.ctx.pools.turn(&name)?;
             let (agent, view) = (Arc::clone(self), view.clone());
@@ -141,7 +141,7 @@ impl Agent {
             Some(ended)
         });
         let all = futures_util::future::join_all(looks);
-        if tokio::time::timeout(patience, all).await.is_err() {
+        if tokio::time::timeout(time_limit, all).await.is_err() {
             tracing::warn!("a storage pool does not respond; continuing with the others");
         }
     }

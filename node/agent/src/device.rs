@@ -10,7 +10,7 @@ use basalt_driver::{DeviceFile, Disk, Nic, Proxy};
 use basalt_model::StateView;
 use basalt_model::device::Device;
 use basalt_model::instance::{Ability, Instance};
-use basalt_model::restriction::check_machine_folders;
+use basalt_model::restriction::check_vm_directories;
 use basalt_step::StepError;
 
 use crate::Context;
@@ -46,7 +46,7 @@ pub(super) async fn build(
     runs: bool,
 ) -> Result<GuestDevices, StepError> {
     let mut built = GuestDevices::default();
-    let folders = view.disk_paths(&instance.project);
+    let directories = view.disk_paths(&instance.project);
     let mounts = instance.spec.engine().abilities().contains(&Ability::Mounts);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     if runs {
@@ -59,11 +59,11 @@ pub(super) async fn build(
             Device::Mount(mount) if !mounts => match disk::drive_with_path(&mount, own) {
                 Some(drive) => Device::Drive(drive),
                 None if own => {
-                    let allowed = check_machine_folders(view, &instance.project);
+                    let allowed = check_vm_directories(view, &instance.project);
                     allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
                     Device::Mount(mount)
                 }
-                // Machines that share the profile with containers must not depend on a program that serves folders.
+                // Machines that share the profile with containers must not depend on a program that serves directories.
                 None => continue,
             },
             other => other,
@@ -76,12 +76,16 @@ pub(super) async fn build(
             continue;
         }
         let added = match &device {
-            Device::Mount(mount) => disk::mount(&name, mount, folders.as_deref()).map(|disk| built.disks.extend(disk)),
+            Device::Mount(mount) => {
+                disk::mount(&name, mount, directories.as_deref()).map(|disk| built.disks.extend(disk))
+            }
             // It needs values that are still to be recorded: see `instance::spec::cloud_init`.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
             // The engine makes it.
             Device::Drive(drive) if drive.is_for_agent() => Ok(()),
-            Device::Drive(drive) => disk::drive(&name, drive, folders.as_deref()).map(|disk| built.disks.extend(disk)),
+            Device::Drive(drive) => {
+                disk::drive(&name, drive, directories.as_deref()).map(|disk| built.disks.extend(disk))
+            }
             Device::Volume(disk) => volume::build(ctx, view, instance, (&name, disk), runs).await.map(|found| {
                 let (disk, files) = found.unzip();
                 built.disks.extend(disk);
@@ -114,7 +118,7 @@ mod tests {
     use basalt_model::testing::{self, map};
 
     #[test]
-    fn a_pool_of_folders_limits_only_disks_of_machines() {
+    fn a_pool_of_directories_limits_only_disks_of_vms() {
         let mut state = ClusterState::default();
         let mut instance = testing::instance("c1");
         let root = map(&[("type", "disk"), ("path", "/"), ("pool", "p"), ("size", "1GiB")]);

@@ -18,13 +18,13 @@
 //! quorum), the task retries with backoff. The agent may be killed at any instruction: its next start works from the
 //! state it finds.
 
+mod applied;
 mod background;
 mod custom;
 mod device;
 mod digest;
 pub mod guest;
 pub mod image;
-mod in_force;
 pub mod instance;
 pub mod metrics;
 mod migration;
@@ -44,7 +44,7 @@ use basalt_model::pool::Pool;
 use basalt_model::{Cluster, InstanceId, NodeId, StateView, Version};
 use basalt_pools::image_cache::ImageCache;
 use basalt_runtime::{Backoff, OnExit, Supervisor};
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume;
 pub use instance::boot::HostBoot;
 pub use instance::sample::Samples;
@@ -55,7 +55,7 @@ use tokio::sync::{Semaphore, mpsc};
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::Guard;
 use basalt_migration::source::vm;
-use basalt_migration::vm_transport::MachineTransport;
+use basalt_migration::vm_transport::VmTransport;
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
 
@@ -77,8 +77,8 @@ pub struct Context {
     pub images: Arc<ImageCache>,
     pub volume_sender: Arc<volume::VolumeSender>,
     pub transport: Arc<dyn volume::VolumeTransport>,
-    pub machines: Arc<dyn MachineTransport>,
-    pub arrivals: Arc<Arrivals>,
+    pub vms: Arc<dyn VmTransport>,
+    pub incoming_volumes: Arc<IncomingVolumes>,
     pub samples: Arc<Samples>,
     /// When guests that other members may take over have to end, and who sees to it.
     pub leases: Arc<Leases>,
@@ -105,7 +105,7 @@ pub struct Agent {
     id_maps: id_map::IdMaps,
     pending_starts: autostart::PendingStarts,
     restarts: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
-    guests: in_force::Guests,
+    guests: applied::Guests,
     /// Limits how many instances are worked on at once.
     working: Semaphore,
     /// Limits how many root volumes are made at once. Separate from `working`, because a slow image must not keep other
@@ -126,7 +126,7 @@ impl Agent {
             id_maps: id_map::IdMaps::default(),
             pending_starts: autostart::PendingStarts::default(),
             restarts: Mutex::default(),
-            guests: in_force::Guests::default(),
+            guests: applied::Guests::default(),
             working: Semaphore::new(at_once),
             making: Semaphore::new(at_once),
             background: background::BackgroundTasks::new(),
@@ -152,7 +152,7 @@ impl Agent {
         // Guests need open pools and existing networks to start.
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = self.pools_pass(&view, background::first_patience()) => {}
+            () = self.pools_pass(&view, background::first_time_limit()) => {}
         }
         volume::clean_up(&self.migration.transfers);
         self.networks_pass(&view).await;
@@ -246,7 +246,7 @@ impl Agent {
                 overlay.pass(&self.ctx, view).await;
             }
         }
-        self.ctx.networks.in_force.networks_passed(view.version, errors);
+        self.ctx.networks.applied.networks_passed(view.version, errors);
     }
 
     /// Returns free bytes and size of each pool, as measured when the pool was last checked.

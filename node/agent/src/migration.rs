@@ -39,7 +39,7 @@ pub(crate) fn context(ctx: &Context) -> basalt_migration::Context {
         drivers: ctx.drivers.clone(),
         pools: ctx.pools.clone(),
         transfers: ctx.transfers(),
-        machines: ctx.machines.clone(),
+        vms: ctx.vms.clone(),
         leases: ctx.leases.clone(),
         guard: ctx.guard.clone(),
         supervisor: ctx.supervisor.clone(),
@@ -47,7 +47,7 @@ pub(crate) fn context(ctx: &Context) -> basalt_migration::Context {
         metrics: ctx.metrics.migration.clone(),
         paused: Default::default(),
         downtimes: Default::default(),
-        departures: Default::default(),
+        outgoing_migrations: Default::default(),
         guarded: Default::default(),
     }
 }
@@ -78,7 +78,7 @@ impl basalt_migration::Agent for Agent {
     }
 
     async fn vm_state_directory(&self, view: &StateView, instance: &Instance) -> Result<PathBuf, StepError> {
-        Ok(spec::machine_disk(&self.ctx, view, instance).await?.state)
+        Ok(spec::vm_disk(&self.ctx, view, instance).await?.state)
     }
 
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError> {

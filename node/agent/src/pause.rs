@@ -19,19 +19,19 @@ use crate::{Agent, Context};
 /// machine starts with it.
 pub(super) async fn while_paused<T>(
     agent: &Arc<Agent>,
-    machines: &[&Instance],
+    vms: &[&Instance],
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
     let mut turns = Vec::new();
     // All callers have them in the order of their ids, so nobody waits in a circle.
-    for machine in machines {
-        turns.push(agent.migration.paused.turn(machine.id).await);
+    for vm in vms {
+        turns.push(agent.migration.paused.turn(vm.id).await);
     }
     let (mut running, mut failed) = (Vec::new(), None);
-    for machine in machines {
-        let ran = pause(&agent.ctx, machine).await;
+    for vm in vms {
+        let ran = pause(&agent.ctx, vm).await;
         // One that could not be paused may be paused nevertheless.
-        running.extend((!matches!(ran, Ok(false))).then_some(machine.id));
+        running.extend((!matches!(ran, Ok(false))).then_some(vm.id));
         failed = failed.or(ran.err());
     }
     let done = match failed {
@@ -42,13 +42,13 @@ pub(super) async fn while_paused<T>(
         resume(&agent.ctx, id).await;
     }
     drop(turns);
-    machines.iter().for_each(|machine| agent.wake(machine.id));
+    vms.iter().for_each(|vm| agent.wake(vm.id));
     done
 }
 
 /// Resumes the machines that an agent has left paused when it was killed. Only call this before any disk is copied.
 pub(super) async fn resume_all(ctx: &Context) {
-    let Ok(notes) = std::fs::read_dir(folder(ctx)) else { return };
+    let Ok(notes) = std::fs::read_dir(directory(ctx)) else { return };
     let left = notes.flatten().filter_map(|note| note.file_name().to_string_lossy().parse().ok());
     for id in left.collect::<Vec<InstanceId>>() {
         tracing::info!(instance = %id, "resuming the machine: a snapshot of its disk was interrupted");
@@ -56,20 +56,20 @@ pub(super) async fn resume_all(ctx: &Context) {
     }
 }
 
-fn folder(ctx: &Context) -> PathBuf {
+fn directory(ctx: &Context) -> PathBuf {
     ctx.pools.host().state_dir.join("paused")
 }
 
 /// Pauses a machine. Returns whether it has to be resumed.
-async fn pause(ctx: &Context, machine: &Instance) -> Result<bool, StepError> {
-    let Some(driver) = ctx.drivers.get(&machine.spec.kind) else { return Ok(false) };
-    if driver.inspect(machine.id).await?.is_none_or(|guest| guest.state != State::Running) {
+async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
+    let Some(driver) = ctx.drivers.get(&vm.spec.kind) else { return Ok(false) };
+    if driver.inspect(vm.id).await?.is_none_or(|guest| guest.state != State::Running) {
         return Ok(false);
     }
-    let (folder, name) = (folder(ctx), machine.id.to_string());
-    let noted = std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(name), ""));
-    noted.map_err(|error| format!("cannot note in {} that the machine is paused: {error}", folder.display()))?;
-    match driver.pause(machine.id).await {
+    let (directory, name) = (directory(ctx), vm.id.to_string());
+    let noted = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(directory.join(name), ""));
+    noted.map_err(|error| format!("cannot note in {} that the machine is paused: {error}", directory.display()))?;
+    match driver.pause(vm.id).await {
         // It has ended meanwhile.
         Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
         Err(error) => Err(error.into()),
@@ -79,18 +79,17 @@ async fn pause(ctx: &Context, machine: &Instance) -> Result<bool, StepError> {
 /// Resumes a machine, unless its user wants it to be paused, or another home may run it by now.
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
-    let is_ours = |machine: &&Instance| {
-        machine.placement.is_tended() && machine.placement.home().is_some_and(|(home, _)| home == ctx.me)
-    };
-    let machine = view.instances.get(&id).filter(is_ours).filter(|machine| machine.run.intent != Intent::Frozen);
-    if let Some(driver) = machine.and_then(|machine| ctx.drivers.get(&machine.spec.kind))
+    let is_ours =
+        |vm: &&Instance| vm.placement.is_tended() && vm.placement.home().is_some_and(|(home, _)| home == ctx.me);
+    let vm = view.instances.get(&id).filter(is_ours).filter(|vm| vm.run.intent != Intent::Frozen);
+    if let Some(driver) = vm.and_then(|vm| ctx.drivers.get(&vm.spec.kind))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
         tracing::error!(instance = %id, %error, "cannot resume the machine after a snapshot of its disk: start it");
         return;
     }
-    if let Err(error) = ignore_missing(std::fs::remove_file(folder(ctx).join(id.to_string()))) {
+    if let Err(error) = ignore_missing(std::fs::remove_file(directory(ctx).join(id.to_string()))) {
         tracing::warn!(instance = %id, %error, "cannot remove the note that the machine is paused");
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use crate::Agent;
 
 /// How long a temporary problem may last before the user's request fails because of it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The tasks of all objects of one kind, by id.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub(super) async fn run<K, W, F>(
             if shutdown.is_cancelled() {
                 return;
             }
-            let patient = waits_since.is_none_or(|since: Instant| since.elapsed() < PATIENCE);
+            let patient = waits_since.is_none_or(|since: Instant| since.elapsed() < TIMEOUT);
             match pass(Arc::clone(&agent), id, patient).await {
                 Pass::Again => {
                     (waits_since, logged) = (None, None);

@@ -1,5 +1,5 @@
 //! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The home of each
-//! makes them: see `vault::sender`.
+//! makes them: see `backup_target::sender`.
 //!
 //! **Invariants.** As for scheduled snapshots, the id of a backup is derived from the volume, the target and the minute, so
 //! there is only one. One that fails is requested again after an hour. One that was missed because no member led is made up
@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_backup::leftovers::leftovers;
-use basalt_model::command::VaultCommand;
+use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project, volume};
 use basalt_model::schedule::Schedule;
 use basalt_model::{
-    Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VaultName, VolumeId, restriction,
+    BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
+    restriction,
 };
 use basalt_runtime::clock::Clock;
 use basalt_scheduler::calendar;
@@ -37,7 +38,7 @@ const LOOK_BACK: u64 = 7 * 24 * 60;
 const LONGEST_TRIAL: u64 = 7 * 86_400;
 
 /// Volume, and the target.
-type Key = (VolumeId, VaultName);
+type Key = (VolumeId, BackupTargetName);
 
 /// Requests backups, and deletes what lost members tried some with.
 #[derive(Debug)]
@@ -64,7 +65,7 @@ impl BackupSchedule {
         let put_off = std::mem::take(&mut self.put_off);
         let since = |key: &Key| put_off.get(key).copied().unwrap_or(first);
         for (key, begin) in due(view, since, now) {
-            match self.cluster.propose(Command::Vault(begin)).await {
+            match self.cluster.propose(Command::BackupTarget(begin)).await {
                 Ok(_) => continue,
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
                     tracing::info!(%why, "scheduled backup put off");
@@ -113,8 +114,8 @@ impl Controller for BackupSchedule {
 }
 
 /// Returns the backups to make that have fallen due until `now`. `since` returns the first minute that counts for each.
-fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, VaultCommand)> {
-    if view.vaults.is_empty() {
+fn due(view: &StateView, since: impl Fn(&Key) -> u64, now: u64) -> Vec<(Key, BackupTargetCommand)> {
+    if view.backup_targets.is_empty() {
         return Vec::new();
     }
     let wanted = |key: Key, schedule: Option<Schedule>| {
@@ -152,8 +153,8 @@ fn request(
     key: Key,
     schedule: Option<Schedule>,
     minutes: &RangeInclusive<u64>,
-) -> Option<(Key, VaultCommand)> {
-    let target = view.vaults.get(&key.1)?;
+) -> Option<(Key, BackupTargetCommand)> {
+    let target = view.backup_targets.get(&key.1)?;
     let series = view.series.get(&key);
     if series.is_some_and(|one| one.current.is_some()) {
         return None;
@@ -166,17 +167,17 @@ fn request(
     let is_named = |minute: u64| schedule.names(calendar::minute(Timestamp(minute * MINUTE)));
     let since = last.map_or(first, |last| first.max(last.at.0 / MINUTE + 1));
     let is_due = again || (since..=now).rev().any(is_named);
-    let (volume, vault) = key.clone();
-    let id = id(format!("{volume}/{vault}"), at);
-    is_due.then_some((key, VaultCommand::Begin { vault, volume, id, at }))
+    let (volume, backup_target) = key.clone();
+    let id = id(format!("{volume}/{backup_target}"), at);
+    is_due.then_some((key, BackupTargetCommand::Begin { backup_target, volume, id, at }))
 }
 
 #[cfg(test)]
 mod tests {
+    use basalt_model::backup_target::{BackupTarget, Run, Series};
     use basalt_model::command::{InstanceCommand, PoolCommand, VolumeCommand};
     use basalt_model::generation::Expect;
     use basalt_model::instance::{Instance, MovePlan, Phase, Report};
-    use basalt_model::vault::{Run, Series, Vault};
     use basalt_model::volume::Volume;
     use basalt_model::{ClusterState, Epoch, Generation, NodeId, SnapshotId, Version, testing};
     use basalt_raft::testing::LocalCluster;
@@ -188,8 +189,9 @@ mod tests {
         let mut state = ClusterState::default();
         let project = testing::project("default");
         state.projects.insert(project.name.clone(), project);
-        let vault = Vault { config: testing::map(&[("schedule", "@daily")]), ..testing::vault("nas") };
-        state.vaults.insert(vault.name.clone(), vault);
+        let backup_target =
+            BackupTarget { config: testing::map(&[("schedule", "@daily")]), ..testing::backup_target("nas") };
+        state.backup_targets.insert(backup_target.name.clone(), backup_target);
         let volume = Volume { config: testing::map(config), ..testing::volume("default", "mail") };
         let id = volume.id;
         state.volumes.insert(id, volume);
@@ -203,7 +205,7 @@ mod tests {
     fn is_due_since(state: &ClusterState, first: u64, minute: u64) -> bool {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
         let due = due(&view, |_| first, minute);
-        assert!(due.iter().all(|(_, one)| matches!(one, VaultCommand::Begin { .. })) && due.len() < 2);
+        assert!(due.iter().all(|(_, one)| matches!(one, BackupTargetCommand::Begin { .. })) && due.len() < 2);
         !due.is_empty()
     }
 
@@ -240,7 +242,7 @@ mod tests {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
             let last = Some(Run { id: id(1), at: Timestamp(10 * MINUTE), failed: failed.map(Into::into) });
             let series = Series { id: volume, current: current.map(id), last, newest: Timestamp::NEVER };
-            state.series.insert((volume, VaultName::new("nas").unwrap()), series);
+            state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
         };
         assert!(!after(None, Some("full"), 69) && after(None, Some("full"), 70));
@@ -256,7 +258,7 @@ mod tests {
         for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
             let run = Run { id: SnapshotId(uuid::Uuid::nil()), at: Timestamp(last * MINUTE), failed: None };
             let series = Series { id: volume, current: None, last: Some(run), newest: Timestamp::NEVER };
-            state.series.insert((volume, VaultName::new("nas").unwrap()), series);
+            state.series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
         }
     }
@@ -264,7 +266,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_being_moved_is_backed_up_afterwards() {
         let config = testing::map(&[("path", "/srv/backups"), ("schedule", "@daily")]);
-        let vault = Vault { config, ..testing::vault("nas") };
+        let backup_target = BackupTarget { config, ..testing::backup_target("nas") };
         let mut instance = testing::instance("c1");
         instance.spec.config = testing::map(&[("backups.target", "nas")]);
         let (id, node, epoch, target_epoch) = (instance.id, NodeId(1), Epoch(1), Epoch(2));
@@ -278,7 +280,10 @@ mod tests {
             Command::Pool(PoolCommand::Add(testing::pool("default"))),
             Command::Pool(PoolCommand::Add(testing::pool("other"))),
             testing::set_default_profile(testing::root_disk("default")),
-            Command::Vault(VaultCommand::Put { vault: Box::new(vault), expect: Expect::Absent }),
+            Command::BackupTarget(BackupTargetCommand::Put {
+                backup_target: Box::new(backup_target),
+                expect: Expect::Absent,
+            }),
             Command::Instance(InstanceCommand::Create(Box::new(instance))),
             Command::Instance(InstanceCommand::Place { id, node, epoch }),
             Command::Instance(InstanceCommand::Report { id, report }),
@@ -292,12 +297,12 @@ mod tests {
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() };
         cluster.apply(&Command::Instance(abort)).unwrap();
         // Nor does a moment without a leader cost a backup.
-        let is_backup = |command: &Command| matches!(command, Command::Vault(_));
+        let is_backup = |command: &Command| matches!(command, Command::BackupTarget(_));
         cluster.fail_next(is_backup, ProposeError::NoLeader("there is none".into()));
         schedule.request_due(&cluster.view(), 1, 1).await;
         assert!(cluster.view().series.is_empty());
         schedule.request_due(&cluster.view(), 2, 2).await;
-        let key: Key = (id.into(), VaultName::new("nas").unwrap());
+        let key: Key = (id.into(), BackupTargetName::new("nas").unwrap());
         assert!(cluster.view().series.get(&key).is_some_and(|series| series.current.is_some()));
     }
 

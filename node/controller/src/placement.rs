@@ -20,7 +20,7 @@ const BATCH: usize = 256;
 
 /// Seconds after its creation during which an instance is not refused for a temporary reason, such as a pool that is
 /// being created or a member that has just fallen silent.
-const PATIENCE: u64 = 8;
+const TIMEOUT: u64 = 8;
 /// How long a new leader waits for the first heartbeats before it places anything: it does not know yet who is offline.
 const LISTEN: Duration = Duration::from_millis(2500);
 
@@ -67,7 +67,7 @@ pub(super) fn knows(heartbeats: &Heartbeats, view: &StateView) -> bool {
 /// is new.
 fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
     let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH);
-    let young = |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(PATIENCE));
+    let young = |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(TIMEOUT));
     decisions.retain(|decision| match decision {
         Decision::Place { .. } => true,
         Decision::Refuse { id, passing, .. } => !(*passing && young(id)),

@@ -104,7 +104,7 @@ impl Owner<'_> {
                 self.project
             ));
         }
-        if !view.vaults.contains_key(&target) {
+        if !view.backup_targets.contains_key(&target) {
             return Some(format!("there is no backup target {target}: create it, or change {BACKUPS_TARGET}"));
         }
         let is_waiting = view.series.get(&(self.id, target)).is_some_and(|series| series.current.is_some());
@@ -144,7 +144,7 @@ impl Owner<'_> {
         let outcomes = of_instance.chain(of_volume).filter_map(|(created_at, stage)| match stage {
             Stage::Ready => Some((created_at, None)),
             Stage::Failed { reason } => Some((created_at, Some(format!("{FAILED}: {reason}")))),
-            Stage::Wanted | Stage::Doomed | Stage::Coming | Stage::Former => None,
+            Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => None,
         });
         let told = open.filter(|open| open.message.starts_with(FAILED));
         let told = told.map(|open| (open.last_seen, Some(open.message.clone())));

@@ -47,7 +47,7 @@ fn due(view: &StateView, now: Timestamp) -> Vec<Command> {
     let is_over = |stage: &Stage, created_at: Timestamp, expires_at: Timestamp| match stage {
         Stage::Ready => expires_at != Timestamp::NEVER && expires_at <= now,
         Stage::Failed { .. } => created_at.plus_secs(FAILED) <= now,
-        Stage::Wanted | Stage::Doomed | Stage::Coming | Stage::Former => false,
+        Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => false,
     };
     let instances = view.snapshots.values().filter(|s| is_over(&s.stage, s.created_at, s.expires_at));
     let instances = instances.map(|s| Command::Snapshot(SnapshotCommand::Delete { instance: s.instance, id: s.id }));
@@ -101,7 +101,7 @@ mod tests {
             snapshot(2, Stage::Ready, 1_000_000_000),
             snapshot(3, Stage::Ready, 1_000_000_001),
             snapshot(4, failed(), 0),
-            snapshot(5, Stage::Wanted, 5),
+            snapshot(5, Stage::Pending, 5),
         ] {
             state.snapshots.insert((one.instance, one.id), one);
         }

@@ -1,7 +1,7 @@
 //! In-memory driver with the same contract: no guests exist, but every answer is what a real host would return.
 //!
 //! ```text
-//!   FakeHost  (the machine: guests, scripted failures, counts)  survives FakeDriver; in a folder, survives the process
+//!   FakeHost  (the machine: guests, scripted failures, counts)  survives FakeDriver; in a directory, survives the process
 //!      ^
 //!   FakeDriver (the agent's side: the port)                      made again by each "restarted agent"
 //! ```
@@ -9,9 +9,9 @@
 //! **Invariants.** What `prepare`/`start` stored is what a later driver on the same [`FakeHost`] finds. A scripted
 //! failure happens once, either before the operation's effect or after it (a call that failed but happened).
 //!
-//! **Failure.** In a folder, I/O errors of the folder are `Error::Host`.
+//! **Failure.** In a directory, I/O errors of the directory are `Error::Host`.
 
-mod folder;
+mod directory;
 mod host;
 mod memory;
 mod process;
@@ -57,7 +57,7 @@ impl FakeDriver {
         FakeDriver { host, engine, events: Mutex::new(Some(receiver)) }
     }
 
-    /// The machine that this driver runs on.
+    /// The VM that this driver runs on.
     pub fn host(&self) -> &Arc<FakeHost> {
         &self.host
     }
@@ -108,7 +108,7 @@ fn update(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), 
     old.generation = if spec.lacking.is_empty() { spec.generation } else { Generation::default() };
     old.name.clone_from(&spec.hostname);
     old.memory = spec.limits.memory;
-    old.folder = spec.machine().ok().map(|machine| machine.state.clone());
+    old.directory = spec.vm().ok().map(|vm| vm.state.clone());
     // Without the `/` that an empty part leaves at the end: disks are files.
     let source = |disk: &Disk| disk.source.join(&disk.within).components().collect();
     old.disks = spec.disks.iter().map(|disk| (disk.device.clone(), source(disk))).collect();

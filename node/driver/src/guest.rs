@@ -23,7 +23,7 @@ pub struct IdMap {
 /// The guest's root file system, as provided by storage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootFs {
-    /// The folder that becomes `/`.
+    /// The directory that becomes `/`.
     pub path: PathBuf,
     /// `None`: ids on disk are the guest's own (0 is root), and the mount must map them. `Some`: the files were shifted
     /// to this mapping on disk, because the file system does not support id-mapped mounts.
@@ -96,7 +96,7 @@ pub struct Nic {
 pub enum Medium {
     #[default]
     Disk,
-    /// A disk that other machines may have, too: the engine must not lock it.
+    /// A disk that other VMs may have, too: the engine must not lock it.
     Shared,
     /// A CD in a drive.
     Cd,
@@ -107,16 +107,16 @@ pub enum Medium {
 pub struct Disk {
     pub device: String,
     pub source: PathBuf,
-    /// The folder or file below `source` that the guest sees; empty for all of it. Guests may write there, so the engine
+    /// The directory or file below `source` that the guest sees; empty for all of it. Guests may write there, so the engine
     /// follows no link on the way, and enters no other file system.
     pub within: PathBuf,
-    /// Where the guest sees the folder or file, as an absolute path. `None`: `source` is a block device or disk image, and
+    /// Where the guest sees the directory or file, as an absolute path. `None`: `source` is a block device or disk image, and
     /// the guest sees a disk.
     pub path: Option<String>,
     pub readonly: bool,
     /// For a disk.
     pub medium: Medium,
-    /// For a folder or file.
+    /// For a directory or file.
     pub options: MountOptions,
 }
 
@@ -244,7 +244,7 @@ pub struct Micro {
 
 /// Settings that only virtual machines have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Machine {
+pub struct Vm {
     /// Machine id shown to the firmware and the guest's operating system (SMBIOS type 1).
     pub uuid: Uuid,
     /// Changes when the disks are restored to an earlier state or copied, so that the guest generates new secrets
@@ -252,7 +252,7 @@ pub struct Machine {
     pub generation_id: Uuid,
     /// The root disk: a raw file or a block device.
     pub disk: PathBuf,
-    /// A folder on the instance's own volume for machine state: firmware variables, certificates.
+    /// A directory on the instance's own volume for VM state: firmware variables, certificates.
     pub state: PathBuf,
     pub firmware: FirmwareKind,
     /// Whether its operating system is Windows.
@@ -267,7 +267,7 @@ pub struct Machine {
     pub watchdog: bool,
     /// Texts for its operating system, by name (SMBIOS type 11).
     pub smbios: BTreeMap<String, String>,
-    /// `limits.memory.merge`: whether the host may keep pages only once that other machines have, too.
+    /// `limits.memory.merge`: whether the host may keep pages only once that other VMs have, too.
     pub merges_memory: bool,
     /// `security.agent.metrics=false`: nobody asks its agent for what it measures.
     pub ignores_agent: bool,
@@ -295,7 +295,7 @@ pub struct Machine {
     pub tpm: Option<String>,
     /// Devices to boot from, the highest number first. That of the root disk, which counts as `root`, is 0 if missing.
     pub boot_priorities: BTreeMap<String, u32>,
-    /// `hardware.version`: the machine keeps the hardware of its first start until this changes.
+    /// `hardware.version`: the VM keeps the hardware of its first start until this changes.
     pub hardware_version: Option<String>,
     /// `raw.qemu`: extra arguments for the engine.
     pub raw: Option<String>,
@@ -307,7 +307,7 @@ pub struct Machine {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Guest {
     Container(Container),
-    Machine(Machine),
+    Vm(Vm),
 }
 
 /// Everything a driver needs to create and start a guest.
@@ -345,7 +345,7 @@ impl GuestSpec {
     pub fn container(&self) -> Result<&Container, Error> {
         match &self.guest {
             Guest::Container(container) => Ok(container),
-            Guest::Machine(_) => Err(Error::Unsupported("this engine runs containers, not virtual machines".into())),
+            Guest::Vm(_) => Err(Error::Unsupported("this engine runs containers, not virtual machines".into())),
         }
     }
 
@@ -353,9 +353,9 @@ impl GuestSpec {
     ///
     /// # Errors
     /// [`Error::Unsupported`] for a container.
-    pub fn machine(&self) -> Result<&Machine, Error> {
+    pub fn vm(&self) -> Result<&Vm, Error> {
         match &self.guest {
-            Guest::Machine(machine) => Ok(machine),
+            Guest::Vm(vm) => Ok(vm),
             Guest::Container(_) => Err(Error::Unsupported("this engine runs virtual machines, not containers".into())),
         }
     }
@@ -376,7 +376,7 @@ pub enum State {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestStatus {
     pub id: InstanceId,
-    /// Epoch stamped on its runtime folder.
+    /// Epoch stamped on its runtime directory.
     pub epoch: Epoch,
     pub state: State,
     /// The `start` stamped at the last start; 0 if there was none.

@@ -5,7 +5,7 @@
 //!   process                number and start time: never mistaken for another     see `process`
 //!   its end                one task each, on a descriptor --> Event              see `watch`
 //!   control groups         limits, use, freezer                                  see `cgroup`
-//!   the disk of a folder   limits on its use are for the whole disk              see `block`
+//!   the disk of a directory   limits on its use are for the whole disk              see `block`
 //!   calls of a guest       a socket for each, at a place that stays              see `sockets`
 //! ```
 
@@ -26,13 +26,13 @@ use basalt_model::InstanceId;
 use tokio::sync::Notify;
 
 use crate::Error;
-use record::{Folder, Stamp};
+use record::{Directory, Stamp};
 
-/// Finds a program in the host's usual folders.
+/// Finds a program in the host's usual directories.
 pub fn find_program(name: &str) -> Option<PathBuf> {
     ["/usr/local/bin", "/usr/bin", "/bin", "/usr/sbin", "/sbin"]
         .iter()
-        .map(|folder| Path::new(folder).join(name))
+        .map(|directory| Path::new(directory).join(name))
         .find(|path| path.is_file())
 }
 
@@ -50,13 +50,13 @@ pub fn boot_id() -> Result<String, Error> {
 
 /// Creates `STATE/<engine>`. Returns its path with symbolic links resolved, as it becomes part of names that are
 /// compared.
-pub fn create_engine_folder(state_dir: &Path, engine: &str) -> Result<PathBuf, Error> {
+pub fn create_engine_directory(state_dir: &Path, engine: &str) -> Result<PathBuf, Error> {
     let path = state_dir.join(engine);
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o711).create(&path).and_then(|()| path.canonicalize());
     made.map_err(|error| Error::Host(format!("cannot create {}: {error}", path.display())))
 }
 
-/// Ids of all instances with a runtime folder in `root`.
+/// Ids of all instances with a runtime directory in `root`.
 pub fn instances(root: &Path) -> Result<Vec<InstanceId>, Error> {
     let failed = |error: io::Error| Error::Host(format!("cannot list {}: {error}", root.display()));
     let mut ids = Vec::<InstanceId>::new();
@@ -95,15 +95,15 @@ pub fn memory() -> u64 {
 pub fn stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
     let mut all = Vec::new();
     for id in instances(root)? {
-        let folder = Folder::of(root, id);
-        match folder.stamp() {
+        let directory = Directory::of(root, id);
+        match directory.stamp() {
             Ok(Some(stamp)) => all.push(stamp),
             Ok(None) => {
                 // Checked again under the lock: the instance may have been prepared meanwhile.
                 if let Some(_lock) = locks.try_lock(id)
-                    && matches!(folder.stamp(), Ok(None))
+                    && matches!(directory.stamp(), Ok(None))
                 {
-                    folder.remove().map_err(step(id, "remove the leftovers"))?;
+                    directory.remove().map_err(step(id, "remove the leftovers"))?;
                 }
             }
             // One damaged record must not hide all other guests; inspecting this instance reports the error.

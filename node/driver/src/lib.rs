@@ -35,8 +35,8 @@ pub use calls::{Call, GuestCalls};
 pub use error::Error;
 pub use guest::{
     Attachment, Container, DeviceFile, Disk, DiskUsage, Event, FileSystemUsage, FirmwareKind, Guest, GuestSpec,
-    GuestStatus, IdMap, Limits, Link, Links, LowLevel, Machine, Measured, Medium, Micro, Nic, Probe, Proxy, RootFs,
-    Routed, State, SwitchPort, Syscalls, Traffic, Usage,
+    GuestStatus, IdMap, Limits, Link, Links, LowLevel, Measured, Medium, Micro, Nic, Probe, Proxy, RootFs, Routed,
+    State, SwitchPort, Syscalls, Traffic, Usage, Vm,
 };
 pub use migrate::{Lines, Migratable, Sending};
 pub use stateful::Stateful;
@@ -67,7 +67,7 @@ pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// One guest; `None` if the host has no record of it.
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error>;
 
-    /// Writes what `start` needs (runtime folder, engine config), stamped with the guest's epoch. Idempotent. Changes
+    /// Writes what `start` needs (runtime directory, engine config), stamped with the guest's epoch. Idempotent. Changes
     /// that a running guest can take (limits and devices) apply at once, each by itself, all others at its next start.
     ///
     /// # Errors

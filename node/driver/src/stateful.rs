@@ -18,16 +18,16 @@ use crate::Error;
 /// Saves the memory of guests.
 #[async_trait]
 pub trait Stateful: Send + Sync {
-    /// Saves the memory of a running guest, under this name, in the folder of its engine on its volume. The guest stays
+    /// Saves the memory of a running guest, under this name, in the directory of its engine on its volume. The guest stays
     /// paused, and its disks match the memory until it is resumed. It may take at most `limit` bytes.
     ///
     /// # Errors
     /// The guest runs on, and nothing is left of its memory. [`Error::Unsupported`] if its memory cannot be saved.
     async fn save(&self, id: InstanceId, name: Uuid, limit: Option<u64>) -> Result<(), Error>;
 
-    /// The name of the saved memory in an engine's folder, if there is any. The next start uses it.
-    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error>;
+    /// The name of the saved memory in an engine's directory, if there is any. The next start uses it.
+    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error>;
 
     /// Deletes saved memory. Idempotent.
-    async fn forget(&self, folder: &Path) -> Result<(), Error>;
+    async fn forget(&self, directory: &Path) -> Result<(), Error>;
 }

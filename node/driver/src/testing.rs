@@ -23,7 +23,7 @@ use crate::{
 
 const FORCE: StopMode = StopMode { force: true, timeout_secs: None };
 const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(20) };
-/// Deadline for everything that must happen, long enough for a very busy machine.
+/// Deadline for everything that must happen, long enough for a very busy VM.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// All checks except those that need a second driver or a dying guest: see [`adoption`] and [`exit_event`].
@@ -50,7 +50,7 @@ where
 pub fn container(spec: &mut GuestSpec) -> &mut Container {
     match &mut spec.guest {
         Guest::Container(container) => container,
-        Guest::Machine(_) => panic!("a container was asked for"),
+        Guest::Vm(_) => panic!("a container was asked for"),
     }
 }
 
@@ -186,9 +186,9 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
 /// Checks what becomes of the memory of a virtual machine that runs. It runs in the end, too.
 pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpec) {
     let (id, name) = (guest.id, Uuid::new_v4());
-    let folder = guest.machine().expect("it is a virtual machine").state.clone();
+    let directory = guest.vm().expect("it is a virtual machine").state.clone();
     let memory = driver.stateful().expect("its memory can be saved");
-    let state = async || (status(driver, id).await.state, memory.saved(&folder).await.expect("look for memory"));
+    let state = async || (status(driver, id).await.state, memory.saved(&directory).await.expect("look for memory"));
     assert_eq!(state().await, (State::Running, None));
     assert!(matches!(memory.save(id, name, Some(1)).await, Err(Error::Unsupported(_))), "there is no room");
     assert_eq!(state().await, (State::Running, None), "it runs on");

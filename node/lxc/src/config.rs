@@ -33,15 +33,15 @@ pub(crate) struct Host {
     pub(crate) seccomp: bool,
     /// Host devices that guests get if they exist: fuse, tun.
     pub(crate) devices: Vec<PathBuf>,
-    /// Folder in which lxcfs has its files while it runs.
+    /// Directory in which lxcfs has its files while it runs.
     pub(crate) lxcfs: PathBuf,
 }
 
 /// Facts about one guest that are not in its spec.
 #[derive(Debug, Clone)]
 pub(crate) struct GuestContext<'a> {
-    /// The guest's runtime folder.
-    pub(crate) folder: &'a Path,
+    /// The guest's runtime directory.
+    pub(crate) directory: &'a Path,
     /// The node's own cgroup prefix.
     pub(crate) prefix: &'a str,
     pub(crate) init: Init,
@@ -78,7 +78,7 @@ const DEVICES: [&str; 13] = [
     "c 10:200 rwm",
 ];
 
-/// The folder for the guest API, in the guest's runtime folder, and where the guest sees it.
+/// The directory for the guest API, in the guest's runtime directory, and where the guest sees it.
 pub(crate) const API: &str = "api";
 const API_PLACES: [&str; 2] = ["dev/lxd", "dev/incus"];
 
@@ -134,7 +134,7 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &Host)
 }
 
 fn base(out: &mut Config, guest: &GuestSpec, container: &Container, context: &GuestContext<'_>) -> Result<(), Error> {
-    let file = |name: &str| context.folder.join(name).to_string_lossy().into_owned();
+    let file = |name: &str| context.directory.join(name).to_string_lossy().into_owned();
     out.text.push_str("# Written by Basalt before each start.\n");
     out.set("lxc.uts.name", &guest.hostname)?;
     out.set("lxc.arch", &guest.architecture)?;
@@ -178,7 +178,7 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
     }
     out.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
     if host.seccomp {
-        out.set("lxc.seccomp.profile", &context.folder.join("seccomp").to_string_lossy())?;
+        out.set("lxc.seccomp.profile", &context.directory.join("seccomp").to_string_lossy())?;
         // Without it, LXC silently skips the profile if it has inherited a filter, such as that of the agent's unit. The
         // key allows the guest nothing: filters add up.
         out.set("lxc.seccomp.allow_nesting", "1")?;
@@ -240,7 +240,7 @@ fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: 
     }
     for place in API_PLACES {
         // Optional: no container must fail to start for it.
-        let entry = mount(&context.folder.join(API), place, "bind,ro,create=dir,optional");
+        let entry = mount(&context.directory.join(API), place, "bind,ro,create=dir,optional");
         out.add(Section::Start, |out| out.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();
@@ -248,11 +248,11 @@ fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: 
     // Otherwise a disk could cover another one below its path.
     disks.sort_by_cached_key(|disk| disk.path.as_ref().map(|path| links::follow(root, Path::new(path))));
     for disk in disks {
-        out.add_device(&disk.device, |out| out.set("lxc.mount.entry", &disk_entry(context.folder, guest, disk)?));
+        out.add_device(&disk.device, |out| out.set("lxc.mount.entry", &disk_entry(context.directory, guest, disk)?));
     }
     for file in &guest.device_files {
         out.add_device(&file.device, |out| {
-            let source = device_file::path(context.folder, container, file)?;
+            let source = device_file::path(context.directory, container, file)?;
             out.set("lxc.mount.entry", &file_entry(guest, &source, file)?)
         });
         if container.privileged {

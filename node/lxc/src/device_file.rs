@@ -25,18 +25,18 @@ pub(crate) fn rule(file: &DeviceFile) -> String {
     format!("{} {}:{} rwm", letter(file.kind), file.major, file.minor)
 }
 
-/// Returns the path of the file on the host. `folder` is the guest's runtime folder.
-pub(crate) fn path(folder: &Path, container: &Container, file: &DeviceFile) -> Result<PathBuf, Error> {
+/// Returns the path of the file on the host. `directory` is the guest's runtime directory.
+pub(crate) fn path(directory: &Path, container: &Container, file: &DeviceFile) -> Result<PathBuf, Error> {
     let DeviceFile { major, minor, mode, .. } = file;
     let (uid, gid) = owner(container, file)?;
-    Ok(folder.join("devices").join(format!("{}-{major}-{minor}-{uid}-{gid}-{mode:o}", letter(file.kind))))
+    Ok(directory.join("devices").join(format!("{}-{major}-{minor}-{uid}-{gid}-{mode:o}", letter(file.kind))))
 }
 
 /// Makes the files of a guest that are not there yet. Returns the devices for which that fails, with the reasons.
-pub(crate) fn make_all(folder: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
+pub(crate) fn make_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Error)> {
     let made = |file: &DeviceFile| -> Result<(), Error> {
         let container = guest.container()?;
-        let made = make(&path(folder, container, file)?, file, owner(container, file)?, root_of(container));
+        let made = make(&path(directory, container, file)?, file, owner(container, file)?, root_of(container));
         made.map_err(|error| Error::Host(format!("device {}: cannot make its file: {error}", file.device)))
     };
     guest.device_files.iter().filter_map(|file| Some((file.device.clone(), made(file).err()?))).collect()
@@ -74,11 +74,11 @@ fn on_host(container: &Container, kind: IdKind, id: u32) -> Option<u32> {
 }
 
 fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u32>; 2]) -> io::Result<()> {
-    let folder = path.parent().unwrap_or(path);
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let directory = path.parent().unwrap_or(path);
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     // The container's root mounts them when it starts. No other user of the host may reach them: their modes are for the
     // users of the container.
-    lchown(folder, root[0], root[1])?;
+    lchown(directory, root[0], root[1])?;
     let kind = match file.kind {
         FileKind::Character => FileType::CharacterDevice,
         FileKind::Block => FileType::BlockDevice,
@@ -94,7 +94,7 @@ fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u3
     match statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
         true => Err(io::Error::other(format!(
             "{} is on a file system that is mounted with nodev: mount it without",
-            folder.display()
+            directory.display()
         ))),
         false => Ok(()),
     }

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_driver::host::sockets::Sockets;
-use basalt_driver::host::{InstanceLocks, boot_id, check_cgroup_prefix, create_engine_folder, stamps};
+use basalt_driver::host::{InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, stamps};
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestSpec, GuestStatus, InstanceDriver, Links, Probe, State, Usage,
 };
@@ -34,7 +34,7 @@ use crate::config::Host;
 use crate::probe;
 use crate::process::Process;
 use crate::programs::Programs;
-use crate::record::{Folder, Stamp, ignore_missing};
+use crate::record::{Directory, Stamp, ignore_missing};
 use crate::sealed::SealedProgram;
 use crate::staged;
 use crate::watch::Watcher;
@@ -65,11 +65,11 @@ pub struct LxcDriver {
 }
 
 impl LxcDriver {
-    /// Inspects the host and creates `STATE/lxc`. Fails only without that folder or any cgroup hierarchy; `probe`
+    /// Inspects the host and creates `STATE/lxc`. Fails only without that directory or any cgroup hierarchy; `probe`
     /// reports everything else that is missing.
     pub fn new(options: LxcOptions) -> Result<Self, Error> {
         let LxcOptions { state_dir, cgroup_prefix, runner, supervisor } = options;
-        let lxc_path = create_engine_folder(&state_dir, "lxc")?;
+        let lxc_path = create_engine_directory(&state_dir, "lxc")?;
         let host = probe::host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         if host.layout.is_empty() {
             return Err(Error::Host("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup".into()));
@@ -92,8 +92,8 @@ impl LxcDriver {
         })
     }
 
-    pub(crate) fn folder(&self, id: InstanceId) -> Folder {
-        Folder::of(&self.lxc_path, id)
+    pub(crate) fn directory(&self, id: InstanceId) -> Directory {
+        Directory::of(&self.lxc_path, id)
     }
 
     fn group(&self, id: InstanceId) -> Group<'_> {
@@ -101,7 +101,7 @@ impl LxcDriver {
     }
 
     fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.folder(id).stamp().map_err(step(id, "read the record"))
+        self.directory(id).stamp().map_err(step(id, "read the record"))
     }
 
     /// The init of a running guest.
@@ -134,7 +134,7 @@ impl LxcDriver {
             () => State::Running,
         };
         // A change that a crash interrupted must be repeated.
-        let is_changing = is_running && is_changing(&self.folder(stamp.id));
+        let is_changing = is_running && is_changing(&self.directory(stamp.id));
         let has_ended = wait && !is_running;
         Ok(GuestStatus {
             id: stamp.id,
@@ -156,7 +156,7 @@ impl LxcDriver {
             stop::wait_for_monitor(monitor).await.map_err(step(id, "wait for the monitor"))?;
         }
         self.end_proxies(id).await;
-        staged::remove_all(self.folder(id).path()).map_err(step(id, "remove the mounts on the host"))?;
+        staged::remove_all(self.directory(id).path()).map_err(step(id, "remove the mounts on the host"))?;
         let group = self.group(id);
         if group.exists() {
             group.remove().await.map_err(step(id, "remove the cgroups"))?;
@@ -218,7 +218,7 @@ impl InstanceDriver for LxcDriver {
         let Some(stamp) = self.stamp(id)? else { return Ok(None) };
         let found = self.status(&stamp, true).await?;
         // A start that failed early has made no group, but perhaps mounts.
-        let is_clean = || !self.group(id).exists() && !staged::has_any(self.folder(id).path());
+        let is_clean = || !self.group(id).exists() && !staged::has_any(self.directory(id).path());
         if found.state != State::Stopped || is_clean() {
             self.renew_lxcfs(&found).await;
             self.renew_proxies(&found).await;
@@ -284,9 +284,9 @@ impl InstanceDriver for LxcDriver {
         }
         self.sockets.close(id);
         files::remove_lock(&self.lxc_path, &id.to_string()).map_err(step(id, "remove the engine's lock"))?;
-        // The parent folders and parent cgroups stay, empty or not: another guest, of this node or of another one on
+        // The parent directories and parent cgroups stay, empty or not: another guest, of this node or of another one on
         // this host, may be about to start, and LXC fails if one disappears between two of its steps.
-        self.folder(id).remove().map_err(step(id, "remove the runtime folder"))
+        self.directory(id).remove().map_err(step(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {

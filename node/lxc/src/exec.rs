@@ -37,7 +37,7 @@ const MAX_ATTACH_LOG: u64 = 256 * 1024;
 /// Default working directory of root.
 const HOME: &str = "/root";
 /// Changes the working directory, then becomes the command: LXC cannot do the former.
-const IN_FOLDER: &str = r#"cd -- "$1" && shift && exec "$@""#;
+const IN_DIRECTORY: &str = r#"cd -- "$1" && shift && exec "$@""#;
 
 #[async_trait]
 impl GuestAccess for LxcDriver {
@@ -72,14 +72,14 @@ impl GuestAccess for LxcDriver {
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        let folder = self.folder(id);
-        if folder.stamp().map_err(step(id, "read the record"))?.is_none() {
+        let directory = self.directory(id);
+        if directory.stamp().map_err(step(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
         // The older half first: output printed meanwhile may survive, but cleared output must not come back.
         for name in ["console.log.1", "console.log"] {
             // Emptied, not removed: LXC keeps it open and appends.
-            match std::fs::OpenOptions::new().write(true).truncate(true).open(folder.file(name)) {
+            match std::fs::OpenOptions::new().write(true).truncate(true).open(directory.file(name)) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(step(id, "clear the log")(error)),
@@ -99,13 +99,13 @@ impl LxcDriver {
     }
 
     fn logs(&self, id: InstanceId, names: &[&str]) -> Result<Vec<u8>, Error> {
-        let folder = self.folder(id);
-        if folder.stamp().map_err(step(id, "read the record"))?.is_none() {
+        let directory = self.directory(id);
+        if directory.stamp().map_err(step(id, "read the record"))?.is_none() {
             return Err(Error::NotFound { id });
         }
         let mut all = Vec::new();
         for name in names {
-            match std::fs::read(folder.file(name)) {
+            match std::fs::read(directory.file(name)) {
                 Ok(bytes) => all.extend(bytes),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(step(id, "read the log")(error)),
@@ -116,7 +116,7 @@ impl LxcDriver {
 
     /// Returns the copy of `lxc-attach` for this guest, if it can have one.
     async fn sealed_attach(&self, id: InstanceId) -> Option<Arc<Sealed>> {
-        std::fs::read_to_string(self.folder(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
+        std::fs::read_to_string(self.directory(id).file("config")).ok().filter(|config| lacks_host_root(config))?;
         self.sealed.of(&self.programs.attach, &*self.runner).await
     }
 
@@ -124,18 +124,18 @@ impl LxcDriver {
         if request.command.first().is_none_or(String::is_empty) {
             return Err(Error::Unsupported("the command is empty".into()));
         }
-        let log = self.folder(id).file("attach.log");
+        let log = self.directory(id).file("attach.log");
         if std::fs::metadata(&log).is_ok_and(|meta| meta.len() > MAX_ATTACH_LOG) {
             std::fs::File::create(&log).map_err(step(id, "empty the log"))?;
         }
-        let engine = seccomp::engine(&self.folder(id), program);
+        let engine = seccomp::engine(&self.directory(id), program);
         let mut invocation = match request.terminal {
             // LXC copies only to and from its controlling terminal.
             Some(_) => Invocation::new("setsid").args(["--ctty", "--wait"]).args(engine.argv()),
             None => engine,
         };
         // LXC keeps the working directory if the guest has one of the same name.
-        invocation = invocation.folder(match request.cwd {
+        invocation = invocation.directory(match request.cwd {
             None if request.uid == 0 && Path::new(HOME).is_dir() => HOME,
             None | Some(_) => "/",
         });
@@ -151,7 +151,7 @@ impl LxcDriver {
         }
         invocation = invocation.arg("--");
         if let Some(cwd) = request.cwd.as_deref().filter(|cwd| !matches!(*cwd, "" | "/")) {
-            invocation = invocation.args(["/bin/sh", "-c", IN_FOLDER, "sh", cwd]);
+            invocation = invocation.args(["/bin/sh", "-c", IN_DIRECTORY, "sh", cwd]);
         }
         Ok(invocation.args(request.command.iter().cloned()))
     }

@@ -86,11 +86,11 @@ impl Guest {
         Ok(setns(&self.mounts, CloneFlags::CLONE_NEWNS)?)
     }
 
-    /// Works with the rights of the user of the guest who owns `folder`; of its root if the owner is not a user of the
+    /// Works with the rights of the user of the guest who owns `directory`; of its root if the owner is not a user of the
     /// guest. The host's root has no place in an id-mapped file system, and too many rights: the guest may have replaced
-    /// the folder by a link to one of the host that it may only read.
-    pub(crate) fn as_owner<T>(&self, folder: &Path, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let found = std::fs::metadata(folder)?;
+    /// the directory by a link to one of the host that it may only read.
+    pub(crate) fn as_owner<T>(&self, directory: &Path, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let found = std::fs::metadata(directory)?;
         setfsgid(Gid::from_raw(self.groups.nearest(found.gid())));
         setfsuid(Uid::from_raw(self.users.nearest(found.uid())));
         let done = work();

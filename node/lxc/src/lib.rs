@@ -14,12 +14,12 @@
 //!                 '--- pidfd of the monitor: its end is the guest's end --> Event         see `host::watch`
 //! ```
 //!
-//! **Invariants.** Nothing is known only to this process: a new driver finds every guest by its runtime folder, and its
+//! **Invariants.** Nothing is known only to this process: a new driver finds every guest by its runtime directory, and its
 //! processes by pid and start time. A guest counts as stopped when its init is gone; it is started again only after its
 //! old monitor, cgroups and network interfaces are gone, too. Only short transitions of the kernel that have no event
 //! are polled, each with a deadline.
 //!
-//! **Failure.** A start that fails or is interrupted leaves either a running guest or nothing but the folder; the
+//! **Failure.** A start that fails or is interrupted leaves either a running guest or nothing but the directory; the
 //! driver finds out which. A killed monitor takes its guest along; the driver removes what the monitor would have.
 //!
 //! **Not here.** Root file systems and bridges: the agent creates them before `start`.
@@ -56,7 +56,7 @@ pub use driver::LxcDriver;
 /// Settings of the driver on its node.
 #[derive(Debug, Clone)]
 pub struct LxcOptions {
-    /// Parent of the folder `lxc/`, which holds the runtime folders.
+    /// Parent of the directory `lxc/`, which holds the runtime directories.
     pub state_dir: PathBuf,
     /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
     pub cgroup_prefix: String,

@@ -1,6 +1,6 @@
 //! Where a path of a guest leads if there are links on the way, such as `/var/run`.
 //!
-//! LXC mounts nothing behind a link. For one with an absolute target, it even looks for the folder on the host.
+//! LXC mounts nothing behind a link. For one with an absolute target, it even looks for the directory on the host.
 
 use std::ffi::OsString;
 use std::path::{Component, Path, PathBuf};
@@ -44,7 +44,7 @@ fn parts(path: &Path) -> Vec<OsString> {
 
 /// Returns where `path` leads if it is a link.
 fn target(root: &Path, path: &Path) -> Option<PathBuf> {
-    if MOUNTED.iter().any(|folder| path.starts_with(folder)) {
+    if MOUNTED.iter().any(|directory| path.starts_with(directory)) {
         return None;
     }
     std::fs::read_link(root.join(path.strip_prefix("/").ok()?)).ok()
@@ -60,8 +60,8 @@ mod tests {
     fn links_lead_where_the_guest_sees_them_lead() {
         let root = tempfile::tempdir().unwrap();
         let inside = |path: &str| root.path().join(path);
-        for folder in ["run", "var", "usr/bin", "dev"] {
-            std::fs::create_dir_all(inside(folder)).unwrap();
+        for directory in ["run", "var", "usr/bin", "dev"] {
+            std::fs::create_dir_all(inside(directory)).unwrap();
         }
         for (target, link) in [
             ("/run", "var/run"),

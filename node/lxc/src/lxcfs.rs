@@ -14,9 +14,9 @@ const PROC: [&str; 8] = [
 ];
 const CPUS: &str = "sys/devices/system/cpu";
 
-/// Whether an lxcfs runs that has its files in `folder`.
-pub(crate) fn runs(folder: &Path) -> bool {
-    folder.join("proc").is_dir()
+/// Whether an lxcfs runs that has its files in `directory`.
+pub(crate) fn runs(directory: &Path) -> bool {
+    directory.join("proc").is_dir()
 }
 
 /// Whether lxcfs has a file for containers at this path.
@@ -24,13 +24,13 @@ pub(crate) fn is_file(path: &str) -> bool {
     PROC.contains(&path) || path.starts_with(CPUS)
 }
 
-/// Files and folders that a container gets, by their paths both in `folder` and in the container; none if no lxcfs runs.
-pub(crate) fn files(folder: &Path) -> Vec<String> {
-    if !runs(folder) {
+/// Files and directories that a container gets, by their paths both in `directory` and in the container; none if no lxcfs runs.
+pub(crate) fn files(directory: &Path) -> Vec<String> {
+    if !runs(directory) {
         return Vec::new();
     }
-    // Some releases have the whole folder of the CPUs, others only one of its files.
-    let has_all = folder.join(CPUS).join("uevent").exists();
+    // Some releases have the whole directory of the CPUs, others only one of its files.
+    let has_all = directory.join(CPUS).join("uevent").exists();
     let cpus = if has_all { CPUS.to_owned() } else { format!("{CPUS}/online") };
     PROC.map(str::to_owned).into_iter().chain([cpus]).collect()
 }

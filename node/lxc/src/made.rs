@@ -1,4 +1,4 @@
-//! Folders and files that a guest has only because a device is mounted on them. They go with the device; what the guest had
+//! Directories and files that a guest has only because a device is mounted on them. They go with the device; what the guest had
 //! before stays.
 //!
 //! ```text
@@ -20,9 +20,9 @@ use crate::links;
 pub(crate) struct Made(PathBuf);
 
 impl Made {
-    /// `folder` is the guest's runtime folder.
-    pub(crate) fn of(folder: &Path) -> Self {
-        Made(folder.join("made"))
+    /// `directory` is the guest's runtime directory.
+    pub(crate) fn of(directory: &Path) -> Self {
+        Made(directory.join("made"))
     }
 
     pub(crate) fn has(&self, path: &Path) -> io::Result<bool> {

@@ -1,4 +1,4 @@
-//! Folders and files of the host in the mount namespace of a running guest.
+//! Directories and files of the host in the mount namespace of a running guest.
 //!
 //! ```text
 //!   a private copy of the host's mounts: the source, read-only if asked --clone--> enter the guest, move it there
@@ -29,7 +29,7 @@ const NONE: Option<&str> = None;
 /// Devices that LXC makes as a guest starts, except where a disk or another device is.
 const OWN: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/dev/tty", "/dev/urandom", "/dev/zero"];
 
-/// A folder or file of the host that the guest sees at `path`.
+/// A directory or file of the host that the guest sees at `path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Disk {
     pub(crate) source: PathBuf,
@@ -41,18 +41,18 @@ pub(crate) struct Disk {
     pub(crate) shift: bool,
 }
 
-/// Mounts the disk in the guest, and makes the folder or file that it covers unless there is one. If that fails, nothing
-/// is left of it. `folder` is the guest's runtime folder.
-pub(crate) async fn attach(init: Process, disk: Disk, folder: PathBuf) -> io::Result<()> {
-    let (made, path) = (Made::of(&folder), disk.path.clone());
+/// Mounts the disk in the guest, and makes the directory or file that it covers unless there is one. If that fails, nothing
+/// is left of it. `directory` is the guest's runtime directory.
+pub(crate) async fn attach(init: Process, disk: Disk, directory: PathBuf) -> io::Result<()> {
+    let (made, path) = (Made::of(&directory), disk.path.clone());
     let attached = on_thread(move || {
         let users = File::open(format!("/proc/{}/ns/user", init.pid))?;
         // Makes sure that these were the guest's.
         let guest = Guest::open(init)?;
         // Out of reach once paths are the guest's.
-        let mut made = Made::of(&folder).open()?;
+        let mut made = Made::of(&directory).open()?;
         let is_dir = disk.source.is_dir();
-        let tree = clone(&disk, is_dir, &folder).map_err(at("source", &disk.source))?;
+        let tree = clone(&disk, is_dir, &directory).map_err(at("source", &disk.source))?;
         if disk.shift {
             owners::translate(&tree, &users, disk.readonly).map_err(at("shift", &disk.source))?;
         }
@@ -77,8 +77,8 @@ pub(crate) async fn attach(init: Process, disk: Disk, folder: PathBuf) -> io::Re
 }
 
 /// Unmounts the disk in the guest, if it is there, and removes what was made for it. The guest gets one of its [`OWN`]
-/// devices back if that was left out for the disk. `folder` is the guest's runtime folder.
-pub(crate) async fn detach(init: Process, disk: Disk, folder: &Path) -> io::Result<()> {
+/// devices back if that was left out for the disk. `directory` is the guest's runtime directory.
+pub(crate) async fn detach(init: Process, disk: Disk, directory: &Path) -> io::Result<()> {
     let path = disk.path.clone();
     let lacks_own = on_thread(move || {
         let guest = Guest::open(init)?;
@@ -100,16 +100,16 @@ pub(crate) async fn detach(init: Process, disk: Disk, folder: &Path) -> io::Resu
         Ok(OWN.iter().any(|own| disk.path == Path::new(own)) && !is_device())
     })
     .await?;
-    let made = Made::of(folder);
+    let made = Made::of(directory);
     if !lacks_own {
         return remove_made(init, &made, path).await;
     }
     let own = Disk { source: path.clone(), path: path.clone(), readonly: false, propagation: None, shift: false };
-    attach(init, own, folder.to_owned()).await?;
+    attach(init, own, directory.to_owned()).await?;
     made.forget(&path)
 }
 
-/// Removes the folder or file that was made in the guest for a disk, which is no longer there.
+/// Removes the directory or file that was made in the guest for a disk, which is no longer there.
 async fn remove_made(init: Process, made: &Made, path: PathBuf) -> io::Result<()> {
     if !made.has(&path)? {
         return Ok(());
@@ -153,17 +153,17 @@ fn clone(disk: &Disk, is_dir: bool, scratch: &Path) -> io::Result<OwnedFd> {
 }
 
 impl Guest {
-    /// Makes a folder or an empty file unless there is one, and adds it to the list of those.
+    /// Makes a directory or an empty file unless there is one, and adds it to the list of those.
     fn make(&self, path: &Path, is_dir: bool, made: &mut File) -> io::Result<()> {
         match path.metadata() {
             Ok(found) if found.is_dir() == is_dir => return Ok(()),
-            Ok(_) if is_dir => return Err(io::Error::other("the instance has a file there, not a folder")),
-            Ok(_) => return Err(io::Error::other("the instance has a folder there, not a file")),
+            Ok(_) if is_dir => return Err(io::Error::other("the instance has a file there, not a directory")),
+            Ok(_) => return Err(io::Error::other("the instance has a directory there, not a file")),
             Err(_) => {}
         }
         writeln!(made, "{}", path.display())?;
         let parent = path.parent().unwrap_or(path);
-        let existing = path.ancestors().find(|folder| folder.is_dir()).unwrap_or(parent);
+        let existing = path.ancestors().find(|directory| directory.is_dir()).unwrap_or(parent);
         self.as_owner(existing, || match is_dir {
             true => std::fs::create_dir_all(path),
             false => std::fs::create_dir_all(parent).and_then(|()| File::create_new(path).map(drop)),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 pub(crate) use basalt_driver::host::process::{PidFd, Process};
 
-/// Name of the script, in the runtime folder, that starts a guest again after a reboot from inside: see `reboot`.
+/// Name of the script, in the runtime directory, that starts a guest again after a reboot from inside: see `reboot`.
 pub(crate) const REBOOT_SCRIPT: &str = "again";
 
 /// The init of the container that `monitor` supervises.

@@ -7,7 +7,7 @@
 //! ```
 //! The process outlives the agent. A guest that reboots from inside has another init: the agent starts another process
 //! when it next looks at the guest. It does so, too, when the guest has lost the file of a socket: a guest that boots
-//! often mounts something over the folder.
+//! often mounts something over the directory.
 
 mod hand_over;
 mod listen;
@@ -88,18 +88,18 @@ impl Proxy {
         Ok(Listener { proxy: self.clone(), side: settings.bind, sockets, file })
     }
 
-    /// Whether a process serves the proxy for the guest with this init. `folder` is the guest's runtime folder.
-    pub(crate) fn works(&self, folder: &Path, init: Process) -> bool {
+    /// Whether a process serves the proxy for the guest with this init. `directory` is the guest's runtime directory.
+    pub(crate) fn works(&self, directory: &Path, init: Process) -> bool {
         let file = self.file_in(init);
         let has_file = file.is_some() || !matches!(self.file(), Some((Side::Instance, _)));
         let serves =
             |record: &Record| record.proxy == *self && record.init == init && record.runs() && record.file == file;
-        has_file && records(folder).is_ok_and(|records| records.iter().any(|(_, record)| serves(record)))
+        has_file && records(directory).is_ok_and(|records| records.iter().any(|(_, record)| serves(record)))
     }
 
     /// Ends the process that serves the device, if there is one.
-    pub(crate) async fn end(&self, folder: &Path) -> io::Result<()> {
-        for (path, record) in records(folder)?.into_iter().filter(|(_, record)| record.proxy.device == self.device) {
+    pub(crate) async fn end(&self, directory: &Path) -> io::Result<()> {
+        for (path, record) in records(directory)?.into_iter().filter(|(_, record)| record.proxy.device == self.device) {
             record.end(&path).await?;
         }
         Ok(())
@@ -107,8 +107,8 @@ impl Proxy {
 }
 
 /// Ends all proxies of a guest.
-pub(crate) async fn end_all(folder: &Path) -> io::Result<()> {
-    for (path, record) in records(folder)? {
+pub(crate) async fn end_all(directory: &Path) -> io::Result<()> {
+    for (path, record) in records(directory)? {
         record.end(&path).await?;
     }
     Ok(())
@@ -125,19 +125,19 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Starts the process that passes on what arrives. `folder` is the guest's runtime folder.
-    pub(crate) async fn serve(mut self, runner: &dyn CommandRunner, folder: &Path, init: Process) -> io::Result<()> {
+    /// Starts the process that passes on what arrives. `directory` is the guest's runtime directory.
+    pub(crate) async fn serve(mut self, runner: &dyn CommandRunner, directory: &Path, init: Process) -> io::Result<()> {
         if self.side == Side::Instance {
             self.sockets = listen::in_guest(init, self.proxy.settings()?).await?;
         }
-        let log = File::options().create(true).append(true).open(folder.join("proxy.log"))?;
+        let log = File::options().create(true).append(true).open(directory.join("proxy.log"))?;
         let (answer, told) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
-            .args(["--fork", &program, COMMAND, &folder.to_string_lossy(), &self.proxy.device])
+            .args(["--fork", &program, COMMAND, &directory.to_string_lossy(), &self.proxy.device])
             .args([serde_json::to_string(&init)?, self.proxy.settings.clone()])
-            .folder("/");
+            .directory("/");
         let stdio = [hand_over::send(&self.sockets)?.into(), told.into(), log.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
         started.wait().await.map_err(io::Error::other)?;
@@ -148,9 +148,9 @@ impl Listener {
                 Ok(())
             }
             Some(why) => Err(io::Error::other(why.to_owned())),
-            None => {
-                Err(io::Error::other("its process ended at once: see proxy.log in the instance's folder on the member"))
-            }
+            None => Err(io::Error::other(
+                "its process ended at once: see proxy.log in the instance's directory on the member",
+            )),
         }
     }
 }
@@ -191,8 +191,8 @@ mod tests {
 
     #[test]
     fn a_file_is_replaced_only_if_it_is_an_unused_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
         let listen = format!("unix:{}", path.display());
         let ids = [nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw()];
         let [uid, gid] = ids.map(|id| id.to_string());
@@ -226,37 +226,37 @@ mod tests {
 
     #[test]
     fn a_proxy_does_not_work_without_its_file_in_the_guest() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
         let listen = format!("unix:{}", path.display());
         let proxy = proxy(&[("listen", listen.as_str()), ("bind", "instance")]);
         let me = Process::find(std::process::id()).unwrap();
         let _socket = UnixListener::bind(&path).unwrap();
-        Record::new(me, me, proxy.clone()).unwrap().write(folder.path()).unwrap();
-        assert!(proxy.works(folder.path(), me));
+        Record::new(me, me, proxy.clone()).unwrap().write(directory.path()).unwrap();
+        assert!(proxy.works(directory.path(), me));
         std::fs::remove_file(&path).unwrap();
-        assert!(!proxy.works(folder.path(), me));
-        Record::new(me, me, proxy.clone()).unwrap().write(folder.path()).unwrap();
-        assert!(!proxy.works(folder.path(), me), "a guest that boots may hide it before the process has noted it");
+        assert!(!proxy.works(directory.path(), me));
+        Record::new(me, me, proxy.clone()).unwrap().write(directory.path()).unwrap();
+        assert!(!proxy.works(directory.path(), me), "a guest that boots may hide it before the process has noted it");
     }
 
     #[tokio::test]
     async fn a_process_is_known_by_its_record() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let (web, other) = (proxy(&[("listen", "unix:@web")]), proxy(&[("listen", "unix:@other")]));
         let (init, next_init) = (Process::find(std::process::id()).unwrap(), Process::find(1).unwrap());
         let null = || OwnedFd::from(File::options().read(true).write(true).open("/dev/null").unwrap());
         let serving = HostRunner.attach(Invocation::new("sleep").arg("600"), [null(), null(), null()]).await.unwrap();
         let process = Process::find(serving.pid().unsigned_abs()).unwrap();
-        assert!(!web.works(folder.path(), init));
-        Record::new(process, init, web.clone()).unwrap().write(folder.path()).unwrap();
-        std::fs::write(folder.path().join(record::FOLDER).join("1"), "{").unwrap();
-        assert!(web.works(folder.path(), init));
-        assert!(!web.works(folder.path(), next_init) && !other.works(folder.path(), init));
+        assert!(!web.works(directory.path(), init));
+        Record::new(process, init, web.clone()).unwrap().write(directory.path()).unwrap();
+        std::fs::write(directory.path().join(record::DIRECTORY).join("1"), "{").unwrap();
+        assert!(web.works(directory.path(), init));
+        assert!(!web.works(directory.path(), next_init) && !other.works(directory.path(), init));
         // Of the same device, with other settings.
-        other.end(folder.path()).await.unwrap();
-        assert!(!process.alive() && !web.works(folder.path(), init));
-        end_all(folder.path()).await.unwrap();
+        other.end(directory.path()).await.unwrap();
+        assert!(!process.alive() && !web.works(directory.path(), init));
+        end_all(directory.path()).await.unwrap();
         serving.wait().await.unwrap();
     }
 }

@@ -21,8 +21,8 @@ pub(crate) const HOOK: &str = r#"/bin/sh -c 'exec /bin/sh "${LXC_CONFIG_FILE%/*}
 /// The script of one guest, the same for each of its starts. `command` is LXC's command line, `path` its `PATH`.
 pub(crate) fn script(command: &[String], path: &str, group: &Group<'_>) -> String {
     let command = command.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
-    let groups: String = group.folders().map(|(mount, own)| leave_group(mount, &own)).collect();
-    let machine = choose_machine();
+    let groups: String = group.directories().map(|(mount, own)| leave_group(mount, &own)).collect();
+    let vm = choose_machine();
     format!(
         r#"# Written by Basalt, and run when the guest ends: starts it again if it reboots.
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -39,7 +39,7 @@ fi
 {groups}# Interfaces that the guest got while it ran, which LXC does not remove.
 interfaces | while read -r link; do ip link delete "$link"; done
 rm -f "$folder/monitor.pid" "$folder/lxc.log" "$folder/attach.log"
-{machine}PATH={path}
+{vm}PATH={path}
 export PATH
 exec $as {command}
 "#
@@ -100,25 +100,25 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
     fn the_groups_of_the_guest_are_left_and_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let own = folder.path().join("basalt/n1/c1");
+        let directory = tempfile::tempdir().unwrap();
+        let own = directory.path().join("basalt/n1/c1");
         std::fs::create_dir_all(own.join("init.scope")).unwrap();
-        let lines = format!("{FUNCTIONS}{}", leave_group(folder.path(), &own));
+        let lines = format!("{FUNCTIONS}{}", leave_group(directory.path(), &own));
         let output = std::process::Command::new("/bin/sh").args(["-c", &lines]).output().unwrap();
         assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
-        assert!(!own.exists() && folder.path().join("cgroup.procs").exists());
+        assert!(!own.exists() && directory.path().join("cgroup.procs").exists());
     }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
     fn interfaces_of_the_user_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (name, link) in [("config", "bst1"), ("config.begun", "bst2")] {
             let pair = |link: &str| format!("lxc.net.0.type = veth\nlxc.net.0.veth.pair = {link}\n");
             let config = format!("{}{RAW}\n{}", pair(link), pair("mine"));
-            std::fs::write(folder.path().join(name), config).unwrap();
+            std::fs::write(directory.path().join(name), config).unwrap();
         }
-        let lines = format!("{FUNCTIONS}folder={}\ninterfaces", quote(&folder.path().to_string_lossy()));
+        let lines = format!("{FUNCTIONS}folder={}\ninterfaces", quote(&directory.path().to_string_lossy()));
         let output = std::process::Command::new("/bin/sh").args(["-c", &lines]).output().unwrap();
         assert_eq!(String::from_utf8(output.stdout).unwrap(), "bst1\nbst2\n");
     }

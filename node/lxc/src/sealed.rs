@@ -114,8 +114,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_copy_cannot_be_changed_and_follows_upgrades() {
-        let folder = tempfile::tempdir().unwrap();
-        let (program, next) = (folder.path().join("program"), folder.path().join("next"));
+        let directory = tempfile::tempdir().unwrap();
+        let (program, next) = (directory.path().join("program"), directory.path().join("next"));
         let kept = SealedProgram::default();
         let install = async |text: &str| {
             std::fs::write(&next, text).unwrap();

@@ -12,7 +12,7 @@ use std::path::Path;
 use basalt_driver::{LowLevel, Syscalls};
 use basalt_runtime::Invocation;
 
-use crate::record::Folder;
+use crate::record::Directory;
 
 /// Calls that no container needs, not even a privileged one: they act on the host's kernel, or reach files outside the
 /// container's mounts.
@@ -49,10 +49,10 @@ pub(crate) fn profile(container: &LowLevel) -> String {
     }
 }
 
-/// Returns the command that runs a program of LXC that loads the profile in `folder`.
-pub(crate) fn engine(folder: &Folder, program: &Path) -> Invocation {
+/// Returns the command that runs a program of LXC that loads the profile in `directory`.
+pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
     let program = program.to_string_lossy();
-    let profile = std::fs::read_to_string(folder.file("seccomp")).unwrap_or_default();
+    let profile = std::fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
     match profile.lines().any(|line| line == OWN_CALLS) {
         true => Invocation::new(SETARCH).arg("linux32").arg(program),
         false => Invocation::new(program),
@@ -90,24 +90,25 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
-    fn calls_of_other_architectures_need_another_machine() {
+    fn calls_of_other_architectures_need_another_vm() {
         let state = tempfile::tempdir().unwrap();
-        let folder = Folder::of(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        std::fs::create_dir(folder.path()).unwrap();
-        let machine = |before: &[&str]| {
-            let script = format!("folder='{}'\n{}exec $as uname -m", folder.path().display(), choose_machine());
+        let directory = Directory::of(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(directory.path()).unwrap();
+        let vm = |before: &[&str]| {
+            let script = format!("folder='{}'\n{}exec $as uname -m", directory.path().display(), choose_machine());
             let shell = [before, &["/bin/sh", "-c", &script]].concat();
             let output = std::process::Command::new(shell[0]).args(&shell[1..]).output().unwrap();
             String::from_utf8(output.stdout).unwrap().trim().to_owned()
         };
         for deny_compat in [false, true] {
-            std::fs::write(folder.file("seccomp"), profile(&LowLevel { deny_compat, ..LowLevel::default() })).unwrap();
-            let command = engine(&folder, Path::new("/usr/bin/lxc-start")).argv();
+            std::fs::write(directory.file("seccomp"), profile(&LowLevel { deny_compat, ..LowLevel::default() }))
+                .unwrap();
+            let command = engine(&directory, Path::new("/usr/bin/lxc-start")).argv();
             assert_eq!(command.first().is_some_and(|program| program == SETARCH), deny_compat, "{command:?}");
             assert_eq!(command.last().map(String::as_str), Some("/usr/bin/lxc-start"));
             if cfg!(target_arch = "x86_64") {
                 let expected = if deny_compat { "i686" } else { "x86_64" };
-                assert_eq!([machine(&[]), machine(&[SETARCH, "linux32"])], [expected, expected]);
+                assert_eq!([vm(&[]), vm(&[SETARCH, "linux32"])], [expected, expected]);
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Folders and files that the host mounts once more for a guest, with the options of a disk, or from within its source.
+//! Directories and files that the host mounts once more for a guest, with the options of a disk, or from within its source.
 //!
 //! ```text
 //!   /srv/data --bind--> /run/basalt/mounts/GUEST/single,noexec=!srv!data --LXC or `mount`--> the guest
-//!                       GUEST: its runtime folder, as in !var!lib!basalt!lxc!<id>. A tmpfs is mounted there.
+//!                       GUEST: its runtime directory, as in !var!lib!basalt!lxc!<id>. A tmpfs is mounted there.
 //! ```
-//! LXC mounts disks with the rights of the guest, which can neither leave out what is mounted below a folder, nor change
-//! all options, nor reach a folder that is closed to it. The name says all about such a mount. So a config with its path is
+//! LXC mounts disks with the rights of the guest, which can neither leave out what is mounted below a directory, nor change
+//! all options, nor reach a directory that is closed to it. The name says all about such a mount. So a config with its path is
 //! a complete record of the disk, and a changed disk is another mount. It stays until the guest ends, which may reboot
 //! without the agent.
 //!
@@ -45,15 +45,15 @@ const WITHIN: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_XDEV);
 
 /// Returns what a guest mounts for a disk: its source or, with options that only the host can set, a mount of that.
-/// `runtime` is the guest's runtime folder, here and below.
+/// `runtime` is the guest's runtime directory, here and below.
 pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
     match name(disk) {
         None => Ok(disk.source.clone()),
-        Some(name) if name.len() <= MAX_NAME => Ok(folder(runtime).join(name)),
+        Some(name) if name.len() <= MAX_NAME => Ok(directory(runtime).join(name)),
         Some(_) => {
             let why = match is_whole(disk) {
                 true => "the path is too long for recursive=false or raw.mount.options: use a shorter link to it",
-                false => "the path in the volume is too long: use a folder above it",
+                false => "the path in the volume is too long: use a directory above it",
             };
             Err(Error::Unsupported(format!("device {}: source: {why}", disk.device)))
         }
@@ -73,12 +73,12 @@ pub(crate) async fn make_all(runtime: &Path, guest: &GuestSpec) -> Vec<(String, 
 
 /// Removes the mounts of a guest that its `config` does not have.
 pub(crate) fn remove_unused(runtime: &Path, config: &str) -> io::Result<()> {
-    let folder = folder(runtime);
-    let entries = match std::fs::read_dir(&folder) {
+    let directory = directory(runtime);
+    let entries = match std::fs::read_dir(&directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    let used: Vec<&Path> = config.split(' ').map(Path::new).filter(|path| path.starts_with(&folder)).collect();
+    let used: Vec<&Path> = config.split(' ').map(Path::new).filter(|path| path.starts_with(&directory)).collect();
     if used.is_empty() {
         return remove_all(runtime);
     }
@@ -93,18 +93,18 @@ pub(crate) fn remove_unused(runtime: &Path, config: &str) -> io::Result<()> {
 
 /// Removes all mounts of a guest.
 pub(crate) fn remove_all(runtime: &Path) -> io::Result<()> {
-    let folder = folder(runtime);
-    unmount_all(&folder)?;
-    ignore_missing(std::fs::remove_dir(folder))
+    let directory = directory(runtime);
+    unmount_all(&directory)?;
+    ignore_missing(std::fs::remove_dir(directory))
 }
 
 /// Whether there are mounts for a guest, or what is left of them.
 pub(crate) fn has_any(runtime: &Path) -> bool {
-    folder(runtime).exists()
+    directory(runtime).exists()
 }
 
-/// The nodes of one host, between which a guest may move, have different runtime folders for it.
-fn folder(runtime: &Path) -> PathBuf {
+/// The nodes of one host, between which a guest may move, have different runtime directories for it.
+fn directory(runtime: &Path) -> PathBuf {
     Path::new(ROOT).join(escape(&runtime.to_string_lossy()))
 }
 
@@ -122,15 +122,15 @@ fn is_whole(disk: &Disk) -> bool {
     disk.within.as_os_str().is_empty()
 }
 
-/// Whether the guest sees a folder.
+/// Whether the guest sees a directory.
 pub(crate) fn is_dir(disk: &Disk) -> bool {
     match is_whole(disk) {
         true => disk.source.is_dir(),
-        false => open_within(disk).and_then(|found| is_folder(&found)).unwrap_or(false),
+        false => open_within(disk).and_then(|found| is_directory(&found)).unwrap_or(false),
     }
 }
 
-fn is_folder(found: &OwnedFd) -> io::Result<bool> {
+fn is_directory(found: &OwnedFd) -> io::Result<bool> {
     Ok(FileType::from_raw_mode(fstat(found)?.st_mode) == FileType::Directory)
 }
 
@@ -174,9 +174,9 @@ async fn make_at(place: &Path, disk: &Disk, group: Option<u32>) -> io::Result<()
     }
     let is_dir = match is_whole(disk) {
         true => disk.source.metadata()?.is_dir(),
-        false => is_folder(&open_within(disk)?)?,
+        false => is_directory(&open_within(disk)?)?,
     };
-    make_folder(place.parent().unwrap_or(place), group)?;
+    make_directory(place.parent().unwrap_or(place), group)?;
     let made = if is_dir { std::fs::create_dir(place) } else { File::create_new(place).map(drop) };
     match made {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
@@ -187,19 +187,19 @@ async fn make_at(place: &Path, disk: &Disk, group: Option<u32>) -> io::Result<()
     Ok(move_mount(&tree, "", CWD, place, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
 }
 
-/// Makes the folder for the mounts of a guest, whose root has this `group` on the host. Only its tmpfs has the places
+/// Makes the directory for the mounts of a guest, whose root has this `group` on the host. Only its tmpfs has the places
 /// for them. So LXC finds none where the mounts are not, as in the mount namespace of an earlier agent: a guest that
-/// reboots there fails to start, instead of getting empty folders.
-fn make_folder(folder: &Path, group: Option<u32>) -> io::Result<()> {
-    if !is_mounted(folder)? {
-        DirBuilder::new().recursive(true).mode(0o711).create(folder)?;
+/// reboots there fails to start, instead of getting empty directories.
+fn make_directory(directory: &Path, group: Option<u32>) -> io::Result<()> {
+    if !is_mounted(directory)? {
+        DirBuilder::new().recursive(true).mode(0o711).create(directory)?;
         // The guest's root mounts from there. Other users of the host may have no way to the source itself.
         let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
         let options = format!("mode=710{group}");
-        mount(Some("tmpfs"), folder, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
+        mount(Some("tmpfs"), directory, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
     }
     // Guests that have the host's /run as a disk would get all mounts otherwise.
-    Ok(mount(NONE, folder, NONE, MsFlags::MS_PRIVATE, NONE)?)
+    Ok(mount(NONE, directory, NONE, MsFlags::MS_PRIVATE, NONE)?)
 }
 
 /// Whether something is mounted there. Asks only the kernel: the file system may hang.
@@ -217,10 +217,10 @@ fn detached(disk: &Disk, place: &Path) -> io::Result<OwnedFd> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
     if !is_single && Path::new(ROOT).starts_with(disk.source.canonicalize()?) {
         // A disk with the whole host would have the mounts of all other guests, and double them with each such disk.
-        for folder in std::fs::read_dir(ROOT)? {
-            let folder = folder?.path();
-            if !place.starts_with(&folder) {
-                unmount_all(&folder)?;
+        for directory in std::fs::read_dir(ROOT)? {
+            let directory = directory?.path();
+            if !place.starts_with(&directory) {
+                unmount_all(&directory)?;
             }
         }
     }
@@ -294,9 +294,9 @@ mod tests {
         assert_eq!(of("/srv/a", &plain).unwrap(), Path::new("/srv/a"));
         let flags = vec![MountFlag::NoAtime, MountFlag::NoExec];
         let options = MountOptions { is_single: true, flags, ..plain };
-        let folder = "/run/basalt/mounts/!var!lib!my%20node!lxc!c1";
+        let directory = "/run/basalt/mounts/!var!lib!my%20node!lxc!c1";
         let name = "single,noatime,noexec=!srv!a%20%21%25";
-        assert_eq!(of("/srv/a !%", &options).unwrap(), Path::new(folder).join(name));
+        assert_eq!(of("/srv/a !%", &options).unwrap(), Path::new(directory).join(name));
         let refused = of(&format!("/{}", "long/".repeat(50)), &options).unwrap_err().to_string();
         assert!(refused.starts_with("device data: source: the path is too long"), "{refused}");
     }

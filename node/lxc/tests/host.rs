@@ -63,7 +63,7 @@ async fn the_end_of_a_guest_removes_nothing_that_others_share() {
     let driver = bed.driver();
     let guest = bed.guest(RootKind::Mapped);
     launch(&driver, &guest).await;
-    let locks = Path::new("/run/lxc/lock").join(bed.folder.path().strip_prefix("/").unwrap()).join("state/lxc");
+    let locks = Path::new("/run/lxc/lock").join(bed.directory.path().strip_prefix("/").unwrap()).join("state/lxc");
     let shared = (bed.cgroups(), locks.exists());
     assert!(!shared.0.is_empty());
     driver.destroy(guest.id).await.unwrap();

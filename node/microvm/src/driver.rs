@@ -1,7 +1,6 @@
 //! Life cycle of microVMs.
 
 mod access;
-mod care;
 mod change;
 mod discover;
 mod host;
@@ -9,6 +8,7 @@ mod identity;
 mod migrate;
 mod start;
 mod stateful;
+mod supervise;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
 use basalt_driver::host::{
-    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_folder, find_program, stamps, step,
+    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, find_program, stamps, step,
 };
 use basalt_driver::{
     DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver,
@@ -28,15 +28,15 @@ use basalt_driver::{
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
-use basalt_model::micro::REMEDY;
+use basalt_model::microvm::REMEDY;
 use basalt_runtime::Invocation;
 use basalt_vm::process::{kill, process_of, steal};
-use basalt_vm::{MachineEngine, Options};
+use basalt_vm::{Options, VmEngine};
 use basalt_vmm::protocol::{self, Counters, Request};
 use tokio::sync::{OnceCell, mpsc};
 
-use care::Carers;
 use host::Host;
+use supervise::Carers;
 
 const PROGRAM: &str = "basalt-vmm";
 /// Capacity of the event queue. While it is full, watchers wait; no event is lost.
@@ -58,17 +58,17 @@ pub struct MicroDriver {
     sockets: Sockets,
 }
 
-/// Finds the program: beside this one, which is of the same release, or in the usual folders.
+/// Finds the program: beside this one, which is of the same release, or in the usual directories.
 fn program() -> Option<PathBuf> {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
     beside.filter(|path| path.is_file()).or_else(|| find_program(PROGRAM))
 }
 
 impl MicroDriver {
-    /// Inspects the host and creates `STATE/micro`. Fails only without that folder; a start says what else is missing.
+    /// Inspects the host and creates `STATE/micro`. Fails only without that directory; a start says what else is missing.
     pub fn new(Options { state_dir, cgroup_prefix, runner, supervisor }: Options) -> Result<Self, Error> {
         let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
-        let (root, prefix) = (create_engine_folder(&state_dir, "micro")?, check_cgroup_prefix(cgroup_prefix)?);
+        let (root, prefix) = (create_engine_directory(&state_dir, "micro")?, check_cgroup_prefix(cgroup_prefix)?);
         let host = Arc::new(Host { root, prefix, runner, layout, shared: Arc::default() });
         let (sender, receiver) = mpsc::channel(EVENTS);
         Ok(MicroDriver {
@@ -98,9 +98,9 @@ impl MicroDriver {
         found.map_err(|why| Error::Host(format!("this member cannot run microVMs: {why}; {REMEDY}")))
     }
 
-    /// Kills the machine, also one whose start was interrupted.
+    /// Kills the VM, also one whose start was interrupted.
     async fn kill_guest(&self, id: InstanceId) -> Result<(), Error> {
-        if let Some(process) = process_of(&self.host.folder(id)) {
+        if let Some(process) = process_of(&self.host.directory(id)) {
             kill(id, process).await?;
         }
         self.host.clean_up(id).await
@@ -123,9 +123,9 @@ impl MicroDriver {
     }
 }
 
-impl MachineEngine for MicroDriver {
+impl VmEngine for MicroDriver {
     fn has(&self, id: InstanceId) -> bool {
-        self.host.folder(id).path().exists()
+        self.host.directory(id).path().exists()
     }
 }
 
@@ -208,7 +208,7 @@ impl InstanceDriver for MicroDriver {
         }
         self.kill_guest(id).await?;
         self.sockets.close(id);
-        self.host.folder(id).remove().map_err(step(id, "remove the runtime folder"))
+        self.host.directory(id).remove().map_err(step(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {

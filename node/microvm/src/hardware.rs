@@ -1,11 +1,11 @@
-//! What a microVM consists of. It stays the same until the machine stops, wherever that goes on.
+//! What a microVM consists of. It stays the same until the VM stops, wherever that goes on.
 
 use std::path::{Path, PathBuf};
 
 use basalt_driver::{Error, GuestSpec, Medium};
 use basalt_model::Mac;
-use basalt_model::instance::MACHINE_MEMORY;
-use basalt_model::micro::REMEDY;
+use basalt_model::instance::VM_MEMORY;
+use basalt_model::microvm::REMEDY;
 use basalt_vm::agent::cd;
 use basalt_vm::disk::serial;
 use basalt_vm::process::user;
@@ -49,25 +49,25 @@ pub(crate) struct Hardware {
 }
 
 fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
-    let machine = guest.machine()?;
+    let vm = guest.vm()?;
     let disk = |name: &str, path: PathBuf, readonly, medium| {
-        let most = machine.disk_limits.get(name).copied().unwrap_or_default();
+        let most = vm.disk_limits.get(name).copied().unwrap_or_default();
         let limits = Limits { bytes: [most.read_bytes, most.written_bytes], requests: [most.reads, most.writes] };
         let is_cd = medium == Medium::Cd || path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("iso"));
         let (readonly, shared) = (readonly || is_cd, medium == Medium::Shared);
         Disk { name: name.to_owned(), serial: serial(name), path, readonly, shared, limits }
     };
-    let mut disks = vec![disk(ROOT, machine.disk.clone(), false, Medium::Disk)];
+    let mut disks = vec![disk(ROOT, vm.disk.clone(), false, Medium::Disk)];
     for other in &guest.disks {
         if other.path.is_some() || other.source.is_dir() {
             return Err(Error::Unsupported(format!(
-                "device {}: a microVM has no shared folders: {REMEDY}",
+                "device {}: a microVM has no shared directories: {REMEDY}",
                 other.device
             )));
         }
         disks.push(disk(&other.device, other.source.clone(), other.readonly, other.medium));
     }
-    disks.extend(machine.agent_cd.iter().map(|name| disk(name, cd::image(&machine.state), true, Medium::Cd)));
+    disks.extend(vm.agent_cd.iter().map(|name| disk(name, cd::image(&vm.state), true, Medium::Cd)));
     Ok(disks)
 }
 
@@ -81,8 +81,8 @@ impl Hardware {
             Ok(Card { name: nic.device.clone(), tap, mac: nic.mac, mtu, offloads })
         };
         Ok(Hardware {
-            processors: guest.machine()?.processors,
-            memory: guest.limits.memory.unwrap_or(MACHINE_MEMORY) >> 20 << 20,
+            processors: guest.vm()?.processors,
+            memory: guest.limits.memory.unwrap_or(VM_MEMORY) >> 20 << 20,
             disks: disks(guest)?,
             cards: guest.nics.iter().map(card).collect::<Result<_, Error>>()?,
         })
@@ -139,10 +139,10 @@ impl Hardware {
         path(self).is_some_and(|own| path(wanted) != Some(own)) || (has_card(self) && !has_card(wanted))
     }
 
-    /// What the monitor is started with. `folder` is the runtime folder.
-    pub(crate) fn config(&self, guest: &GuestSpec, folder: &Path) -> Result<Config, Error> {
-        let machine = guest.machine()?;
-        let micro = machine.micro.clone().unwrap_or_default();
+    /// What the monitor is started with. `directory` is the runtime directory.
+    pub(crate) fn config(&self, guest: &GuestSpec, directory: &Path) -> Result<Config, Error> {
+        let vm = guest.vm()?;
+        let micro = vm.micro.clone().unwrap_or_default();
         let interface = |card: &Card| Interface {
             tap: card.tap.host_name.clone(),
             mac: card.mac.0,
@@ -150,17 +150,17 @@ impl Hardware {
             offloads: card.offloads,
         };
         Ok(Config {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             user: user(guest.id),
             processors: self.processors,
             memory: self.memory,
-            generation: machine.generation_id.into_bytes(),
+            generation: vm.generation_id.into_bytes(),
             kernel: micro.kernel,
             initrd: micro.initrd,
             arguments: micro.arguments,
             disks: self.disks.clone(),
             interfaces: self.cards.iter().map(interface).collect(),
-            share: machine.state.join("config"),
+            share: vm.state.join("config"),
         })
     }
 }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn the_api_knows_the_limits_of_the_monitor() {
-        use basalt_model::micro as api;
+        use basalt_model::microvm as api;
         use basalt_vmm::protocol as monitor;
         assert_eq!(
             [api::MAX_PROCESSORS, api::MAX_DISKS, api::MAX_INTERFACES, api::MAX_COMMAND_LINE],

@@ -8,7 +8,7 @@
 //!                 '--- pidfd of the monitor: its end is the guest's end --> Event
 //! ```
 //!
-//! **Invariants.** Nothing is known only to this process. A machine runs only once everything it needs is in place; one that a
+//! **Invariants.** Nothing is known only to this process. A VM runs only once everything it needs is in place; one that a
 //! crash left before that never ran, and is removed. A monitor is not trusted, as its guest may have taken it over: its answers
 //! are bounded, and it is never asked for a path or a descriptor.
 //!

@@ -6,7 +6,7 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use basalt_driver::Error;
-use basalt_driver::host::record::Folder;
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::step;
 use basalt_model::InstanceId;
 use basalt_vm::launch::log_tail;
@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::UnixStream;
 
-/// Files in the runtime folder.
+/// Files in the runtime directory.
 pub(crate) const SOCKET: &str = "control.sock";
 pub(crate) const LOG: &str = "vmm.log";
 /// Time limit for a request that may wait for a disk of a busy host, and for one that waits for nothing.
@@ -27,7 +27,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub(crate) struct Monitor {
     pub(crate) id: InstanceId,
-    pub(crate) folder: Folder,
+    pub(crate) directory: Directory,
 }
 
 /// A connection that has sent its request.
@@ -56,7 +56,7 @@ pub(crate) fn printable(text: &str) -> String {
 impl Monitor {
     pub(crate) async fn send(&self, request: &Request, file: Option<BorrowedFd<'_>>) -> io::Result<Answers> {
         let line = serde_json::to_string(request)? + "\n";
-        let mut stream = UnixStream::connect(self.folder.file(SOCKET)).await?;
+        let mut stream = UnixStream::connect(self.directory.file(SOCKET)).await?;
         let begin = || {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut beside = SendAncillaryBuffer::new(&mut space);
@@ -82,7 +82,7 @@ impl Monitor {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(Failure { why, cause })) => (why, cause),
             // If it has ended, it has said why.
-            Err(error) => match log_tail(&self.folder.file(LOG)) {
+            Err(error) => match log_tail(&self.directory.file(LOG)) {
                 log if log.is_empty() => (format!("its monitor does not answer: {error}"), Cause::Other),
                 log => (log, Cause::Other),
             },

@@ -1,4 +1,4 @@
-//! The files of saved memory, in the folder for a machine's state.
+//! The files of saved memory, in the directory for a VM's state.
 //!
 //! ```text
 //!   micro.memory   what the monitor has written: sparse, not compressed, as the next one maps it
@@ -29,7 +29,7 @@ const NEXT_HEAD: &str = "micro.next";
 /// Bytes that are copied at a time.
 const BLOCK: usize = 64 << 10;
 
-/// What another monitor must know of a machine to go on with it.
+/// What another monitor must know of a VM to go on with it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Description {
     /// Tells it from those of QEMU.
@@ -46,11 +46,12 @@ pub(crate) struct Head {
     pub(crate) name: Uuid,
     /// The same only for copies of one file.
     pub(crate) content: Uuid,
-    pub(crate) machine: Description,
+    #[serde(rename = "machine")]
+    pub(crate) vm: Description,
 }
 
-pub(crate) fn head(folder: &Path) -> io::Result<Option<Head>> {
-    match std::fs::read(folder.join(HEAD)) {
+pub(crate) fn head(directory: &Path) -> io::Result<Option<Head>> {
+    match std::fs::read(directory.join(HEAD)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         read => Ok(Some(serde_json::from_slice(&read?)?)),
     }
@@ -61,29 +62,29 @@ fn create_new(path: &Path) -> io::Result<File> {
 }
 
 /// Makes the empty file for the memory, in place of any that was saved before.
-pub(crate) fn begin(folder: &Path) -> io::Result<File> {
-    remove(folder)?;
-    create_new(&folder.join(MEMORY))
+pub(crate) fn begin(directory: &Path) -> io::Result<File> {
+    remove(directory)?;
+    create_new(&directory.join(MEMORY))
 }
 
 /// Makes the memory count, which must be on its disk.
-pub(crate) fn commit(folder: &Path, head: &Head) -> io::Result<()> {
-    let mut file = create_new(&folder.join(NEXT_HEAD))?;
+pub(crate) fn commit(directory: &Path, head: &Head) -> io::Result<()> {
+    let mut file = create_new(&directory.join(NEXT_HEAD))?;
     file.write_all(&serde_json::to_vec(head)?)?;
     file.sync_all()?;
-    std::fs::rename(folder.join(NEXT_HEAD), folder.join(HEAD))?;
-    File::open(folder)?.sync_all()
+    std::fs::rename(directory.join(NEXT_HEAD), directory.join(HEAD))?;
+    File::open(directory)?.sync_all()
 }
 
 /// Deletes saved memory, and parts of it.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+pub(crate) fn remove(directory: &Path) -> io::Result<()> {
     // After a loss of power it must not be back, as the disk has changed by then.
-    ignore_missing(std::fs::remove_file(folder.join(HEAD)).and_then(|()| File::open(folder)?.sync_all()))?;
-    [NEXT_HEAD, MEMORY].into_iter().try_for_each(|name| ignore_missing(std::fs::remove_file(folder.join(name))))
+    ignore_missing(std::fs::remove_file(directory.join(HEAD)).and_then(|()| File::open(directory)?.sync_all()))?;
+    [NEXT_HEAD, MEMORY].into_iter().try_for_each(|name| ignore_missing(std::fs::remove_file(directory.join(name))))
 }
 
-pub(crate) fn open(folder: &Path) -> io::Result<File> {
-    File::open(folder.join(MEMORY))
+pub(crate) fn open(directory: &Path) -> io::Result<File> {
+    File::open(directory.join(MEMORY))
 }
 
 /// Memory that copies have in common, by [`Head::content`].
@@ -94,14 +95,14 @@ pub(crate) fn open(folder: &Path) -> io::Result<File> {
 pub(crate) struct Shared(Mutex<BTreeMap<Uuid, Weak<File>>>);
 
 impl Shared {
-    /// Returns the memory that is saved in the folder. Later copies get the same for as long as somebody holds it. Blocks.
-    pub(crate) fn open(&self, folder: &Path, content: Uuid) -> io::Result<Arc<File>> {
+    /// Returns the memory that is saved in the directory. Later copies get the same for as long as somebody holds it. Blocks.
+    pub(crate) fn open(&self, directory: &Path, content: Uuid) -> io::Result<Arc<File>> {
         let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         files.retain(|_, file| file.strong_count() > 0);
         if let Some(file) = files.get(&content).and_then(Weak::upgrade) {
             return Ok(file);
         }
-        let file = Arc::new(load(&open(folder)?)?);
+        let file = Arc::new(load(&open(directory)?)?);
         files.insert(content, Arc::downgrade(&file));
         Ok(file)
     }
@@ -139,22 +140,22 @@ mod tests {
 
     #[test]
     fn copies_share_one_file_that_none_can_change() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = begin(folder.path()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let file = begin(directory.path()).unwrap();
         file.write_all_at(&vec![0; 1 << 20], 0).unwrap();
         file.write_all_at(b"state", 8 << 20).unwrap();
-        assert!(head(folder.path()).unwrap().is_none(), "it is not complete");
+        assert!(head(directory.path()).unwrap().is_none(), "it is not complete");
         let (shared, content) = (Shared::default(), Uuid::new_v4());
-        let first = shared.open(folder.path(), content).unwrap();
-        assert!(Arc::ptr_eq(&first, &shared.open(folder.path(), content).unwrap()));
-        assert!(!Arc::ptr_eq(&first, &shared.open(folder.path(), Uuid::new_v4()).unwrap()));
+        let first = shared.open(directory.path(), content).unwrap();
+        assert!(Arc::ptr_eq(&first, &shared.open(directory.path(), content).unwrap()));
+        assert!(!Arc::ptr_eq(&first, &shared.open(directory.path(), Uuid::new_v4()).unwrap()));
         let mut state = [0; 5];
         first.read_exact_at(&mut state, 8 << 20).unwrap();
         assert_eq!(&state, b"state");
         assert!(first.metadata().unwrap().blocks() * 512 <= 2 << 20);
         assert!(first.write_all_at(b"x", 0).is_err() && first.set_len(0).is_err());
-        remove(folder.path()).unwrap();
+        remove(directory.path()).unwrap();
         drop(first);
-        assert!(shared.open(folder.path(), content).is_err(), "nobody holds it any more");
+        assert!(shared.open(directory.path(), content).is_err(), "nobody holds it any more");
     }
 }

@@ -38,7 +38,7 @@ struct TestResult {
 }
 
 /// Runs the test, or uses the last result.
-pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, folder: &Path, boot: &str) -> Accelerator {
+pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, boot: &str) -> Accelerator {
     if !Path::new("/dev/kvm").exists() {
         return Accelerator::Tcg;
     }
@@ -47,7 +47,7 @@ pub(crate) async fn choose(runner: &dyn CommandRunner, qemu: &Path, folder: &Pat
     let works = match known.filter(|result| result.boot == boot && (result.works || result.at + RETEST_AFTER > now)) {
         Some(result) => result.works,
         None => {
-            let works = test_guest_works(runner, qemu, folder, ["kvm", "host"]).await;
+            let works = test_guest_works(runner, qemu, directory, ["kvm", "host"]).await;
             tracing::info!(works, "tested /dev/kvm with a guest");
             if let Err(error) = save(&TestResult { boot: boot.to_owned(), works, at: now }) {
                 tracing::warn!(%error, "cannot write {RESULT_FILE}; the next agent will test again");
@@ -65,8 +65,8 @@ fn save(result: &TestResult) -> std::io::Result<()> {
     std::fs::rename(next, RESULT_FILE)
 }
 
-async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, folder: &Path, [accel, cpu]: [&str; 2]) -> bool {
-    let path = folder.join("probe.bin");
+async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, [accel, cpu]: [&str; 2]) -> bool {
+    let path = directory.join("probe.bin");
     if let Err(error) = std::fs::write(&path, image()) {
         tracing::warn!(%error, "cannot write the firmware of the KVM test");
         return false;
@@ -124,7 +124,7 @@ mod tests {
         let Some(qemu) = find_program("qemu-system-x86_64") else {
             return basalt_facility::skip(module_path!(), "qemu-system-x86 is not installed");
         };
-        let folder = tempfile::tempdir().unwrap();
-        assert!(test_guest_works(&HostRunner, &qemu, folder.path(), ["tcg", "max"]).await);
+        let directory = tempfile::tempdir().unwrap();
+        assert!(test_guest_works(&HostRunner, &qemu, directory.path(), ["tcg", "max"]).await);
     }
 }

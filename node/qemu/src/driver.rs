@@ -29,10 +29,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_driver::host::cgroup::{Group, Layout};
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Folder, Stamp};
+use basalt_driver::host::record::{Directory, Stamp};
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
-use basalt_driver::host::{InstanceLocks, boot_id, check_cgroup_prefix, create_engine_folder, instances, stamps, step};
+use basalt_driver::host::{
+    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, instances, stamps, step,
+};
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
     Migratable, Probe, State, Stateful, Usage,
@@ -40,7 +42,7 @@ use basalt_driver::{
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
-use basalt_vm::{MachineEngine, Options, console};
+use basalt_vm::{Options, VmEngine, console};
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::accelerator::{self, Accelerator};
@@ -48,7 +50,7 @@ use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::Sought;
-use discover::MachineRecord;
+use discover::VmRecord;
 use events::Listeners;
 use pause::Calls;
 
@@ -59,7 +61,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the console logs are checked for their size.
 const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The parts of the host that machines use.
+/// The parts of the host that VMs use.
 #[derive(Debug)]
 struct Host {
     /// `STATE/qemu`.
@@ -73,19 +75,19 @@ struct Host {
 }
 
 impl Host {
-    fn folder(&self, id: InstanceId) -> Folder {
-        Folder::of(&self.root, id)
+    fn directory(&self, id: InstanceId) -> Directory {
+        Directory::of(&self.root, id)
     }
 
     fn group(&self, id: InstanceId) -> Group<'_> {
         Group::new(&self.layout, &self.prefix, &id.to_string())
     }
 
-    /// The record of what a machine was started with.
-    fn machine_record(&self, id: InstanceId) -> Result<MachineRecord, Error> {
-        let record = std::fs::read(self.folder(id).file("machine.json"));
+    /// The record of what a VM was started with.
+    fn vm_record(&self, id: InstanceId) -> Result<VmRecord, Error> {
+        let record = std::fs::read(self.directory(id).file("machine.json"));
         let record = record.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        record.map_err(step(id, "read the machine's record"))
+        record.map_err(step(id, "read the VM's record"))
     }
 }
 
@@ -112,11 +114,11 @@ pub struct QemuDriver {
 }
 
 impl QemuDriver {
-    /// Inspects the host and creates `STATE/qemu`. Fails only without that folder or any cgroup hierarchy; `probe`
+    /// Inspects the host and creates `STATE/qemu`. Fails only without that directory or any cgroup hierarchy; `probe`
     /// reports everything else that is missing. Must be called in a runtime.
     pub fn new(options: Options) -> Result<Self, Error> {
         let Options { state_dir, cgroup_prefix, runner, supervisor } = options;
-        let root = create_engine_folder(&state_dir, "qemu")?;
+        let root = create_engine_directory(&state_dir, "qemu")?;
         let layout = Layout::of_host().map_err(|error| Error::Host(format!("cannot inspect the host: {error}")))?;
         if layout.is_empty() {
             return Err(Error::Host("no cgroup hierarchy is mounted: mount cgroup2 at /sys/fs/cgroup".into()));
@@ -141,8 +143,8 @@ impl QemuDriver {
         })
     }
 
-    fn folder(&self, id: InstanceId) -> Folder {
-        self.host.folder(id)
+    fn directory(&self, id: InstanceId) -> Directory {
+        self.host.directory(id)
     }
 
     fn group(&self, id: InstanceId) -> Group<'_> {
@@ -150,7 +152,7 @@ impl QemuDriver {
     }
 
     fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.folder(id).stamp().map_err(step(id, "read the record"))
+        self.directory(id).stamp().map_err(step(id, "read the record"))
     }
 
     /// QEMU's version; the error says what to install.
@@ -181,7 +183,7 @@ impl QemuDriver {
     }
 
     async fn qmp(&self, id: InstanceId) -> Result<Qmp, QmpError> {
-        Qmp::connect(&self.folder(id).file("qmp.sock"), CONNECT_TIMEOUT).await
+        Qmp::connect(&self.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
     async fn status(&self, stamp: &Stamp, wait: bool) -> Result<GuestStatus, Error> {
@@ -194,7 +196,7 @@ impl QemuDriver {
         let last = seen.last.as_ref();
         let failure = match last {
             Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?,
-            Some(_) => problem.map(str::to_owned).or_else(|| crash::told(&self.folder(stamp.id))),
+            Some(_) => problem.map(str::to_owned).or_else(|| crash::told(&self.directory(stamp.id))),
             None => problem.map(str::to_owned),
         };
         Ok(GuestStatus {
@@ -210,7 +212,7 @@ impl QemuDriver {
         })
     }
 
-    /// The state, and the problem if QEMU has paused the machine by itself.
+    /// The state, and the problem if QEMU has paused the VM by itself.
     async fn state(&self, id: InstanceId, process: Process) -> (State, Option<&'static str>) {
         let asked = async { self.qmp(id).await?.run(&QueryStatus {}).await };
         match asked.await {
@@ -234,16 +236,16 @@ async fn rotate(root: PathBuf) {
     loop {
         tokio::time::sleep(ROTATE_INTERVAL).await;
         for id in instances(&root).unwrap_or_default() {
-            if let Err(error) = console::rotate(&Folder::of(&root, id)) {
+            if let Err(error) = console::rotate(&Directory::of(&root, id)) {
                 tracing::warn!(instance = %id, %error, "cannot rotate the log of a console");
             }
         }
     }
 }
 
-impl MachineEngine for QemuDriver {
+impl VmEngine for QemuDriver {
     fn has(&self, id: InstanceId) -> bool {
-        self.folder(id).path().exists()
+        self.directory(id).path().exists()
     }
 }
 
@@ -329,7 +331,7 @@ impl InstanceDriver for QemuDriver {
         }
         self.sockets.close(id);
         // The parent cgroups stay, empty or not: another guest may be about to start in them.
-        self.folder(id).remove().map_err(step(id, "remove the runtime folder"))
+        self.directory(id).remove().map_err(step(id, "remove the runtime directory"))
     }
 
     async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {

@@ -28,15 +28,15 @@ const fn of(code: &'static str, variables: &'static str, secure: bool) -> Firmwa
     Firmware { code, variables, secure }
 }
 
-/// What is recorded of a machine with a BIOS, instead of the path of its firmware.
+/// What is recorded of a VM with a BIOS, instead of the path of its firmware.
 const BIOS: &str = "bios";
 
-/// Returns the firmware of a machine, which at its `last` start had the one that is recorded. `None` if it has a BIOS, which is
+/// Returns the firmware of a VM, which at its `last` start had the one that is recorded. `None` if it has a BIOS, which is
 /// a part of QEMU.
 ///
 /// # Errors
 /// The host has none. The error says what to install.
-pub(crate) fn of_machine(kind: FirmwareKind, last: Option<&str>) -> Result<Option<Firmware>, String> {
+pub(crate) fn of_vm(kind: FirmwareKind, last: Option<&str>) -> Result<Option<Firmware>, String> {
     let secure = match kind {
         FirmwareKind::SecureUefi => true,
         FirmwareKind::Uefi => false,
@@ -51,7 +51,7 @@ pub(crate) fn missing(secure: bool) -> String {
     format!("no firmware {which} for virtual machines in /usr/share/OVMF: apt-get install ovmf")
 }
 
-/// Returns what is to be recorded of the firmware of a machine that starts with this one. The firmware of its first start stays
+/// Returns what is to be recorded of the firmware of a VM that starts with this one. The firmware of its first start stays
 /// recorded while it is on a host without that.
 pub(crate) fn record(kind: FirmwareKind, chosen: Option<Firmware>, last: Option<String>) -> Option<String> {
     let is_new = |chosen: &Firmware| last.is_none() || chosen.replaces(last.as_deref());
@@ -79,7 +79,7 @@ impl Firmware {
         here().any(|firmware| firmware.secure == secure)
     }
 
-    /// Whether it replaces one of another kind, so that the machine needs new variables: `last` is recorded of the other one.
+    /// Whether it replaces one of another kind, so that the VM needs new variables: `last` is recorded of the other one.
     pub(crate) fn replaces(&self, last: Option<&str>) -> bool {
         let known = KNOWN.iter().find(|known| last == Some(known.code));
         last == Some(BIOS) || known.is_some_and(|known| known.secure != self.secure)
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_keeps_its_firmware() {
+    fn a_vm_keeps_its_firmware() {
         let [best, other] = [KNOWN[2], KNOWN[4]];
         let start = |all: &[Firmware], last: Option<&str>| {
             let chosen = choose(all.iter().copied(), false, last).unwrap();
@@ -130,11 +130,11 @@ mod tests {
         assert_eq!(record(FirmwareKind::Uefi, Some(open), BIOS).as_deref(), Some(open.code));
         assert_eq!(record(FirmwareKind::Uefi, None, open.code).as_deref(), Some(open.code), "raw.qemu has another one");
 
-        let folder = tempfile::tempdir().unwrap();
-        let source = folder.path().join("VARS.fd");
+        let directory = tempfile::tempdir().unwrap();
+        let source = directory.path().join("VARS.fd");
         std::fs::write(&source, "new").unwrap();
         let variables: &'static str = source.to_str().unwrap().to_owned().leak();
-        let (firmware, state) = (Firmware { variables, ..open }, folder.path().join("state"));
+        let (firmware, state) = (Firmware { variables, ..open }, directory.path().join("state"));
         std::fs::create_dir(&state).unwrap();
         let path = firmware.variables_in(&state, false).unwrap();
         std::fs::write(&path, "of the guest").unwrap();

@@ -1,4 +1,4 @@
-//! The machine that a guest sees, as QEMU's command line: a pure function of its spec and of facts about the host.
+//! The VM that a guest sees, as QEMU's command line: a pure function of its spec and of facts about the host.
 //!
 //! ```text
 //!   pcie.0 -- port0  balloon, rng, keyboard, tablet, vsock, serial (ports of the agents), usb, more memory
@@ -6,13 +6,13 @@
 //!          -- port2  9p: the share `config`, from which the agent is installed
 //!          -- port3  graphics
 //!          -- port4  the first NIC: `enp5s0`, as public images expect it; the others behind it
-//!          -- folders of the host, by virtiofs; disks on virtio-blk and NVMe; PCI devices of the host
+//!          -- directories of the host, by virtiofs; disks on virtio-blk and NVMe; PCI devices of the host
 //!          -- free ports, for devices that are plugged in later
 //!          -- port-vsock  vsock, where a program carries it
 //!          -- 1c  the watchdog. With a BIOS, also 1d  SCSI, and 1e  graphics
 //!          -- 1f  SATA: six disks and CDs, for systems without other drivers
 //! ```
-//! A machine that has run before has the same as then: see [`Recorded`].
+//! A VM that has run before has the same as then: see [`Recorded`].
 
 pub(crate) mod arguments;
 mod boot;
@@ -28,9 +28,9 @@ mod saved;
 
 use std::path::Path;
 
-use basalt_driver::{Error, FirmwareKind, GuestSpec, Machine};
+use basalt_driver::{Error, FirmwareKind, GuestSpec, Vm};
 use basalt_model::device::USB_PORTS;
-use basalt_model::instance::MACHINE_MEMORY;
+use basalt_model::instance::VM_MEMORY;
 use serde_json::json;
 
 use crate::accelerator::Accelerator;
@@ -54,7 +54,7 @@ pub(crate) use recorded::{NEWEST, Recorded};
 
 /// The device at this port is plugged in again each time the guest reboots.
 pub(crate) const VSOCK_PORT: &str = "port-vsock";
-/// Name of the socket on which the guest's screen is served, in its runtime folder.
+/// Name of the socket on which the guest's screen is served, in its runtime directory.
 pub(crate) const SCREEN_SOCKET: &str = "screen.sock";
 /// The first version in which `-run-with user=` replaces `-runas`.
 const RUN_WITH: Version = Version(9, 1, 0);
@@ -62,13 +62,13 @@ const RUN_WITH: Version = Version(9, 1, 0);
 /// Inputs of the command line besides the guest's spec.
 #[derive(Debug)]
 pub(crate) struct Setup<'a> {
-    /// The guest's runtime folder.
-    pub(crate) folder: &'a Path,
+    /// The guest's runtime directory.
+    pub(crate) directory: &'a Path,
     pub(crate) version: Version,
     pub(crate) accelerator: Accelerator,
     /// What QEMU calls the machine type.
     pub(crate) board: &'a str,
-    /// Options that change the host's processor into that of the machine.
+    /// Options that change the host's processor into that of the VM.
     pub(crate) processor: &'a str,
     /// The firmware, and the path of the guest's own variables.
     pub(crate) firmware: Option<(Firmware, &'a Path)>,
@@ -80,7 +80,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) devices: &'a Devices,
     /// The NUMA nodes of the host that have its memory; none for any.
     pub(crate) nodes: &'a [u32],
-    /// Whether the machine comes from another host, and waits for its memory.
+    /// Whether the VM comes from another host, and waits for its memory.
     pub(crate) arrives: bool,
 }
 
@@ -93,58 +93,58 @@ pub(crate) fn owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a
 
 /// The guest's memory at its start, in bytes.
 pub(crate) fn memory(guest: &GuestSpec) -> u64 {
-    let has_huge_pages = guest.machine().is_ok_and(|machine| machine.huge_pages);
+    let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
     // QEMU needs whole pages, and users give whole megabytes.
     let page: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
-    guest.limits.memory.unwrap_or(MACHINE_MEMORY) & !(page - 1)
+    guest.limits.memory.unwrap_or(VM_MEMORY) & !(page - 1)
 }
 
 /// Whether `raw.qemu` replaces the firmware, or boots a kernel without it.
-pub(crate) fn replaces_firmware(machine: &Machine) -> Result<bool, Error> {
-    has_raw(machine, &["bios", "kernel"])
+pub(crate) fn replaces_firmware(vm: &Vm) -> Result<bool, Error> {
+    has_raw(vm, &["bios", "kernel"])
 }
 
 /// Whether `raw.qemu` serves the screen in its own way.
-pub(crate) fn replaces_spice(machine: &Machine) -> Result<bool, Error> {
-    has_raw(machine, &["spice"])
+pub(crate) fn replaces_spice(vm: &Vm) -> Result<bool, Error> {
+    has_raw(vm, &["spice"])
 }
 
 /// Whether `raw.qemu` has a VNC server, or a display that may use OpenGL: QEMU does not start with that and VNC.
-pub(crate) fn replaces_vnc(machine: &Machine) -> Result<bool, Error> {
-    has_raw(machine, &["vnc", "spice", "display"])
+pub(crate) fn replaces_vnc(vm: &Vm) -> Result<bool, Error> {
+    has_raw(vm, &["vnc", "spice", "display"])
 }
 
 /// Whether `raw.qemu` has one of these options, which may begin with one or two hyphens.
-fn has_raw(machine: &Machine, options: &[&str]) -> Result<bool, Error> {
-    let raw = words(machine.raw.as_deref().unwrap_or_default())?;
+fn has_raw(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
+    let raw = words(vm.raw.as_deref().unwrap_or_default())?;
     Ok(raw.iter().any(|word| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
         name.is_some_and(|name| options.contains(&name))
     }))
 }
 
-/// Returns the firmware of a machine, which at its `last` start had the one that is recorded. `None` if that is a part of QEMU,
+/// Returns the firmware of a VM, which at its `last` start had the one that is recorded. `None` if that is a part of QEMU,
 /// or of `raw.qemu`.
-pub(crate) fn firmware(machine: &Machine, last: Option<&str>) -> Result<Option<Firmware>, Error> {
-    match replaces_firmware(machine)? {
+pub(crate) fn firmware(vm: &Vm, last: Option<&str>) -> Result<Option<Firmware>, Error> {
+    match replaces_firmware(vm)? {
         true => Ok(None),
-        false => firmware::of_machine(machine.firmware, last).map_err(Error::Host),
+        false => firmware::of_vm(vm.firmware, last).map_err(Error::Host),
     }
 }
 
 /// QEMU's arguments for a guest.
 pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<String>, Error> {
-    let machine = guest.machine()?;
+    let vm = guest.vm()?;
     let mut out = Arguments::default();
     process(&mut out, guest, setup);
-    board(&mut out, guest, machine, setup);
+    board(&mut out, guest, vm, setup);
     if setup.devices.iommu {
         // Before all devices. To remap interrupts, QEMU has to emulate their controller, instead of the kernel.
         out.option("-machine", "kernel-irqchip=split");
         out.option("-device", "intel-iommu,intremap=on,caching-mode=on");
     }
-    out.option("-uuid", machine.uuid.to_string());
-    out.device(json!({ "driver": "vmgenid", "guid": machine.generation_id.to_string() }));
+    out.option("-uuid", vm.uuid.to_string());
+    out.device(json!({ "driver": "vmgenid", "guid": vm.generation_id.to_string() }));
     channels(&mut out, setup);
     let ports = (0..setup.devices.ports).map(|n| format!("port{n}"));
     let own = matches!(setup.vsock, Vsock::Program(_)).then(|| VSOCK_PORT.to_owned());
@@ -155,16 +155,16 @@ pub(crate) fn arguments(guest: &GuestSpec, setup: &Setup<'_>) -> Result<Vec<Stri
             "addr": format!("{slot:x}.{function}"), "multifunction": function == 0,
         }));
     }
-    fixtures(&mut out, setup, machine);
+    fixtures(&mut out, setup, vm);
     extras(&mut out, setup);
-    controllers(&mut out, machine, setup.devices);
-    let order = boot::order(&setup.devices.plugged, &machine.boot_priorities);
+    controllers(&mut out, vm, setup.devices);
+    let order = boot::order(&setup.devices.plugged, &vm.boot_priorities);
     for plugged in &setup.devices.plugged {
         let position = order.iter().position(|first| *first == plugged);
         plugged.add(&mut out, setup, position);
     }
     // Last, so that they override the rest. Set by the administrator, and not checked.
-    out.0.extend(words(machine.raw.as_deref().unwrap_or_default())?);
+    out.0.extend(words(vm.raw.as_deref().unwrap_or_default())?);
     Ok(out.0)
 }
 
@@ -176,7 +176,7 @@ fn process(out: &mut Arguments, guest: &GuestSpec, setup: &Setup<'_>) {
     }
     out.option("-display", "none");
     out.option("-name", format!("guest={},debug-threads=on", escape(&guest.hostname)));
-    out.option("-pidfile", setup.folder.join("pid").to_string_lossy());
+    out.option("-pidfile", setup.directory.join("pid").to_string_lossy());
     // QEMU opens what it needs as root, then switches to its own user, which may start no programs.
     out.option("-sandbox", "on,obsolete=deny,elevateprivileges=allow,spawn=deny,resourcecontrol=deny");
     if setup.version >= RUN_WITH {
@@ -186,12 +186,12 @@ fn process(out: &mut Arguments, guest: &GuestSpec, setup: &Setup<'_>) {
     }
 }
 
-fn board(out: &mut Arguments, guest: &GuestSpec, machine: &Machine, setup: &Setup<'_>) {
-    let (memory, processors) = (memory(guest), machine.processors);
+fn board(out: &mut Arguments, guest: &GuestSpec, vm: &Vm, setup: &Setup<'_>) {
+    let (memory, processors) = (memory(guest), vm.processors);
     let (accelerator, processor) = match setup.accelerator {
-        // With Hyper-V's interfaces as the host has them (hv_passthrough), QEMU refuses to move a machine. Only Windows needs
+        // With Hyper-V's interfaces as the host has them (hv_passthrough), QEMU refuses to move a VM. Only Windows needs
         // them.
-        Accelerator::Kvm if machine.hyper_v => ("kvm", format!("host,hv_passthrough{}", setup.processor)),
+        Accelerator::Kvm if vm.hyper_v => ("kvm", format!("host,hv_passthrough{}", setup.processor)),
         Accelerator::Kvm => ("kvm", format!("host{}", setup.processor)),
         Accelerator::Tcg => ("tcg", "max".to_owned()),
     };
@@ -215,7 +215,7 @@ fn board(out: &mut Arguments, guest: &GuestSpec, machine: &Machine, setup: &Setu
         out.option("-global", "ICH9-LPC.x-smi-cpu-hotunplug=off");
     }
     let mut backend = memory_backend("memory", memory, setup);
-    if machine.huge_pages {
+    if vm.huge_pages {
         // All of them now: without enough of them, QEMU would be killed later.
         backend["hugetlb"] = true.into();
         backend["prealloc"] = true.into();
@@ -224,10 +224,10 @@ fn board(out: &mut Arguments, guest: &GuestSpec, machine: &Machine, setup: &Setu
     out.option("-boot", "strict=on");
     out.option("-global", "ICH9-LPC.disable_s3=1");
     out.option("-smbios", "type=2,manufacturer=LinuxContainers,product=Incus");
-    for (name, value) in &machine.smbios {
+    for (name, value) in &vm.smbios {
         out.option("-smbios", format!("type=11,value={}", escape(&format!("{name}={value}"))));
     }
-    if machine.windows && setup.devices.revision > 0 {
+    if vm.windows && setup.devices.revision > 0 {
         out.option("-rtc", "base=localtime");
     }
     let Some((firmware, variables)) = setup.firmware else { return };
@@ -245,7 +245,7 @@ fn board(out: &mut Arguments, guest: &GuestSpec, machine: &Machine, setup: &Setu
 
 /// Sockets for QEMU's control and events, and for the guest's serial port and screen.
 fn channels(out: &mut Arguments, setup: &Setup<'_>) {
-    let file = |name: &str| escape(&setup.folder.join(name).to_string_lossy());
+    let file = |name: &str| escape(&setup.directory.join(name).to_string_lossy());
     out.option("-chardev", "socket,id=qmp,fd=3,server=on,wait=off");
     out.option("-mon", "chardev=qmp,mode=control");
     out.option("-chardev", format!("socket,id=events,path={},server=on,wait=off", file("events.sock")));
@@ -263,10 +263,10 @@ fn channels(out: &mut Arguments, setup: &Setup<'_>) {
     }
 }
 
-/// Devices on the board that a machine has only if its user wants them.
+/// Devices on the board that a VM has only if its user wants them.
 fn extras(out: &mut Arguments, setup: &Setup<'_>) {
     if setup.devices.tpm.is_some() {
-        let control = tpm::control(setup.folder);
+        let control = tpm::control(setup.directory);
         out.option("-chardev", format!("socket,id=tpm,path={}", escape(&control.to_string_lossy())));
         out.option("-tpmdev", "emulator,id=tpm0,chardev=tpm");
         out.device(json!({ "driver": "tpm-crb", "tpmdev": "tpm0" }));
@@ -276,8 +276,8 @@ fn extras(out: &mut Arguments, setup: &Setup<'_>) {
     }
 }
 
-/// Devices that every machine has.
-fn fixtures(out: &mut Arguments, setup: &Setup<'_>, machine: &Machine) {
+/// Devices that every VM has.
+fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
     out.device(json!({ "driver": "vmcoreinfo" }));
     if setup.devices.headroom.is_some() {
         // Tells when its system crashes. What happens then is up to that.
@@ -290,13 +290,13 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, machine: &Machine) {
     out.function(0, 3, json!({ "driver": "virtio-tablet-pci", "id": "tablet" }));
     match setup.vsock {
         Vsock::Kernel => {
-            let device = json!({ "driver": "vhost-vsock-pci", "id": "vsock", "guest-cid": machine.vsock_id });
+            let device = json!({ "driver": "vhost-vsock-pci", "id": "vsock", "guest-cid": vm.vsock_id });
             out.function(0, 4, device);
         }
         // Such a device cannot be moved: it was unplugged before, and is plugged in again after that.
         Vsock::Program(_) if setup.arrives => {}
         Vsock::Program(_) => {
-            let control = vsock::control(setup.folder);
+            let control = vsock::control(setup.directory);
             out.option("-chardev", format!("socket,id=vsock,path={}", escape(&control.to_string_lossy())));
             out.device(json!({
                 "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock",
@@ -315,16 +315,16 @@ fn fixtures(out: &mut Arguments, setup: &Setup<'_>, machine: &Machine) {
     if let Some(headroom) = setup.devices.headroom {
         headroom.add(out, setup);
     }
-    let share = escape(&machine.state.join("config").to_string_lossy());
+    let share = escape(&vm.state.join("config").to_string_lossy());
     out.option("-fsdev", format!("local,id=config,path={share},security_model=none,readonly=on"));
     out.function(2, 0, json!({ "driver": "virtio-9p-pci", "id": "config", "fsdev": "config", "mount_tag": "config" }));
 }
 
 /// The controllers for disks and for the screen. Systems that need a BIOS may not look behind ports.
-fn controllers(out: &mut Arguments, machine: &Machine, devices: &Devices) {
+fn controllers(out: &mut Arguments, vm: &Vm, devices: &Devices) {
     let mut scsi = json!({ "driver": "virtio-scsi-pci", "id": "scsi", "bus": "port1" });
     let mut graphics = json!({ "driver": "virtio-vga", "id": "graphics", "bus": "port3" });
-    if machine.firmware == FirmwareKind::Bios {
+    if vm.firmware == FirmwareKind::Bios {
         for (device, slot) in [(&mut scsi, "1d"), (&mut graphics, "1e")] {
             device["bus"] = "pcie.0".into();
             device["addr"] = slot.into();

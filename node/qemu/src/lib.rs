@@ -11,11 +11,11 @@
 //!                 '--- pidfd of the process: its end is the guest's end --> Event
 //! ```
 //!
-//! **Invariants.** Nothing is known only to this process: a new driver finds every guest by its runtime folder, and its
+//! **Invariants.** Nothing is known only to this process: a new driver finds every guest by its runtime directory, and its
 //! process by pid and start time. QMP serves one client at a time, so no connection is kept open: each caller connects,
-//! and waits for the one before. A machine runs (`cont`) only once everything it needs is in place; one that a crash
-//! left before that point never ran, and is removed. `machine.json` lists the devices that a running machine can gain
-//! and lose: see `driver::plug`. What a machine keeps from one start to the next is recorded on its own volume: see
+//! and waits for the one before. A VM runs (`cont`) only once everything it needs is in place; one that a crash
+//! left before that point never ran, and is removed. `machine.json` lists the devices that a running VM can gain
+//! and lose: see `driver::plug`. What a VM keeps from one start to the next is recorded on its own volume: see
 //! `hardware::recorded`. Its memory can be saved there, too: see `driver::migrate::saved`. Hardware that it takes from the
 //! host is claimed until the host has it back: see `passthrough`.
 //!

@@ -7,7 +7,7 @@ use std::path::Path;
 use basalt_model::hardware::{Nodes, parse_set};
 use basalt_model::keys::instance::LIMITS_CPU_NODES;
 
-const FOLDER: &str = "/sys/devices/system/node";
+const DIRECTORY: &str = "/sys/devices/system/node";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
@@ -26,14 +26,14 @@ impl Topology {
     /// # Errors
     /// The kernel does not describe one of them.
     pub(crate) fn of_host() -> Result<Self, String> {
-        Self::read(Path::new(FOLDER))
+        Self::read(Path::new(DIRECTORY))
     }
 
-    fn read(folder: &Path) -> Result<Self, String> {
+    fn read(directory: &Path) -> Result<Self, String> {
         let unknown = |name: &str, why: &dyn Display| {
             format!("{LIMITS_CPU_NODES}: cannot read {name} of this member's NUMA nodes: {why}")
         };
-        let text = |name: &str| std::fs::read_to_string(folder.join(name)).map_err(|error| unknown(name, &error));
+        let text = |name: &str| std::fs::read_to_string(directory.join(name)).map_err(|error| unknown(name, &error));
         let set = |name: &str| match text(name)?.trim() {
             // A node may have only memory.
             "" => Ok(Vec::new()),
@@ -49,10 +49,10 @@ impl Topology {
         set("online")?.into_iter().map(node).collect::<Result<_, String>>().map(Topology)
     }
 
-    /// Chooses the nodes for a machine with this `memory`. Other machines have `used` bytes on each node.
+    /// Chooses the nodes for a VM with this `memory`. Other VMs have `used` bytes on each node.
     ///
     /// # Errors
-    /// The host lacks a node, or they are too small: the kernel would kill the machine later, although others have room.
+    /// The host lacks a node, or they are too small: the kernel would kill the VM later, although others have room.
     pub(crate) fn choose(&self, wanted: &Nodes, memory: u64, used: &BTreeMap<u32, u64>) -> Result<Vec<u32>, String> {
         let refused = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
         let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_gets_the_emptiest_node_that_has_cpus() {
+    fn a_vm_gets_the_emptiest_node_that_has_cpus() {
         let node = |cpus: &[u32], memory| Node { cpus: cpus.to_vec(), memory };
         let host = Topology([(0, node(&[0, 2], 8)), (1, node(&[1, 3], 8)), (2, node(&[], 64))].into());
         let choose = |wanted: &str, memory, used| host.choose(&wanted.parse().unwrap(), memory, &[(0, used)].into());
@@ -106,15 +106,15 @@ mod tests {
 
     #[test]
     fn a_node_of_unknown_size_is_not_an_empty_one() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("node0")).unwrap();
-        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir(directory.path().join("node0")).unwrap();
+        let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         write("online", "0\n");
         write("node0/cpulist", "\n");
         write("node0/meminfo", "Node 0 MemTotal:  4 kB\n");
-        assert_eq!(Topology::read(folder.path()).unwrap().0, [(0, Node { cpus: Vec::new(), memory: 4096 })].into());
+        assert_eq!(Topology::read(directory.path()).unwrap().0, [(0, Node { cpus: Vec::new(), memory: 4096 })].into());
         write("node0/meminfo", "Node 0 MemTotal:  much\n");
-        let why = Topology::read(folder.path()).unwrap_err();
+        let why = Topology::read(directory.path()).unwrap_err();
         assert!(why.starts_with("limits.cpu.nodes: cannot read node0/meminfo"), "{why}");
     }
 }

@@ -1,4 +1,4 @@
-//! PCI and USB devices that machines take from the host.
+//! PCI and USB devices that VMs take from the host.
 //!
 //! ```text
 //!   find     what the configuration names, in sysfs; changes nothing                    see `pci`, `usb`
@@ -6,7 +6,7 @@
 //!   return   the host's driver has it again -> the claim is removed
 //! ```
 //! **Invariants.** A device is claimed before the host loses it, and until the host has it back. So a later agent can finish
-//! either step, and no machine returns what another one uses: the kernel would wait for that one to end.
+//! either step, and no VM returns what another one uses: the kernel would wait for that one to end.
 
 mod claim;
 mod pci;
@@ -28,7 +28,7 @@ pub(crate) use usb::UsbDevice;
 /// Where the kernel shows hardware.
 const SYSFS: &str = "/sys";
 
-/// The machine that takes devices.
+/// The VM that takes devices.
 #[derive(Debug, Clone)]
 pub(crate) struct Owner {
     pub(crate) id: InstanceId,
@@ -47,7 +47,7 @@ pub(crate) enum HostDevice {
     Usb(UsbDevice),
 }
 
-/// Finds the hardware for the device `name`. `None` if it is not there, and the machine can do without it.
+/// Finds the hardware for the device `name`. `None` if it is not there, and the VM can do without it.
 pub(crate) fn find(name: &str, wanted: &Passthrough) -> Result<Option<HostDevice>, String> {
     let sysfs = Path::new(SYSFS);
     Ok(match wanted {
@@ -64,7 +64,7 @@ pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: Host
         HostDevice::Pci(device) => {
             // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
-                tracing::debug!(%error, "cannot load the driver for PCI devices of machines");
+                tracing::debug!(%error, "cannot load the driver for PCI devices of VMs");
             }
             spawn_blocking("qemu passthrough", move || device.take(sysfs, &Claims::of_host(), &owner)).await
         }
@@ -75,18 +75,18 @@ pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: Host
     taken.unwrap_or_else(|panicked| Err(panicked.to_string()))
 }
 
-/// Lets QEMU lock all memory of its machine, which PCI devices write to without the host's knowledge.
+/// Lets QEMU lock all memory of its VM, which PCI devices write to without the host's knowledge.
 pub(crate) async fn allow_locking(runner: &dyn CommandRunner, pid: u32) -> Result<(), ExecError> {
     let limit = Invocation::new("prlimit").args([format!("--pid={pid}"), "--memlock=unlimited".to_owned()]);
     runner.run(limit).await.map(drop)
 }
 
-/// Gives the host back what a machine has taken, except for what the devices need that it `keeps`. QEMU must have closed
+/// Gives the host back what a VM has taken, except for what the devices need that it `keeps`. QEMU must have closed
 /// the rest. Idempotent.
 pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Result<()> {
     let claims = Claims::of_host();
     let kept: BTreeSet<String> = keeps.iter().flat_map(claimed).collect();
-    let mut held = claims.of_machine(id);
+    let mut held = claims.of_vm(id);
     held.retain(|(key, _)| !kept.contains(key));
     if held.is_empty() {
         return Ok(());
@@ -101,9 +101,9 @@ pub(crate) async fn give_back(id: InstanceId, keeps: &[HostDevice]) -> io::Resul
     spawn_blocking("qemu passthrough", work).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// Whether a machine has something of the host.
+/// Whether a VM has something of the host.
 pub(crate) fn is_held_by(id: InstanceId) -> bool {
-    !Claims::of_host().of_machine(id).is_empty()
+    !Claims::of_host().of_vm(id).is_empty()
 }
 
 /// The claims that a device needs.
@@ -119,10 +119,10 @@ fn attribute(device: &Path, name: &str) -> Option<String> {
     Some(std::fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
 }
 
-/// The entries of a folder in sysfs, sorted. A bus that the host lacks has none.
-fn entries(folder: &Path) -> Vec<PathBuf> {
+/// The entries of a directory in sysfs, sorted. A bus that the host lacks has none.
+fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
-        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     found.sort();
     found
 }

@@ -47,12 +47,12 @@ pub(crate) async fn boards(runner: &dyn CommandRunner, qemu: &Path) -> Result<BT
     Ok(parse_boards(&ask(runner, qemu, &["-machine", "help"]).await?))
 }
 
-/// Runs QEMU for the flags of processors that it can hide from machines.
+/// Runs QEMU for the flags of processors that it can hide from VMs.
 pub(crate) async fn flags(runner: &dyn CommandRunner, qemu: &Path) -> Result<BTreeSet<String>, ExecError> {
     Ok(parse_flags(&ask(runner, qemu, &["-cpu", "help"]).await?))
 }
 
-/// Whether QEMU can serve the screens of machines, with SPICE. That may be a package of its own.
+/// Whether QEMU can serve the screens of VMs, with SPICE. That may be a package of its own.
 pub(crate) async fn has_spice(runner: &dyn CommandRunner, qemu: &Path) -> bool {
     match ask(runner, qemu, &["-spice", "help"]).await {
         Ok(_) => true,
@@ -67,7 +67,7 @@ async fn ask(runner: &dyn CommandRunner, qemu: &Path, arguments: &[&str]) -> Res
     Ok(runner.run(asked).await?.text())
 }
 
-/// Checks that the host has enough huge pages for a machine with this memory.
+/// Checks that the host has enough huge pages for a VM with this memory.
 pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
     let free = free_huge_pages(&std::fs::read_to_string("/proc/meminfo").unwrap_or_default());
     if memory <= free {
@@ -75,7 +75,7 @@ pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
     }
     let (memory, free) = (memory >> 20, free >> 20);
     Err(format!(
-        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the machine needs {memory} MiB: set \
+        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the VM needs {memory} MiB: set \
          aside more with vm.nr_hugepages"
     ))
 }
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn machine_types_and_flags_are_listed() {
-        let boards = "Supported machines are:\npc-q35-7.2           Standard PC (Q35 + ICH9, 2009)\n\
+        let boards = "Supported VMs are:\npc-q35-7.2           Standard PC (Q35 + ICH9, 2009)\n\
                       q35                  Standard PC (Q35 + ICH9, 2009) (alias of pc-q35-7.2)\n";
         assert_eq!(parse_boards(boards), ["pc-q35-7.2", "q35"].map(str::to_owned).into());
         let flags = "Available CPUs:\n  max    Enables all features\n\nRecognized CPUID flags:\n  avx avx2\n  sse4.1\n";

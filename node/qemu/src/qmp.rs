@@ -300,8 +300,8 @@ mod tests {
 
     #[tokio::test]
     async fn answers_events_and_refusals_are_distinguished() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("qmp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let answers = [
             "{\"return\": {}}\r\n",
@@ -329,8 +329,8 @@ mod tests {
 
     #[tokio::test]
     async fn events_are_received() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("events.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("events.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let answer = "{\"return\": {}}\r\n{\"event\": \"RESET\", \"data\": {\"guest\": true}, \"timestamp\": {}}\r\n";
         let client = async { Qmp::connect(&path, LIMIT).await.unwrap().event().await.unwrap() };
@@ -341,8 +341,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_device_is_unplugged_once_the_guest_has_released_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("qmp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let event = r#"{"event": "DEVICE_DELETED", "data": {"device": "a", "path": "/machine/a"}, "timestamp": {}}"#;
         let refusal = |text: &str| format!("{{\"error\": {{\"class\": \"GenericError\", \"desc\": \"{text}\"}}}}\r\n");
@@ -374,8 +374,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_dead_server_fails_at_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("qmp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let (failed, ()) = tokio::join!(Qmp::connect(&path, LIMIT), async { drop(listener) });
         assert!(matches!(failed, Err(QmpError::Closed | QmpError::Io(_))), "{failed:?}");

@@ -1,10 +1,10 @@
-//! The protocols in which QEMU serves the screen of a machine. None of them changes what the guest sees, or its saved state.
+//! The protocols in which QEMU serves the screen of a VM. None of them changes what the guest sees, or its saved state.
 
 use std::path::Path;
 
-/// Name of the socket for VNC, in the guest's runtime folder.
+/// Name of the socket for VNC, in the guest's runtime directory.
 pub(crate) const VNC_SOCKET: &str = "vnc.sock";
-/// The layout that QEMU's VNC server loads, below the folder in which QEMU is installed.
+/// The layout that QEMU's VNC server loads, below the directory in which QEMU is installed.
 const KEYMAP: &str = "share/qemu/keymaps/en-us";
 
 /// Which protocols are served.
@@ -14,7 +14,7 @@ pub(crate) struct Screens {
     pub(crate) vnc: bool,
 }
 
-/// Whether this QEMU has its keyboard layouts. Without them, a machine with VNC does not start.
+/// Whether this QEMU has its keyboard layouts. Without them, a VM with VNC does not start.
 pub(crate) fn has_keymaps(qemu: &Path) -> bool {
     qemu.canonicalize().is_ok_and(|qemu| qemu.ancestors().nth(2).is_some_and(|prefix| prefix.join(KEYMAP).is_file()))
 }
@@ -27,8 +27,8 @@ mod tests {
     fn keymaps_are_found_beside_the_program() {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
-        for folder in ["usr/bin", "usr/share/qemu/keymaps"] {
-            std::fs::create_dir_all(at(folder)).unwrap();
+        for directory in ["usr/bin", "usr/share/qemu/keymaps"] {
+            std::fs::create_dir_all(at(directory)).unwrap();
         }
         std::os::unix::fs::symlink("usr/bin", at("bin")).unwrap();
         std::fs::write(at("usr/bin/qemu"), "").unwrap();

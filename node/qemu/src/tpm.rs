@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   <id>/tpm/control    QEMU connects here
-//!   STATE/tpm/          what the TPM remembers, on the machine's own volume
+//!   STATE/tpm/          what the TPM remembers, on the VM's own volume
 //! ```
 //! The program runs as the guest's user, in the guest's control group, and ends when QEMU does.
 
@@ -12,12 +12,12 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchow
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_model::instance::MACHINE_TPM;
+use basalt_model::instance::VM_TPM;
 use basalt_runtime::{CommandRunner, ExecError};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 const PROGRAM: &str = "swtpm";
-/// Enters the folder of the state while the command may: the guest's user cannot enter those above.
+/// Enters the directory of the state while the command may: the guest's user cannot enter those above.
 const ENTER: &str = r#"cd "$1"; shift; exec "$@""#;
 
 /// The host's program; the error says what to install.
@@ -27,16 +27,16 @@ pub(crate) fn program() -> Result<PathBuf, String> {
 }
 
 /// Socket on which QEMU connects to the program.
-pub(crate) fn control(folder: &Path) -> PathBuf {
-    folder.join("tpm/control")
+pub(crate) fn control(directory: &Path) -> PathBuf {
+    directory.join("tpm/control")
 }
 
 /// The TPM of one guest.
 #[derive(Debug)]
 pub(crate) struct Tpm<'a> {
-    /// The guest's runtime folder.
-    pub(crate) folder: &'a Path,
-    /// The folder for the machine's state.
+    /// The guest's runtime directory.
+    pub(crate) directory: &'a Path,
+    /// The directory for the VM's state.
     pub(crate) state: &'a Path,
     pub(crate) groups: &'a [PathBuf],
     /// The user that QEMU runs as.
@@ -48,11 +48,11 @@ impl Tpm<'_> {
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let failed = |source: io::Error| ExecError::Io { program: PROGRAM.to_owned(), source };
         let program = program().map_err(|_| ExecError::NotFound { program: PROGRAM.to_owned() })?;
-        let state = self.state.join(MACHINE_TPM);
+        let state = self.state.join(VM_TPM);
         own_state(&state, self.user).map_err(failed)?;
-        let control = control(self.folder);
-        make_folder(&self.folder.join("tpm"), self.user).map_err(failed)?;
-        let log = self.folder.join("tpm.log");
+        let control = control(self.directory);
+        make_directory(&self.directory.join("tpm"), self.user).map_err(failed)?;
+        let log = self.directory.join("tpm.log");
         let null = File::open("/dev/null").map_err(failed)?.into();
         let command = command(&program, &state, &control, self.user);
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
@@ -70,25 +70,25 @@ fn command(program: &Path, state: &Path, control: &Path, user: u32) -> Vec<Strin
     enter.into_iter().chain(rights).chain(serve).map(str::to_owned).collect()
 }
 
-/// Gives the folder with the state to the guest's user, whose number is another one in a copy of the machine. A link in it
+/// Gives the directory with the state to the guest's user, whose number is another one in a copy of the VM. A link in it
 /// could lead anywhere, so only plain files change hands.
-fn own_state(folder: &Path, user: u32) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(folder) {
+fn own_state(directory: &Path, user: u32) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let found = entry.metadata()?;
         if found.is_file() && found.nlink() == 1 {
             lchown(entry.path(), Some(user), Some(user))?;
         }
     }
-    std::fs::set_permissions(folder, Permissions::from_mode(0o700))?;
-    chown(folder, Some(user), Some(user))
+    std::fs::set_permissions(directory, Permissions::from_mode(0o700))?;
+    chown(directory, Some(user), Some(user))
 }
 
-fn make_folder(path: &Path, user: u32) -> io::Result<()> {
+fn make_directory(path: &Path, user: u32) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(path)?;
     chown(path, Some(user), Some(user))
 }
@@ -112,33 +112,36 @@ mod tests {
     fn the_state_belongs_to_the_guest() {
         require!(not_root());
         let volume = tempfile::tempdir().unwrap();
-        let (folder, elsewhere) = (volume.path().join(MACHINE_TPM), volume.path().join("hardware.json"));
+        let (directory, elsewhere) = (volume.path().join(VM_TPM), volume.path().join("hardware.json"));
         let own = elsewhere.parent().unwrap().metadata().unwrap().uid();
         let user = own + 7;
         std::fs::write(&elsewhere, "").unwrap();
-        own_state(&folder, user).unwrap();
-        std::fs::write(folder.join("tpm2-00.permall"), "secret").unwrap();
-        std::fs::hard_link(&elsewhere, folder.join("hard")).unwrap();
-        std::os::unix::fs::symlink(&elsewhere, folder.join("soft")).unwrap();
-        own_state(&folder, user).unwrap();
+        own_state(&directory, user).unwrap();
+        std::fs::write(directory.join("tpm2-00.permall"), "secret").unwrap();
+        std::fs::hard_link(&elsewhere, directory.join("hard")).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, directory.join("soft")).unwrap();
+        own_state(&directory, user).unwrap();
         let owner = |path: &Path| path.metadata().unwrap().uid();
-        assert_eq!([owner(&folder), owner(&folder.join("tpm2-00.permall")), owner(&elsewhere)], [user, user, own]);
-        assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
+        assert_eq!(
+            [owner(&directory), owner(&directory.join("tpm2-00.permall")), owner(&elsewhere)],
+            [user, user, own]
+        );
+        assert_eq!(directory.metadata().unwrap().mode() & 0o777, 0o700);
     }
 
     #[tokio::test]
     async fn the_program_has_no_rights_of_its_own() {
         const USER: u32 = 0x7000_0077;
         require!(not_root().or_else(|| program().err()));
-        let (folder, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        std::fs::set_permissions(folder.path(), Permissions::from_mode(0o711)).unwrap();
+        let (directory, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::fs::set_permissions(directory.path(), Permissions::from_mode(0o711)).unwrap();
         std::fs::set_permissions(volume.path(), Permissions::from_mode(0o700)).unwrap();
-        let tpm = Tpm { folder: folder.path(), state: volume.path(), groups: &[], user: USER };
+        let tpm = Tpm { directory: directory.path(), state: volume.path(), groups: &[], user: USER };
         tpm.start(&HostRunner).await.unwrap();
         // The socket exists a moment before the program listens.
         let connected = async {
             loop {
-                match UnixStream::connect(control(folder.path())).await {
+                match UnixStream::connect(control(directory.path())).await {
                     Ok(stream) => break stream,
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
@@ -147,13 +150,13 @@ mod tests {
         let stream = tokio::time::timeout(Duration::from_secs(30), connected).await.unwrap();
         let pid = u32::try_from(stream.peer_cred().unwrap().pid().unwrap()).unwrap();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
+        let working = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
         Process::find(pid).unwrap().kill().unwrap();
 
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
         let ids = [USER; 4].map(|id| id.to_string()).join("\t");
         assert_eq!([field("Uid:"), field("Gid:"), field("Groups:"), field("NoNewPrivs:")], [&*ids, &*ids, "", "1"]);
         assert_eq!([field("CapPrm:"), field("CapEff:")], ["0000000000000000"; 2]);
-        assert_eq!(directory, volume.path().canonicalize().unwrap().join(MACHINE_TPM));
+        assert_eq!(working, volume.path().canonicalize().unwrap().join(VM_TPM));
     }
 }

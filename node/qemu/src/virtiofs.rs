@@ -1,10 +1,10 @@
-//! Folders of the host for guests: virtiofsd serves each one, beside QEMU.
+//! Directories of the host for guests: virtiofsd serves each one, beside QEMU.
 //!
 //! ```text
 //!   <id>/fs5.sock    QEMU connects here, for the device at port 5
-//!   <id>/fs5         where the program sees the folder, in a mount namespace of its own
+//!   <id>/fs5         where the program sees the directory, in a mount namespace of its own
 //! ```
-//! Files keep their owners: the root user of a guest is that of the folder. The program runs in the guest's control group,
+//! Files keep their owners: the root user of a guest is that of the directory. The program runs in the guest's control group,
 //! and ends when QEMU leaves it.
 
 use std::fs::File;
@@ -21,7 +21,7 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 /// Where packages install the program, out of the search path.
 const PROGRAMS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
 
-/// Mounts a folder for the rest of the command alone. Other guests may write above the folder: no link on the way may have
+/// Mounts a directory for the rest of the command alone. Other guests may write above the directory: no link on the way may have
 /// led elsewhere. Once it is the working directory, nobody can exchange it any more.
 const MOUNT: &str = r#"source=$1 place=$2 options=$3; shift 3
 cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a link" >&2; exit 1; }
@@ -33,22 +33,22 @@ pub(crate) fn program() -> Option<PathBuf> {
     PROGRAMS.iter().map(PathBuf::from).find(|path| path.is_file()).or_else(|| find_program("virtiofsd"))
 }
 
-/// Socket for the device at a port of the machine with this runtime folder.
-pub(crate) fn socket(folder: &Path, port: usize) -> PathBuf {
-    folder.join(format!("fs{port}.sock"))
+/// Socket for the device at a port of the VM with this runtime directory.
+pub(crate) fn socket(directory: &Path, port: usize) -> PathBuf {
+    directory.join(format!("fs{port}.sock"))
 }
 
 /// Ends the server at a port if QEMU never connected to it, as when the agent was killed meanwhile: it ends after its first
 /// client. Any other one ends by itself.
-pub(crate) fn dismiss(folder: &Path, port: usize) {
-    drop(UnixStream::connect(socket(folder, port)));
+pub(crate) fn dismiss(directory: &Path, port: usize) {
+    drop(UnixStream::connect(socket(directory, port)));
 }
 
-/// The server of one folder.
+/// The server of one directory.
 #[derive(Debug)]
 pub(crate) struct Server<'a> {
-    /// The guest's runtime folder.
-    pub(crate) folder: &'a Path,
+    /// The guest's runtime directory.
+    pub(crate) directory: &'a Path,
     pub(crate) groups: &'a [PathBuf],
     /// The user that QEMU runs as.
     pub(crate) user: u32,
@@ -64,8 +64,8 @@ impl Server<'_> {
         let program = program().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
         let program = program.to_string_lossy().into_owned();
         let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let (socket, name) = (socket(self.folder, self.port), format!("fs{}", self.port));
-        let (place, log) = (self.folder.join(&name), self.folder.join(format!("{name}.log")));
+        let (socket, name) = (socket(self.directory, self.port), format!("fs{}", self.port));
+        let (place, log) = (self.directory.join(&name), self.directory.join(format!("{name}.log")));
         for old in [&socket, &log] {
             ignore_missing(std::fs::remove_file(old)).map_err(failed)?;
         }
@@ -73,14 +73,14 @@ impl Server<'_> {
         // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
         let mount = ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT, "sh"].map(str::to_owned);
         let options = if self.readonly { "ro" } else { "rw" };
-        let folder = [text(self.source), text(&place), options.to_owned()];
+        let directory = [text(self.source), text(&place), options.to_owned()];
         let serve = [
             program.clone(),
             format!("--socket-path={}", socket.display()),
             "-o".to_owned(),
             format!("source={},xattr", place.display()),
         ];
-        let command = mount.into_iter().chain(folder).chain(serve).collect();
+        let command = mount.into_iter().chain(directory).chain(serve).collect();
         let null = File::open("/dev/null").map_err(failed)?.into();
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
         wait_for_socket(&program, &socket, &log).await?;

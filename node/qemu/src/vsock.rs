@@ -22,9 +22,9 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 
 pub(crate) use listener::Listener;
 
-/// How to get the program. Cargo's usual folder is none of those in which programs are looked for.
+/// How to get the program. Cargo's usual directory is none of those in which programs are looked for.
 pub(crate) const INSTALL: &str = "cargo install --root /usr/local vhost-device-vsock";
-/// The folder of the sockets, in the guest's runtime folder.
+/// The directory of the sockets, in the guest's runtime directory.
 const SOCKETS: &str = "vsock";
 
 /// Provider of vsock on this host.
@@ -44,32 +44,32 @@ impl Vsock {
     }
 }
 
-/// Whether a program carries the vsock of the guest with this runtime folder, even if it has ended.
-pub(crate) fn has_program(folder: &Path) -> bool {
-    folder.join(SOCKETS).exists()
+/// Whether a program carries the vsock of the guest with this runtime directory, even if it has ended.
+pub(crate) fn has_program(directory: &Path) -> bool {
+    directory.join(SOCKETS).exists()
 }
 
 /// Socket on which QEMU connects to the program.
-pub(crate) fn control(folder: &Path) -> PathBuf {
-    folder.join(SOCKETS).join("control")
+pub(crate) fn control(directory: &Path) -> PathBuf {
+    directory.join(SOCKETS).join("control")
 }
 
 /// Socket through which the agent inside the guest is reached.
-pub(crate) fn guest(folder: &Path) -> PathBuf {
-    folder.join(SOCKETS).join("guest")
+pub(crate) fn guest(directory: &Path) -> PathBuf {
+    directory.join(SOCKETS).join("guest")
 }
 
 /// Socket to which the guest's connections to this port of its host go.
-pub(crate) fn host(folder: &Path, port: u32) -> PathBuf {
-    folder.join(SOCKETS).join(format!("guest_{port}"))
+pub(crate) fn host(directory: &Path, port: u32) -> PathBuf {
+    directory.join(SOCKETS).join(format!("guest_{port}"))
 }
 
 /// The vsock program of one guest.
 #[derive(Debug)]
 pub(crate) struct Backend<'a> {
     pub(crate) program: &'a Path,
-    /// The guest's runtime folder.
-    pub(crate) folder: &'a Path,
+    /// The guest's runtime directory.
+    pub(crate) directory: &'a Path,
     pub(crate) groups: &'a [PathBuf],
     pub(crate) user: u32,
     pub(crate) id: u32,
@@ -80,9 +80,9 @@ impl Backend<'_> {
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let program = self.program.to_string_lossy().into_owned();
         let failed = |source: io::Error| ExecError::Io { program: program.clone(), source };
-        let log = self.folder.join("vsock.log");
-        make_folder(&self.folder.join(SOCKETS), self.user).map_err(failed)?;
-        ignore_missing(std::fs::remove_file(control(self.folder))).map_err(failed)?;
+        let log = self.directory.join("vsock.log");
+        make_directory(&self.directory.join(SOCKETS), self.user).map_err(failed)?;
+        ignore_missing(std::fs::remove_file(control(self.directory))).map_err(failed)?;
         let user = self.user;
         let command = vec![
             "setpriv".to_owned(),
@@ -92,16 +92,16 @@ impl Backend<'_> {
             "--no-new-privs".to_owned(),
             program.clone(),
             format!("--guest-cid={}", self.id),
-            format!("--socket={}", control(self.folder).display()),
-            format!("--uds-path={}", guest(self.folder).display()),
+            format!("--socket={}", control(self.directory).display()),
+            format!("--uds-path={}", guest(self.directory).display()),
         ];
         let null = File::open("/dev/null").map_err(failed)?.into();
         Launch { groups: self.groups, log: &log, socket: null, command }.run(runner).await?;
-        wait_for_socket(&program, &control(self.folder), &log).await
+        wait_for_socket(&program, &control(self.directory), &log).await
     }
 }
 
-fn make_folder(path: &Path, user: u32) -> io::Result<()> {
+fn make_directory(path: &Path, user: u32) -> io::Result<()> {
     match std::fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         Ok(()) | Err(_) => chown(path, Some(user), Some(user)),
@@ -118,25 +118,25 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_takes_the_place_of_one_that_has_ended() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["setsid"], Answer::ok(""));
-        std::fs::create_dir(folder.join(SOCKETS)).unwrap();
-        for left in [control(folder), host(folder, 8445)] {
+        std::fs::create_dir(directory.join(SOCKETS)).unwrap();
+        for left in [control(directory), host(directory, 8445)] {
             std::fs::write(left, "").unwrap();
         }
         let listen = async {
-            while control(folder).exists() {
+            while control(directory).exists() {
                 tokio::task::yield_now().await;
             }
-            std::fs::write(control(folder), "").unwrap();
+            std::fs::write(control(directory), "").unwrap();
         };
         let user = nix::unistd::getuid().as_raw();
-        let backend = Backend { program: Path::new("/vsock"), folder, groups: &[], user, id: 5 };
+        let backend = Backend { program: Path::new("/vsock"), directory, groups: &[], user, id: 5 };
         let both = async { tokio::join!(backend.start(&runner), listen).0 };
         tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().unwrap();
         assert!(runner.argvs()[0].contains(&"--guest-cid=5".to_owned()));
-        assert!(host(folder, 8445).exists(), "the guest's calls arrive there");
+        assert!(host(directory, 8445).exists(), "the guest's calls arrive there");
     }
 }

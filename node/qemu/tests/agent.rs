@@ -1,4 +1,4 @@
-//! The agent in a real guest: steps for the VM of `machine`, and what needs a VM of its own.
+//! The agent in a real guest: steps for the VM of `vm`, and what needs a VM of its own.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::bed::{CLEAN, TestBed, access, agent_answers, machine, run};
+use crate::bed::{CLEAN, TestBed, access, agent_answers, run, vm};
 
 /// Keeps the guest's kernel from binding the next vsock device, but not the one after it.
 const MISS_DEVICE: &str = r#"
@@ -27,12 +27,12 @@ echo 1 >drivers_autoprobe
 
 /// A client of the guest's agent that does not go through the driver.
 fn client(bed: &TestBed, guest: &GuestSpec) -> Agent {
-    let machine = guest.machine().unwrap();
+    let vm = guest.vm().unwrap();
     let transport = match bed.log(guest.id, "vsock").exists() {
         true => Transport::Program(bed.log(guest.id, "vsock/guest")),
-        false => Transport::Kernel(machine.vsock_id),
+        false => Transport::Kernel(vm.vsock_id),
     };
-    Agent::new(guest.id, transport, &Keys::load_or_make(&machine.state).unwrap()).unwrap()
+    Agent::new(guest.id, transport, &Keys::load_or_make(&vm.state).unwrap()).unwrap()
 }
 
 async fn sh(driver: &QemuDriver, id: InstanceId, script: &str) -> String {
@@ -108,14 +108,14 @@ async fn gets_another_device(driver: &QemuDriver, id: InstanceId) {
     sh(driver, id, "ls /run/missed").await;
 }
 
-/// With secure boot, an emulated VM cannot get more processors, so that of `machine` has none.
+/// With secure boot, an emulated VM cannot get more processors, so that of `vm` has none.
 #[tokio::test]
 #[ignore = "make deep"]
 async fn a_vm_with_secure_boot_and_the_agent_from_its_share() {
     let Some(bed) = TestBed::new().await else { return };
     let (driver, mut guest) = (bed.driver(), bed.guest());
     let id = guest.id;
-    (machine(&mut guest).firmware, machine(&mut guest).agent_cd) = (FirmwareKind::SecureUefi, None);
+    (vm(&mut guest).firmware, vm(&mut guest).agent_cd) = (FirmwareKind::SecureUefi, None);
     driver.prepare(&guest).await.unwrap();
     driver.start(&guest).await.unwrap();
     agent_answers(&driver, id).await;

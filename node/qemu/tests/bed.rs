@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 
 use basalt_driver::host::{find_program, instances};
 use basalt_driver::{
-    Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Machine, Nic,
-    testing,
+    Attachment, Error, FirmwareKind, Guest, GuestAccess, GuestIo, GuestSpec, InstanceDriver, Limits, Nic, Vm, testing,
 };
 use basalt_model::device::{DiskLimits, NicBus};
 use basalt_model::hardware::Nodes;
@@ -36,7 +35,7 @@ const METADATA: &str = "templates:\n  /etc/hostname:\n    when: [create]\n    te
 /// QEMU must accept them; they slow nothing down.
 pub(crate) const LIMITS: DiskLimits =
     DiskLimits { read_bytes: Some(1 << 40), reads: None, written_bytes: None, writes: Some(1_000_000) };
-/// The least with which a machine can get more while it runs.
+/// The least with which a VM can get more while it runs.
 pub(crate) const MEMORY: u64 = 1 << 30;
 pub(crate) const CLEAN: StopMode = StopMode { force: false, timeout_secs: Some(200) };
 pub(crate) const FORCE: StopMode = StopMode { force: true, timeout_secs: None };
@@ -63,12 +62,12 @@ fn missing_requirement(image_builder: &Path) -> Option<String> {
 
 /// A state directory and a network namespace for VMs. Kills the VMs that a failed test leaves.
 pub(crate) struct TestBed {
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     prefix: String,
 }
 
 impl TestBed {
-    /// `None`, after reporting why, where machines cannot run.
+    /// `None`, after reporting why, where VMs cannot run.
     pub(crate) async fn new() -> Option<Self> {
         let skip = |why: &str| {
             basalt_facility::skip(module_path!(), why);
@@ -79,35 +78,35 @@ impl TestBed {
         if let Some(why) = missing_requirement(&image_builder) {
             return skip(&why);
         }
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::set_permissions(folder.path(), PermissionsExt::from_mode(0o711)).unwrap();
-        let [image, packed, disk] =
-            ["image.tar.gz", "rootfs.img", "disk"].map(|name| folder.path().join(name).to_string_lossy().into_owned());
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o711)).unwrap();
+        let [image, packed, disk] = ["image.tar.gz", "rootfs.img", "disk"]
+            .map(|name| directory.path().join(name).to_string_lossy().into_owned());
         run(&image_builder.to_string_lossy(), &["--vm", &image]).await;
-        run("tar", &["-C", &folder.path().to_string_lossy(), "-xzf", &image, "rootfs.img"]).await;
+        run("tar", &["-C", &directory.path().to_string_lossy(), "-xzf", &image, "rootfs.img"]).await;
         run("qemu-img", &["convert", "-O", "raw", &packed, &disk]).await;
         // Keeps the test's taps and bridges out of the host's network.
         if let Err(error) = unshare(CloneFlags::CLONE_NEWNET) {
             return skip(&format!("no network namespace: {error}"));
         }
         run("ip", &["link", "add", "br0", "type", "bridge"]).await;
-        Some(TestBed { folder, prefix: format!("basalt-test/{}", std::process::id()) })
+        Some(TestBed { directory, prefix: format!("basalt-test/{}", std::process::id()) })
     }
 
     /// A new driver, as a restarted agent would create it.
     pub(crate) fn driver(&self) -> QemuDriver {
-        new_driver(self.folder.path(), &self.prefix)
+        new_driver(self.directory.path(), &self.prefix)
     }
 
     pub(crate) fn guest(&self) -> GuestSpec {
-        let state = self.folder.path().join("volume");
+        let state = self.directory.path().join("volume");
         std::fs::create_dir_all(state.join("files")).unwrap();
         std::fs::write(state.join("files/metadata.yaml"), METADATA).unwrap();
         std::fs::write(state.join("files/hostname.tpl"), "v1\n").unwrap();
-        let machine = Machine {
+        let vm = Vm {
             uuid: Uuid::new_v4(),
             generation_id: Uuid::new_v4(),
-            disk: self.folder.path().join("disk"),
+            disk: self.directory.path().join("disk"),
             files: state.join("files"),
             state,
             firmware: FirmwareKind::Uefi,
@@ -118,7 +117,7 @@ impl TestBed {
             agent_cd: Some("agent".to_owned()),
             iommu: true,
             nodes: Some(Nodes::Balanced),
-            ..Machine::default()
+            ..Vm::default()
         };
         GuestSpec {
             id: InstanceId(Uuid::new_v4()),
@@ -135,12 +134,12 @@ impl TestBed {
             device_files: Vec::new(),
             proxies: Vec::new(),
             lacking: Default::default(),
-            guest: Guest::Machine(machine),
+            guest: Guest::Vm(vm),
         }
     }
 
     pub(crate) fn log(&self, id: InstanceId, name: &str) -> PathBuf {
-        self.folder.path().join("state/qemu").join(id.to_string()).join(name)
+        self.directory.path().join("state/qemu").join(id.to_string()).join(name)
     }
 }
 
@@ -149,7 +148,7 @@ impl Drop for TestBed {
         if !std::thread::panicking() {
             return;
         }
-        let (root, prefix) = (self.folder.path().to_owned(), self.prefix.clone());
+        let (root, prefix) = (self.directory.path().to_owned(), self.prefix.clone());
         // A runtime of its own, as the test's is unwinding.
         let kill = move || {
             tokio::runtime::Runtime::new().unwrap().block_on(async move {
@@ -184,10 +183,10 @@ pub(crate) fn nic(n: u8) -> Nic {
     }
 }
 
-pub(crate) fn machine(guest: &mut GuestSpec) -> &mut Machine {
+pub(crate) fn vm(guest: &mut GuestSpec) -> &mut Vm {
     match &mut guest.guest {
-        Guest::Machine(machine) => machine,
-        Guest::Container(_) => panic!("it is a machine"),
+        Guest::Vm(vm) => vm,
+        Guest::Container(_) => panic!("it is a VM"),
     }
 }
 

@@ -2,4 +2,4 @@
 
 mod agent;
 mod bed;
-mod machine;
+mod vm;

@@ -69,7 +69,7 @@ impl Url {
         }
     }
 
-    /// Returns the URL of a file below this folder.
+    /// Returns the URL of a file below this directory.
     pub(super) fn below(&self, relative: &str) -> Result<Self, Error> {
         let bad = |why: &str| Error::broken(self, format!("names a file {relative:?} that {why}"));
         let path = relative.split('?').next().unwrap_or_default();
@@ -77,8 +77,8 @@ impl Url {
         {
             return Err(bad("is not below it"));
         }
-        let folder = self.path.split('?').next().unwrap_or_default().trim_end_matches('/');
-        Url::parse(&format!("https://{}{folder}/{relative}", self.authority())).map_err(|_| bad("is invalid"))
+        let directory = self.path.split('?').next().unwrap_or_default().trim_end_matches('/');
+        Url::parse(&format!("https://{}{directory}/{relative}", self.authority())).map_err(|_| bad("is invalid"))
     }
 
     /// Returns the URL that a redirect leads to: an absolute one, or one relative to this one (RFC 3986, 5.2). It is
@@ -96,11 +96,11 @@ impl Url {
             None => (location, String::new()),
         };
         let here = self.path.split('?').next().unwrap_or_default();
-        let folder = here.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let directory = here.rsplit_once('/').map_or("", |(directory, _)| directory);
         let path = match path {
             "" => here.to_owned(),
             path if path.starts_with('/') => without_dots(path),
-            path => without_dots(&format!("{folder}/{path}")),
+            path => without_dots(&format!("{directory}/{path}")),
         };
         Url::parse(&format!("https://{}{path}{query}", self.authority()))
     }
@@ -123,7 +123,7 @@ fn without_dots(path: &str) -> String {
                 if part == ".." {
                     kept.pop();
                 }
-                // What is left is a folder.
+                // What is left is a directory.
                 kept.extend(parts.peek().is_none().then_some(""));
             }
             part => kept.push(part),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_below_their_folder() {
+    fn files_stay_below_their_directory() {
         let base = Url::parse("https://h/releases/").unwrap();
         assert_eq!(base.below("streams/v1/a.json").unwrap().to_string(), "https://h/releases/streams/v1/a.json");
         assert_eq!(base.below("a/20240101_13:00/r.squashfs").unwrap().path(), "/releases/a/20240101_13:00/r.squashfs");

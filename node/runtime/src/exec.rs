@@ -30,7 +30,7 @@ pub struct Invocation {
     /// Variables added to the inherited environment.
     pub env: Vec<(String, String)>,
     /// Working directory; by default the agent's own.
-    pub folder: Option<PathBuf>,
+    pub directory: Option<PathBuf>,
     /// The child and its group are killed this long after the start.
     pub deadline: Duration,
     /// Bytes for its stdin, which is closed after them; `None` for an empty stdin.
@@ -44,7 +44,7 @@ impl Invocation {
             program: program.into(),
             args: Vec::new(),
             env: Vec::new(),
-            folder: None,
+            directory: None,
             deadline: DEFAULT_DEADLINE,
             stdin: None,
         }
@@ -77,8 +77,8 @@ impl Invocation {
 
     /// Sets the working directory.
     #[must_use]
-    pub fn folder(mut self, folder: impl Into<PathBuf>) -> Self {
-        self.folder = Some(folder.into());
+    pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.directory = Some(directory.into());
         self
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// Properties of this machine, read once at start.
 #[derive(Debug, Clone, Default)]
-pub struct Machine {
+pub struct HostInfo {
     pub hostname: String,
     pub kernel: String,
     pub kernel_version: String,
@@ -16,7 +16,7 @@ pub struct Machine {
     pub memory: u64,
 }
 
-impl Machine {
+impl HostInfo {
     /// Reads uname(2), /etc/os-release and /proc/meminfo. Values that cannot be read stay empty.
     pub fn read() -> Self {
         let uname = nix::sys::utsname::uname();
@@ -27,7 +27,7 @@ impl Machine {
         };
         let release = os_release();
         let from = |key: &str| release.get(key).cloned().unwrap_or_default();
-        Machine {
+        HostInfo {
             hostname,
             kernel,
             kernel_version,

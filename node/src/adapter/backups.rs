@@ -11,14 +11,14 @@ use basalt_backup::archive::{self, Contents, Part, Snapshot, Streams, Subject, o
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
 use basalt_port::backups::{BackupFile, Backups, Export, Growth, Pieces};
-use basalt_port::volumes::Arrival;
+use basalt_port::volumes::IncomingVolume;
 use basalt_runtime::{OnExit, chain, spawn_blocking};
 use basalt_step::StepError;
 use basalt_step::port_error::{error, refused};
 use basalt_step::user_error::answer;
 use basalt_storage::shift::Ids;
 use basalt_storage::{NewVolume, Point, Progress, Store};
-use basalt_transfer::external::{Arrivals, Fill};
+use basalt_transfer::external::{Fill, IncomingVolumes};
 use basalt_transfer::volume::VolumeSender;
 use basalt_types::backup_file::Index;
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const PLACE: &str = "the storage pool";
 #[derive(Debug)]
 pub struct NodeBackups {
     pub sender: Arc<VolumeSender>,
-    pub arrivals: Arc<Arrivals>,
+    pub incoming_volumes: Arc<IncomingVolumes>,
 }
 
 #[async_trait]
@@ -111,7 +111,14 @@ impl Backups for NodeBackups {
         let subject = subject(&index.kind)?;
         index::check(&index)?;
         let (ids, of_snapshots) = owners::of(&index)?;
-        Ok(Box::new(Opened { file, index, subject, ids, of_snapshots, arrivals: Arc::clone(&self.arrivals) }))
+        Ok(Box::new(Opened {
+            file,
+            index,
+            subject,
+            ids,
+            of_snapshots,
+            incoming_volumes: Arc::clone(&self.incoming_volumes),
+        }))
     }
 }
 
@@ -125,7 +132,7 @@ fn subject(kind: &str) -> Result<Subject, PortError> {
     match kind {
         // Old releases had nothing else.
         "" | "container" => Ok(Subject::Container),
-        "virtual-machine" => Ok(Subject::Machine),
+        "virtual-machine" => Ok(Subject::Vm),
         index::CUSTOM => Ok(Subject::Volume),
         other => Err(PortError::Invalid(format!(
             "this is a backup of type {other:?}: only instances and volumes can be imported"
@@ -141,7 +148,7 @@ struct Opened {
     subject: Subject,
     ids: Ids,
     of_snapshots: Vec<Ids>,
-    arrivals: Arc<Arrivals>,
+    incoming_volumes: Arc<IncomingVolumes>,
 }
 
 impl BackupFile for Opened {
@@ -149,12 +156,12 @@ impl BackupFile for Opened {
         &self.index
     }
 
-    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn Arrival> {
-        let Opened { file, index, subject, ids, of_snapshots, arrivals } = *self;
+    fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
+        let Opened { file, index, subject, ids, of_snapshots, incoming_volumes } = *self;
         let states = index.snapshots.into_iter().zip(snapshots).zip(of_snapshots);
         let snapshots = states.map(|((name, id), ids)| Snapshot { name, id, ids }).collect();
         let contents = Contents { subject, snapshots, ids, backend: index.backend, largest_disk: None };
-        Box::new(Rest { id, file, contents, growth, arrivals })
+        Box::new(Rest { id, file, contents, growth, incoming_volumes })
     }
 }
 
@@ -165,14 +172,14 @@ struct Rest {
     file: archive::BackupFile,
     contents: Contents,
     growth: Growth,
-    arrivals: Arc<Arrivals>,
+    incoming_volumes: Arc<IncomingVolumes>,
 }
 
 #[async_trait]
-impl Arrival for Rest {
+impl IncomingVolume for Rest {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, arrivals) = (self.id, Arc::clone(&self.arrivals));
-        arrivals.offer(id, self).await.map_err(refused)
+        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
 

@@ -24,14 +24,14 @@ use super::guests;
 #[derive(Debug)]
 pub struct AllFiles {
     containers: NodeFiles,
-    machines: ServedFiles<Agents>,
+    vms: ServedFiles<Agents>,
 }
 
 impl AllFiles {
     pub fn new(containers: NodeFiles) -> Self {
         let (cluster, drivers) = (containers.cluster.clone(), containers.drivers.clone());
-        let machines = ServedFiles(Agents { cluster, drivers });
-        Self { containers, machines }
+        let vms = ServedFiles(Agents { cluster, drivers });
+        Self { containers, vms }
     }
 
     fn of(&self, tree: Tree) -> Result<&dyn Files, FileError> {
@@ -40,7 +40,7 @@ impl AllFiles {
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
         Ok(match instance.spec.kind {
             Kind::Container => &self.containers,
-            Kind::VirtualMachine => &self.machines,
+            Kind::VirtualMachine => &self.vms,
         })
     }
 

@@ -59,7 +59,7 @@ async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<O
     }
     let needed = match store.volumes.open(to.id).await? {
         Some(Attached::Device { size, .. }) => size,
-        Some(Attached::Folder(_)) | None => {
+        Some(Attached::Directory(_)) | None => {
             let used = store.volumes.usage(to.id).await?.max(size);
             used.saturating_add(HEADROOM.max(used / 10)).next_multiple_of(MIB)
         }

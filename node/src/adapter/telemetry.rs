@@ -97,15 +97,15 @@ impl Telemetry for NodeTelemetry {
         Ok(packets.into_iter().map(entry).collect())
     }
 
-    async fn in_force(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
-        let in_force = &self.networks.in_force;
+    async fn await_applied(&self, part: HostPart, version: Version) -> Result<BTreeMap<NetworkKey, String>, PortError> {
+        let applied = &self.networks.applied;
         match part {
             HostPart::Networks => {
-                let errors = in_force.networks(version).await.into_iter();
+                let errors = applied.networks(version).await.into_iter();
                 Ok(errors.map(|(network, why)| (NetworkKey::in_default(network), why)).collect())
             }
             HostPart::Zones => {
-                in_force.zones(version).await;
+                applied.zones(version).await;
                 Ok(BTreeMap::new())
             }
             HostPart::Guests => {
@@ -123,6 +123,6 @@ impl Telemetry for NodeTelemetry {
 
 impl ZoneSource for NodeTelemetry {
     fn written(&self, version: Version) {
-        self.networks.in_force.zones_written(version);
+        self.networks.applied.zones_written(version);
     }
 }

@@ -9,11 +9,11 @@ use basalt_model::{Cluster, Fingerprint, PoolName, VolumeId};
 use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
-use basalt_port::volumes::{Arrival, VolumeUpload, VolumeUsage, Volumes};
+use basalt_port::volumes::{IncomingVolume, VolumeUpload, VolumeUsage, Volumes};
 use basalt_step::StepError;
 use basalt_step::port_error::{error, refused};
 use basalt_storage::{Attached, Build, Built, NewVolume, Store};
-use basalt_transfer::external::{Arrivals, Fill};
+use basalt_transfer::external::{Fill, IncomingVolumes};
 use bytes::Bytes;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
@@ -24,7 +24,7 @@ pub struct NodeVolumes {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
     pub image_cache: Arc<ImageCache>,
-    pub arrivals: Arc<Arrivals>,
+    pub incoming_volumes: Arc<IncomingVolumes>,
 }
 
 impl NodeVolumes {
@@ -40,7 +40,7 @@ impl Volumes for NodeVolumes {
         let store = self.store(&pool)?;
         let size = match store.volumes.open(id).await.map_err(error)? {
             None => return Ok(None),
-            Some(Attached::Folder(_)) => None,
+            Some(Attached::Directory(_)) => None,
             Some(Attached::Device { size, .. }) => Some(size),
         };
         let used = store.volumes.usage(id).await.map_err(error)?;
@@ -63,8 +63,8 @@ impl Volumes for NodeVolumes {
         };
         let pool = volume.pool.clone();
         let file = File::options().write(true).open(disk).await.map_err(|error| failed(&pool, &error))?;
-        let arrival = Complete { id: volume.id, build, arrivals: Arc::clone(&self.arrivals) };
-        Ok(Box::new(Upload { pool, file, length: 0, arrival }))
+        let incoming_volume = Complete { id: volume.id, build, incoming_volumes: Arc::clone(&self.incoming_volumes) };
+        Ok(Box::new(Upload { pool, file, length: 0, incoming_volume }))
     }
 
     async fn images(&self, pool: &PoolName) -> Vec<Fingerprint> {
@@ -104,7 +104,7 @@ struct Upload {
     pool: PoolName,
     file: File,
     length: u64,
-    arrival: Complete,
+    incoming_volume: Complete,
 }
 
 #[async_trait]
@@ -115,11 +115,11 @@ impl VolumeUpload for Upload {
         Ok(())
     }
 
-    async fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn Arrival>), PortError> {
+    async fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError> {
         // The last piece may still be on its way to the disk.
         self.file.flush().await.map_err(|error| failed(&self.pool, &error))?;
         self.file.sync_all().await.map_err(|error| failed(&self.pool, &error))?;
-        Ok((self.length, Box::new(self.arrival)))
+        Ok((self.length, Box::new(self.incoming_volume)))
     }
 }
 
@@ -128,14 +128,14 @@ impl VolumeUpload for Upload {
 struct Complete {
     id: VolumeId,
     build: Box<dyn Build>,
-    arrivals: Arc<Arrivals>,
+    incoming_volumes: Arc<IncomingVolumes>,
 }
 
 #[async_trait]
-impl Arrival for Complete {
+impl IncomingVolume for Complete {
     async fn deliver(self: Box<Self>) -> Result<(), PortError> {
-        let (id, arrivals) = (self.id, Arc::clone(&self.arrivals));
-        arrivals.offer(id, self).await.map_err(refused)
+        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        incoming_volumes.offer(id, self).await.map_err(refused)
     }
 }
 

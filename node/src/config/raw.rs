@@ -25,7 +25,7 @@ pub struct Raw {
     pub cgroup_prefix: Option<String>,
     /// Certificate authorities (PEM) that image servers and backup targets may be of, beside those that the host trusts.
     pub image_ca_file: Option<PathBuf>,
-    /// Folder with the keys of backup targets.
+    /// Directory with the keys of backup targets.
     pub backup_keys: Option<PathBuf>,
     /// Raft's clock, in milliseconds.
     pub heartbeat_ms: Option<u64>,
@@ -53,7 +53,7 @@ pub struct Flags {
     /// Configuration file (TOML) [default: /etc/basalt/basaltd.toml, if it exists]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Folder for this node's state [default: /var/lib/basalt]
+    /// Directory for this node's state [default: /var/lib/basalt]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
     /// Address and port of the public API (default: all addresses, port 8443)
@@ -77,7 +77,7 @@ pub struct Flags {
     /// Additional certificate authorities (PEM) to trust for image servers and backup targets
     #[arg(long, value_name = "FILE")]
     pub image_ca_file: Option<PathBuf>,
-    /// Folder with the keys of backup targets [default: /etc/basalt/backup]
+    /// Directory with the keys of backup targets [default: /etc/basalt/backup]
     #[arg(long, value_name = "DIR")]
     pub backup_keys: Option<PathBuf>,
     /// Check the configuration, print its errors or the settings that result, and exit

@@ -16,7 +16,7 @@ use super::Raw;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Engine {
     Lxc,
-    /// Simulated guests, held in memory and in a file of the state folder: for many nodes on one machine.
+    /// Simulated guests, held in memory and in a file of the state directory: for many nodes on one machine.
     Fake,
 }
 

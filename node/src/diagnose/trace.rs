@@ -75,7 +75,7 @@ impl Diagnostics {
         }
         let internal = |error: std::io::Error| PortError::Internal(format!("certificates for ovn-trace: {error}"));
         let mut builder = std::fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.folder).map_err(internal)?;
+        builder.recursive(true).mode(0o700).create(&self.directory).map_err(internal)?;
         let mut arguments = Vec::new();
         for (key, option, name) in [
             (cluster::NETWORK_OVN_CLIENT_KEY, "--private-key", "key.pem"),
@@ -85,7 +85,7 @@ impl Diagnostics {
             let text = key.text(&view.config);
             let text =
                 text.ok_or_else(|| PortError::Unavailable(format!("{key} is not set, and {remotes} needs it")))?;
-            let file = self.folder.join(name);
+            let file = self.directory.join(name);
             write(&file, text).map_err(internal)?;
             arguments.push(format!("{option}={}", file.display()));
         }

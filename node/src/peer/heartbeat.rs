@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use super::client::PeerClient;
 
 /// Longest time that the leader may take to answer, and pause before the next attempt after a failure or without a lease.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(250);
 /// Largest answer of the leader, in bytes.
 const LARGEST: usize = 4 << 10;
@@ -108,7 +108,7 @@ async fn send(
             None => None,
             Some(leader) if leader == standing.me => leases.grant(standing.me, &standing),
             // Several attempts have to fit into a lease.
-            Some(leader) => match timeout((length / 5).min(PATIENCE), ask(peers, leader, &beat)).await {
+            Some(leader) => match timeout((length / 5).min(TIMEOUT), ask(peers, leader, &beat)).await {
                 Ok(Ok(granted)) => granted,
                 failed => {
                     if let Ok(Err(error)) = failed {

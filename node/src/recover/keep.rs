@@ -15,7 +15,7 @@ use basalt_model::{
 };
 use basalt_pools::Pools;
 use basalt_runtime::{BoxError, Shutdown, spawn_blocking};
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use sha2::{Digest, Sha256};
 
 use super::record::{Due, Record};
@@ -27,11 +27,11 @@ const PAUSE: Duration = Duration::from_secs(2);
 const SHARE: u32 = 50;
 const LONGEST_REST: Duration = Duration::from_secs(1);
 /// How long to wait for a change before looking again.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Time until a volume that was busy, or whose pool was away or full, is tried again.
 const RETRY: Duration = Duration::from_secs(30);
 /// How long a round waits for a volume that is being copied or restored.
-const LENT: Duration = Duration::from_millis(200);
+const EXPORTED: Duration = Duration::from_millis(200);
 /// How often the digests are stored.
 const STORE: Duration = Duration::from_secs(600);
 const FILE: &str = "volume-records.json";
@@ -71,10 +71,10 @@ impl Records {
                 self.store().await;
                 stored = Instant::now();
             }
-            let patience = if self.late.is_empty() { PATIENCE } else { RETRY };
+            let time_limit = if self.late.is_empty() { TIMEOUT } else { RETRY };
             let due = async {
                 tokio::time::sleep(PAUSE).await;
-                let _ = tokio::time::timeout(patience, self.cluster.changed_since(view.version)).await;
+                let _ = tokio::time::timeout(time_limit, self.cluster.changed_since(view.version)).await;
             };
             tokio::select! {
                 () = shutdown.cancelled() => {}
@@ -124,15 +124,15 @@ impl Records {
 
     async fn write(&self, pool: &PoolName, id: VolumeId, bytes: Vec<u8>) -> Result<(), BoxError> {
         let store = self.pools.get(pool)?;
-        let _held = tokio::time::timeout(LENT, self.pools.lock(id).read()).await?;
+        let _held = tokio::time::timeout(EXPORTED, self.pools.lock(id).read()).await?;
         let attached = store.volumes.open(id).await?.ok_or("the volume is not there")?;
-        let folder = attached.volume().to_owned();
-        Ok(spawn_blocking("write record", move || Record::write(&folder, &bytes)).await??)
+        let directory = attached.volume().to_owned();
+        Ok(spawn_blocking("write record", move || Record::write(&directory, &bytes)).await??)
     }
 
     async fn store(&self) {
-        let (folder, written) = (self.state_dir.clone(), serde_json::to_vec(&self.written).unwrap_or_default());
-        let store = move || Tree::open(&folder)?.replace(FILE, &written, 0o600);
+        let (directory, written) = (self.state_dir.clone(), serde_json::to_vec(&self.written).unwrap_or_default());
+        let store = move || Tree::open(&directory)?.replace(FILE, &written, 0o600);
         if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
             tracing::debug!(%error, "after a restart, all records of volumes are written anew");
         }

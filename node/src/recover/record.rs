@@ -1,4 +1,4 @@
-//! The record in a volume's folder: what the cluster knows of the volume, and what it needs to come back.
+//! The record in a volume's directory: what the cluster knows of the volume, and what it needs to come back.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -13,7 +13,7 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Volume, VolumeSnapshot};
 use basalt_model::{ClusterState, InstanceId, NodeId, PoolName, ProjectName, VolumeId};
 use basalt_storage::RECORD;
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -127,18 +127,18 @@ impl Record {
         serde_json::to_vec(self)
     }
 
-    /// Writes an encoded record into the volume's folder. Blocks.
-    pub(super) fn write(folder: &Path, bytes: &[u8]) -> io::Result<()> {
-        Tree::open(folder)?.replace(RECORD, bytes, MODE)
+    /// Writes an encoded record into the volume's directory. Blocks.
+    pub(super) fn write(directory: &Path, bytes: &[u8]) -> io::Result<()> {
+        Tree::open(directory)?.replace(RECORD, bytes, MODE)
     }
 
     /// Reads the record of a volume; `None` if it has none. A copy within a pool has that of its source at first. Blocks.
-    pub(super) fn read(folder: &Path, id: VolumeId) -> io::Result<Option<Self>> {
+    pub(super) fn read(directory: &Path, id: VolumeId) -> io::Result<Option<Self>> {
         #[derive(Deserialize)]
         struct Format {
             format: u32,
         }
-        let file = match Tree::open(folder)?.open_file(RECORD) {
+        let file = match Tree::open(directory)?.open_file(RECORD) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             other => other?,
         };
@@ -205,9 +205,9 @@ mod tests {
         }
         assert_eq!(Record::due(&state, NodeId(2), id), None, "its home writes it");
         let record = Record::due(&state, NodeId(1), id).unwrap().record;
-        let folder = tempfile::tempdir().unwrap();
-        let write = |record: &Record| Record::write(folder.path(), &record.encode().unwrap()).unwrap();
-        let read = |id| Record::read(folder.path(), id);
+        let directory = tempfile::tempdir().unwrap();
+        let write = |record: &Record| Record::write(directory.path(), &record.encode().unwrap()).unwrap();
+        let read = |id| Record::read(directory.path(), id);
         assert_eq!(read(id).unwrap(), None);
         write(&record);
         assert_eq!(read(id).unwrap(), Some(record.clone()));

@@ -64,7 +64,7 @@ pub struct Search {
 
 impl Search {
     /// Looks for unknown volumes in the pools of the cluster, in those `named` by the operator, and in those that an
-    /// earlier cluster has left in the state folder. Pools of a state folder that has gone are taken over.
+    /// earlier cluster has left in the state directory. Pools of a state directory that has gone are taken over.
     pub async fn run(&self, named: &[NewPool]) -> Finds {
         let view = self.cluster.view();
         let mut finds = Finds::default();
@@ -95,13 +95,13 @@ impl Search {
         finds
     }
 
-    /// Returns the pools in the state folder that neither the cluster nor the operator names.
+    /// Returns the pools in the state directory that neither the cluster nor the operator names.
     async fn left(&self, view: &ClusterState, named: &[NewPool]) -> Vec<NewPool> {
         let state_dir = self.pools.host().state_dir.clone();
         let found = match spawn_blocking("look for pools", move || left_pools(&state_dir)).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot look for pools in the state folder");
+                tracing::warn!(%error, "cannot look for pools in the state directory");
                 Vec::new()
             }
             Err(_) => Vec::new(),
@@ -162,7 +162,7 @@ impl Search {
 
 async fn read(store: &Store, id: VolumeId) -> Result<Option<Record>, StepError> {
     let Some(attached) = store.volumes.open(id).await? else { return Ok(None) };
-    let folder = attached.volume().to_owned();
-    let read = spawn_blocking("read record", move || Record::read(&folder, id)).await;
+    let directory = attached.volume().to_owned();
+    let read = spawn_blocking("read record", move || Record::read(&directory, id)).await;
     read.map_err(|lost| StepError::Host(lost.to_string()))?.map_err(|error| StepError::Host(error.to_string()))
 }

@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use tokio::sync::oneshot;
 
-use super::carry::carry_out;
+use super::execute::carry_out;
 use super::plan::{Plan, plan};
 use super::search::{Finds, NewPool, Search};
 use crate::peer::client::PeerClient;
@@ -30,7 +30,7 @@ use crate::peer::client::PeerClient;
 /// Route of the cluster port.
 const SEARCH: &str = "/internal/recover";
 /// How long another member may search. It may have to mount each volume.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Largest answer of another member, in bytes.
 const LARGEST: usize = 512 << 20;
 
@@ -178,7 +178,7 @@ impl Recovery {
         }
         let unavailable = |why: &str| Err(PortError::Unavailable(why.to_owned()));
         let found = match view.online(member.id) {
-            true => tokio::time::timeout(PATIENCE, self.ask_other(member.id, named)).await,
+            true => tokio::time::timeout(TIMEOUT, self.ask_other(member.id, named)).await,
             false => Ok(unavailable("it is offline")),
         };
         found.unwrap_or_else(|_| unavailable("it took too long")).unwrap_or_else(|why| Finds {

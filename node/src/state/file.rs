@@ -24,7 +24,7 @@ const NEWER: &str = "it was written by a newer release";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Backup {
     pub(super) replica: Replica,
-    /// The name of the state folder: pools elsewhere open for no other.
+    /// The name of the state directory: pools elsewhere open for no other.
     pub(super) storage: MemberName,
 }
 
@@ -34,16 +34,16 @@ impl Backup {
         // The rename would replace a device or a link, not write to it.
         ensure!(fs::symlink_metadata(path).ok().is_none_or(|found| found.is_file()), "it is not a regular file");
         let bytes = seal(&rmp_serde::to_vec_named(self)?);
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let temporary = folder.join(format!(".basalt-state-{}", uuid::Uuid::new_v4().simple()));
+        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let temporary = directory.join(format!(".basalt-state-{}", uuid::Uuid::new_v4().simple()));
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
         let written = file.write_all(&bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
         if written.is_err() {
             let _ = fs::remove_file(&temporary);
         }
         written?;
-        Ok(File::open(folder)?.sync_all()?)
+        Ok(File::open(directory)?.sync_all()?)
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {

@@ -59,6 +59,6 @@ pub(super) fn outdated(state: &mut ClusterState) {
         volume_tombstones: old.volume_tombstones,
         volumes_removed: old.volumes_removed,
         lost_volumes: old.lost_volumes,
-        vaults: old.vaults,
+        backup_targets: old.backup_targets,
     };
 }

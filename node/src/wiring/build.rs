@@ -8,7 +8,7 @@ use basalt_agent::guest::metadata::NodeMetadata;
 use basalt_agent::{Networks, Overlay, Samples};
 use basalt_api::{Api, Context};
 use basalt_backup::store::s3::Stores;
-use basalt_backup::targets::Vaults;
+use basalt_backup::targets::BackupTargets;
 use basalt_controller::health::Heartbeats;
 use basalt_driver::Drivers;
 use basalt_lxd_migration::{NodeMigrations, Rsync};
@@ -24,17 +24,17 @@ use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
 use basalt_service::TaskContext;
 use basalt_storage::StorageHost;
 use basalt_storage::image::ImageStore;
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::VolumeSender;
 
 use super::{engine, member};
+use crate::adapter::backup_targets::NodeBackupTargets;
 use crate::adapter::backups::NodeBackups;
 use crate::adapter::files::AllFiles;
 use crate::adapter::guests::NodeGuests;
 use crate::adapter::images::NodeImages;
 use crate::adapter::membership::NodeMembership;
 use crate::adapter::telemetry::NodeTelemetry;
-use crate::adapter::vaults::NodeVaults;
 use crate::adapter::volumes::NodeVolumes;
 use crate::announce::Abilities;
 use crate::config::Config;
@@ -62,7 +62,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let supervisor = Supervisor::new(shutdown.clone());
     let (registry, clock) = (prometheus::Registry::new(), Clock::default());
     let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
-    // Must run before anything is written to the state folder: an empty folder is named differently from one left by an
+    // Must run before anything is written to the state directory: an empty directory is named differently from one left by an
     // older release.
     let pools = Arc::new(Pools::new(StorageHost::open(&config.state_dir, runner.clone())?));
     let raft = RaftCluster::open(raft_options(config), &supervisor, &registry)
@@ -74,12 +74,12 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (abilities, facts) = engine::abilities(config, &engine, &runner).await;
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
-    let (networks, overlay, sight) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let links = sight.links.clone();
+    let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
+    let links = diagnostics.links.clone();
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
-    let arrivals = Arc::new(Arrivals::new(cluster.clone()));
-    let vaults = vaults(config, &cluster, &peers, &clock);
+    let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
+    let backup_targets = backup_targets(config, &cluster, &peers, &clock);
     let samples = Arc::new(Samples::default());
     let (heartbeats, space) = (Arc::new(Heartbeats::default()), Arc::new(PoolSpace::default()));
 
@@ -93,14 +93,18 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let ports = Context {
         guests: Arc::new(NodeGuests { cluster: cluster.clone(), drivers: engine.drivers.clone() }),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
-        volumes: volumes(&cluster, &pools, &image_cache, &arrivals),
-        backups: Arc::new(NodeBackups { sender: volume_sender.clone(), arrivals: arrivals.clone() }),
-        migrations: migrations(config, runner, &remotes, (&volume_sender, &arrivals)),
-        vaults: Arc::new(NodeVaults { vaults: vaults.clone(), pools: pools.clone(), arrivals: arrivals.clone() }),
+        volumes: volumes(&cluster, &pools, &image_cache, &incoming_volumes),
+        backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
+        migrations: migrations(config, runner, &remotes, (&volume_sender, &incoming_volumes)),
+        backup_targets: Arc::new(NodeBackupTargets {
+            backup_targets: backup_targets.clone(),
+            pools: pools.clone(),
+            incoming_volumes: incoming_volumes.clone(),
+        }),
         files: files(&cluster, &pools, &engine.drivers),
         peers: peers.clone(),
         telemetry: telemetry.clone(),
-        sight: Arc::new(sight),
+        diagnostics: Arc::new(diagnostics),
         membership,
         registry: registry.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
@@ -109,7 +113,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     };
     let api = Api::new(tasks.clone(), ports);
     let recovery = recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor);
-    let (drivers, host_network, machine) = (engine.drivers, engine.host_network, abilities.machine.clone());
+    let (drivers, host_network, host_info) = (engine.drivers, engine.host_network, abilities.host_info.clone());
     let services = member::Services {
         cluster,
         tasks,
@@ -120,7 +124,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         overlay,
         image_cache,
         volume_sender,
-        arrivals,
+        incoming_volumes,
         samples,
         heartbeats,
         leases: Arc::default(),
@@ -131,13 +135,13 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         supervisor,
         clock,
         boot: engine.boot,
-        machine,
+        host_info,
         registry,
         abilities,
         lacks,
         links,
         recovery,
-        vaults,
+        backup_targets,
     };
     Ok(Built { raft, api, services, identity })
 }
@@ -205,9 +209,9 @@ fn networking(
     let (options, links) = (config.ovn.clone(), Arc::new(OvnConnections::default()));
     let overlay = switch.clone().map(|switch| Overlay::new(switch, options.clone(), host, runner.clone()));
     let overlay = overlay.map(Arc::new);
-    let (cluster, folder) = (cluster.clone(), config.state_dir.join("ovn-trace"));
-    let sight = Diagnostics { cluster, options, switch, overlay: overlay.clone(), links, runner, folder };
-    Ok((networks, overlay, sight))
+    let (cluster, directory) = (cluster.clone(), config.state_dir.join("ovn-trace"));
+    let diagnostics = Diagnostics { cluster, options, switch, overlay: overlay.clone(), links, runner, directory };
+    Ok((networks, overlay, diagnostics))
 }
 
 fn image_cache(config: &Config, peers: &Arc<PeerClient>) -> Arc<ImageCache> {
@@ -219,21 +223,26 @@ fn volumes(
     cluster: &Arc<dyn Cluster>,
     pools: &Arc<Pools>,
     image_cache: &Arc<ImageCache>,
-    arrivals: &Arc<Arrivals>,
+    incoming_volumes: &Arc<IncomingVolumes>,
 ) -> Arc<NodeVolumes> {
     let (cluster, pools) = (cluster.clone(), pools.clone());
-    Arc::new(NodeVolumes { cluster, pools, image_cache: image_cache.clone(), arrivals: arrivals.clone() })
+    Arc::new(NodeVolumes {
+        cluster,
+        pools,
+        image_cache: image_cache.clone(),
+        incoming_volumes: incoming_volumes.clone(),
+    })
 }
 
 fn migrations(
     config: &Config,
     runner: Arc<dyn CommandRunner>,
     remotes: &Arc<NodeRemotes>,
-    (sender, arrivals): (&Arc<VolumeSender>, &Arc<Arrivals>),
+    (sender, incoming_volumes): (&Arc<VolumeSender>, &Arc<IncomingVolumes>),
 ) -> Arc<NodeMigrations> {
     let rsync = Rsync::new(runner, config.state_dir.join("rsync"));
-    let (remotes, sender, arrivals) = (remotes.clone(), sender.clone(), arrivals.clone());
-    Arc::new(NodeMigrations { remotes, sender, arrivals, rsync })
+    let (remotes, sender, incoming_volumes) = (remotes.clone(), sender.clone(), incoming_volumes.clone());
+    Arc::new(NodeMigrations { remotes, sender, incoming_volumes, rsync })
 }
 
 fn files(cluster: &Arc<dyn Cluster>, pools: &Arc<Pools>, drivers: &Drivers) -> Arc<AllFiles> {
@@ -263,10 +272,15 @@ fn tasks(
     TaskContext::new(cluster.clone(), Arc::new(images), remotes.clone(), Arc::new(transfers), shutdown.token())
 }
 
-fn vaults(config: &Config, cluster: &Arc<dyn Cluster>, peers: &Arc<PeerClient>, clock: &Clock) -> Arc<Vaults> {
+fn backup_targets(
+    config: &Config,
+    cluster: &Arc<dyn Cluster>,
+    peers: &Arc<PeerClient>,
+    clock: &Clock,
+) -> Arc<BackupTargets> {
     let stores = Stores::new(cluster.clone(), config.image_ca_file.clone());
     let (cluster, peers, keys) = (cluster.clone(), peers.clone(), config.backup_keys.clone());
-    Arc::new(Vaults { cluster, peers, stores, keys, since: clock.now() })
+    Arc::new(BackupTargets { cluster, peers, stores, keys, since: clock.now() })
 }
 
 fn recovery(

@@ -16,7 +16,6 @@ use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::HostFacts;
 use basalt_qemu::QemuDriver;
-use basalt_runtime::host_info::Machine;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
 use basalt_vm::{Engines, Options};
 
@@ -44,12 +43,12 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
             let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
-            let machines = Arc::new(Engines::new(qemu.clone(), micro.clone()));
-            let drivers = Drivers::from([(Kind::Container, lxc.clone()), (Kind::VirtualMachine, machines)]);
+            let vms = Arc::new(Engines::new(qemu.clone(), micro.clone()));
+            let drivers = Drivers::from([(Kind::Container, lxc.clone()), (Kind::VirtualMachine, vms)]);
             (drivers, vec![lxc, qemu, micro], boot_id()?)
         }
         Engine::Fake => {
-            let host = FakeHost::in_folder(config.state_dir.join("fake")).context("the fake engine's folder")?;
+            let host = FakeHost::in_directory(config.state_dir.join("fake")).context("the fake engine's directory")?;
             let boot = host.boot()?.to_string();
             let fake: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(host));
             (Drivers::from([(Kind::Container, fake.clone())]), vec![fake], boot)
@@ -117,23 +116,23 @@ pub(super) async fn abilities(
     let able = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
     let drivers = able.map(|(engine, version)| (announced(engine).to_owned(), version)).collect();
     let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
-    let abilities = Abilities { machine: Machine::read(), drivers, storage_drivers, emulates, discards_soft_limits };
+    let abilities = Abilities { host_info: HostInfo::read(), drivers, storage_drivers, emulates, discards_soft_limits };
     let facts = host_facts(&abilities, probes);
     (abilities, facts)
 }
 
 fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) -> HostFacts {
-    let machine = &abilities.machine;
+    let host_info = &abilities.host_info;
     let mut facts = HostFacts {
-        kernel: machine.kernel.clone(),
-        kernel_version: machine.kernel_version.clone(),
-        kernel_architecture: machine.architecture.clone(),
-        os_name: machine.os_name.clone(),
-        os_version: machine.os_version.clone(),
-        hostname: machine.hostname.clone(),
+        kernel: host_info.kernel.clone(),
+        kernel_version: host_info.kernel_version.clone(),
+        kernel_architecture: host_info.architecture.clone(),
+        os_name: host_info.os_name.clone(),
+        os_version: host_info.os_version.clone(),
+        hostname: host_info.hostname.clone(),
         storage_drivers: abilities.storage_drivers.clone(),
-        cpus: machine.cpus,
-        memory_total: machine.memory,
+        cpus: host_info.cpus,
+        memory_total: host_info.memory,
         ..HostFacts::default()
     };
     for (engine, probe) in probes {

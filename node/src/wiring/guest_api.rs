@@ -31,7 +31,7 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
         });
     }
     if let Some(driver) = services.drivers.get(&Kind::VirtualMachine) {
-        let telling = tell_machines(Arc::clone(&services.cluster), Arc::clone(driver), spawner.clone());
+        let telling = tell_vms(Arc::clone(&services.cluster), Arc::clone(driver), spawner.clone());
         spawner.spawn("events for virtual machines", telling);
     }
 }
@@ -47,7 +47,7 @@ async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream
 
 /// Tells the virtual machines of this member when their keys or devices have changed: their agents, not we, know who
 /// listens.
-async fn tell_machines(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver>, spawner: Spawner) {
+async fn tell_vms(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
     loop {

@@ -23,7 +23,7 @@ use super::{control, metrics};
 use crate::config::Config;
 use crate::peer::heartbeat::{self, Caller};
 use crate::peer::join::{self, Admission};
-use crate::peer::{images, live, machines, standbys, streams, transfers, vaults, volumes};
+use crate::peer::{backup_targets, images, live, standbys, streams, transfers, vms, volumes};
 use crate::recover::serve;
 
 pub(super) struct Listeners {
@@ -129,17 +129,17 @@ fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
 /// middleware here finds out which member it is.
 fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
     let telemetry = services.telemetry.clone();
-    let home: machines::Home = Arc::new(move || telemetry.agent.get().cloned());
+    let home: vms::Home = Arc::new(move || telemetry.agent.get().cloned());
     let internal = Router::new()
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .merge(images::routes(services.image_cache.store.clone()))
         .merge(live::routes(services.samples.clone()))
-        .merge(machines::routes(home, services.supervisor.clone()))
+        .merge(vms::routes(home, services.supervisor.clone()))
         .merge(volumes::routes(services.volume_sender.clone()))
         .merge(streams::routes(services.volume_sender.sessions(), services.supervisor.clone()))
         .merge(transfers::routes(services.pools.clone()))
         .merge(standbys::routes(services.cluster.clone(), services.pools.clone(), services.clock.clone()))
-        .merge(vaults::routes(services.cluster.clone()))
+        .merge(backup_targets::routes(services.cluster.clone()))
         .merge(serve::member_routes(services.recovery.clone()))
         .layer(middleware::from_fn_with_state(services.cluster.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(show_certificate));

@@ -8,7 +8,7 @@ use basalt_agent::{Agent, HostBoot, Networks, Overlay, Samples};
 use basalt_api::serve::TlsSlot;
 use basalt_backup::metrics::BackupMetrics;
 use basalt_backup::sender::Sender;
-use basalt_backup::targets::Vaults;
+use basalt_backup::targets::BackupTargets;
 use basalt_controller::Controller;
 use basalt_controller::backup_schedule::BackupSchedule;
 use basalt_controller::evacuation::Evacuations;
@@ -35,11 +35,10 @@ use basalt_pools::metrics::PoolMetrics;
 use basalt_pools::space::{self, PoolSpace};
 use basalt_raft::{NodeIdentity, tls};
 use basalt_runtime::clock::Clock;
-use basalt_runtime::host_info::Machine;
 use basalt_runtime::{HostRunner, OnExit, Supervisor};
 use basalt_scheduler::Destinations;
 use basalt_service::TaskContext;
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::VolumeSender;
 use tokio::sync::watch;
 
@@ -49,8 +48,8 @@ use crate::announce::{self, Abilities};
 use crate::diagnose::OvnConnections;
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat;
-use crate::peer::machines::PeerMachines;
 use crate::peer::standbys::PeerStandbys;
+use crate::peer::vms::PeerVms;
 use crate::peer::volumes::PeerVolumes;
 use crate::recover::keep::Records;
 use crate::recover::serve::Recovery;
@@ -66,7 +65,7 @@ pub(super) struct Services {
     pub(super) overlay: Option<Arc<Overlay>>,
     pub(super) image_cache: Arc<ImageCache>,
     pub(super) volume_sender: Arc<VolumeSender>,
-    pub(super) arrivals: Arc<Arrivals>,
+    pub(super) incoming_volumes: Arc<IncomingVolumes>,
     pub(super) samples: Arc<Samples>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) leases: Arc<Leases>,
@@ -77,14 +76,14 @@ pub(super) struct Services {
     pub(super) supervisor: Supervisor,
     pub(super) clock: Clock,
     pub(super) boot: HostBoot,
-    pub(super) machine: Machine,
+    pub(super) host_info: HostInfo,
     pub(super) registry: prometheus::Registry,
     pub(super) abilities: Abilities,
     /// Abilities that the host lacks, each with the remedy.
     pub(super) lacks: Vec<String>,
     pub(super) links: Arc<OvnConnections>,
     pub(super) recovery: Arc<Recovery>,
-    pub(super) vaults: Arc<Vaults>,
+    pub(super) backup_targets: Arc<BackupTargets>,
 }
 
 /// Figures of the controllers, to which a member adds while it leads.
@@ -154,8 +153,8 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         images: services.image_cache.clone(),
         volume_sender: services.volume_sender.clone(),
         transport: Arc::new(PeerVolumes(services.peers.clone())),
-        machines: Arc::new(PeerMachines(services.peers.clone())),
-        arrivals: services.arrivals.clone(),
+        vms: Arc::new(PeerVms(services.peers.clone())),
+        incoming_volumes: services.incoming_volumes.clone(),
         samples: services.samples.clone(),
         leases: services.leases.clone(),
         guard: Arc::new(Guard::new(services.guarding.clone(), Arc::new(HostRunner))),
@@ -163,8 +162,8 @@ fn agent(services: &Services, me: NodeId) -> anyhow::Result<Arc<Agent>> {
         clock: services.clock.clone(),
         boot: services.boot.clone(),
         metrics: AgentMetrics::register(&services.registry)?,
-        cpus: services.machine.cpus,
-        memory: services.machine.memory,
+        cpus: services.host_info.cpus,
+        memory: services.host_info.memory,
         host_network: services.host_network,
     }))
 }
@@ -178,12 +177,13 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
 }
 
 fn send_backups(services: &Services) -> anyhow::Result<()> {
-    let Services { cluster, pools, vaults, clock, supervisor, registry, .. } = services;
-    let (cluster, pools, vaults, clock) = (cluster.clone(), pools.clone(), vaults.clone(), clock.clone());
+    let Services { cluster, pools, backup_targets, clock, supervisor, registry, .. } = services;
+    let (cluster, pools, backup_targets, clock) =
+        (cluster.clone(), pools.clone(), backup_targets.clone(), clock.clone());
     let sender = Sender {
         cluster,
         pools,
-        vaults,
+        backup_targets,
         clock,
         metrics: BackupMetrics::register(registry)?,
         describe: basalt_api::describe_backup,

@@ -1,4 +1,4 @@
-//! The node's state folder: private, and used by one `basaltd` at a time.
+//! The node's state directory: private, and used by one `basaltd` at a time.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::Write;
@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 
-/// Lock on the state folder, held while the node runs.
+/// Lock on the state directory, held while the node runs.
 #[derive(Debug)]
 pub(super) struct Lock(#[allow(dead_code, reason = "the lock ends when this is dropped")] Flock<File>);
 
 /// How long to wait for the lock of a basaltd that has just ended.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Creates the folder and locks it; `basaltd.pid` contains this process's pid.
+/// Creates the directory and locks it; `basaltd.pid` contains this process's pid.
 pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
-    // Other users may traverse the folder, because id-mapped containers must reach their roots, but not list it.
+    // Other users may traverse the directory, because id-mapped containers must reach their roots, but not list it.
     DirBuilder::new()
         .recursive(true)
         .mode(0o711)
@@ -32,7 +32,7 @@ pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => break lock,
             // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
-            Err((given_back, _)) if begun.elapsed() < PATIENCE => file = given_back,
+            Err((given_back, _)) if begun.elapsed() < TIMEOUT => file = given_back,
             Err((_, _)) => bail!("{} is in use by another basaltd: stop that first", dir.display()),
         }
         std::thread::sleep(Duration::from_millis(20));

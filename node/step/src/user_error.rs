@@ -10,9 +10,9 @@ use basalt_port::error::with_hint;
 
 /// Paths that are the same on every system, and may be what the user has to know.
 const COMMON: [&str; 3] = ["/dev/net/tun", "/sys/fs/cgroup", "/usr/share/OVMF"];
-/// Folders whose files are.
+/// Directories whose files are.
 const COMMON_FILES: [&str; 2] = ["/dev", "/sbin"];
-/// Folders with everything below them. The first one is the API's.
+/// Directories with everything below them. The first one is the API's.
 const COMMON_TREES: [&str; 5] = ["/1.0", "/etc", "/lib/modules", "/proc/sys", "/var/lib/cloud"];
 /// What follows a quoted command in the error of a host's program.
 const FAILED: [&str; 2] = [" failed (", " did not end within "];
@@ -133,9 +133,9 @@ fn last_name(path: &str) -> &str {
 fn is_known(path: &str, own: &[String]) -> bool {
     let mut trees = COMMON_TREES.into_iter().chain(own.iter().map(String::as_str));
     let path = Path::new(path);
-    let folder = path.parent();
+    let directory = path.parent();
     COMMON.iter().any(|known| path == Path::new(known))
-        || COMMON_FILES.iter().any(|known| folder == Some(Path::new(known)))
+        || COMMON_FILES.iter().any(|known| directory == Some(Path::new(known)))
         || trees.any(|tree| path.starts_with(tree))
 }
 

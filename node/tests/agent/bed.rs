@@ -11,7 +11,7 @@ use basalt_agent::{Agent, Context, HostBoot, Networks, Samples};
 use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_migration::lease::guard::{self, Guard};
-use basalt_migration::vm_transport::{Departure, Line, MachineTransport};
+use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
 use basalt_model::instance::{Engine, Intent, Kind, Phase, StopMode};
@@ -29,10 +29,10 @@ use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::image::ImageStore;
 use basalt_storage::{StorageHost, Store, open_pool};
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
-use crate::agent::machines::{Machines, Steps};
+use crate::agent::vms::{Steps, Vms};
 
 pub(crate) const ME: NodeId = NodeId(1);
 
@@ -69,12 +69,12 @@ impl VolumeTransport for NoCarry {
 }
 
 #[async_trait::async_trait]
-impl MachineTransport for NoCarry {
-    async fn hardware(&self, _: NodeId, _: Departure) -> Result<Option<String>, StepError> {
+impl VmTransport for NoCarry {
+    async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
         Ok(Some("pc-q35-0.1".into()))
     }
 
-    async fn describe(&self, _: NodeId, _: Departure) -> Result<String, StepError> {
+    async fn describe(&self, _: NodeId, _: OutgoingId) -> Result<String, StepError> {
         Err("this test has no other member".into())
     }
 
@@ -82,7 +82,7 @@ impl MachineTransport for NoCarry {
         None
     }
 
-    async fn open(&self, _: NodeId, _: Departure, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
+    async fn open(&self, _: NodeId, _: OutgoingId, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
         panic!("this test has no other member")
     }
 }
@@ -92,16 +92,16 @@ pub(crate) struct Node {
     pub(crate) cluster: Arc<LocalCluster>,
     pub(crate) host: Arc<FakeHost>,
     /// Where virtual machines run.
-    pub(crate) machines: Arc<FakeHost>,
+    pub(crate) vms: Arc<FakeHost>,
     /// How often one of them was let go on here after its move.
     pub(crate) stays: Arc<AtomicUsize>,
     pub(crate) steps: Steps,
     pub(crate) dir: tempfile::TempDir,
     pub(crate) shutdown: Shutdown,
     pub(crate) fetch: Arc<Hangs>,
-    pub(crate) arrivals: Arc<Arrivals>,
+    pub(crate) incoming_volumes: Arc<IncomingVolumes>,
     /// Volumes of the other member, for the next agent.
-    pub(crate) lent: Option<Arc<basalt_transfer::Sessions>>,
+    pub(crate) exported: Option<Arc<basalt_transfer::Sessions>>,
     /// Sends the volumes that the last agent has opened.
     sender: Mutex<Option<Arc<VolumeSender>>>,
 }
@@ -126,10 +126,10 @@ impl Node {
             cluster.apply(&command).unwrap();
         }
         let (dir, shutdown) = (tempfile::tempdir().unwrap(), Shutdown::new());
-        let (host, machines) = (FakeHost::new(), FakeHost::new());
-        let (fetch, arrivals) = (Arc::default(), Arc::new(Arrivals::new(cluster.clone())));
+        let (host, vms) = (FakeHost::new(), FakeHost::new());
+        let (fetch, incoming_volumes) = (Arc::default(), Arc::new(IncomingVolumes::new(cluster.clone())));
         let (stays, steps, sender) = Default::default();
-        Node { cluster, host, machines, stays, steps, dir, shutdown, fetch, arrivals, lent: None, sender }
+        Node { cluster, host, vms, stays, steps, dir, shutdown, fetch, incoming_volumes, exported: None, sender }
     }
 
     pub(crate) fn start_agent(&self) -> Arc<Agent> {
@@ -142,10 +142,10 @@ impl Node {
             runner: runner.clone(),
             member: MemberName::new("node1").unwrap(),
         }));
-        let machines = FakeDriver::of_engine(self.machines.clone(), Engine::Qemu);
+        let vms = FakeDriver::of_engine(self.vms.clone(), Engine::Qemu);
         let (stays, steps) = (self.stays.clone(), self.steps.clone());
-        let machines: Arc<dyn InstanceDriver> = Arc::new(Machines { driver: machines, stays, steps });
-        let drivers = BTreeMap::from([(Kind::Container, driver), (Kind::VirtualMachine, machines)]);
+        let vms: Arc<dyn InstanceDriver> = Arc::new(Vms { driver: vms, stays, steps });
+        let drivers = BTreeMap::from([(Kind::Container, driver), (Kind::VirtualMachine, vms)]);
         let volume_sender = Arc::new(VolumeSender {
             cluster: self.cluster.clone(),
             pools: pools.clone(),
@@ -157,9 +157,9 @@ impl Node {
             me: ME,
             cluster: self.cluster.clone(),
             volume_sender,
-            transport: Arc::new(NoCarry(self.lent.clone())),
-            machines: Arc::new(NoCarry::default()),
-            arrivals: self.arrivals.clone(),
+            transport: Arc::new(NoCarry(self.exported.clone())),
+            vms: Arc::new(NoCarry::default()),
+            incoming_volumes: self.incoming_volumes.clone(),
             drivers,
             pools,
             networks: Arc::new(Networks::new(Arc::new(basalt_net::Host::new(
@@ -256,7 +256,7 @@ impl Node {
 
     pub(crate) async fn stage(&self, id: InstanceId, snapshot: SnapshotId) -> Option<Stage> {
         self.until(|view| match view.snapshots.get(&(id, snapshot)).map(|s| s.stage.clone()) {
-            Some(Stage::Wanted | Stage::Doomed) => None,
+            Some(Stage::Pending | Stage::Deleting) => None,
             settled => Some(settled),
         })
         .await
@@ -268,15 +268,15 @@ impl Node {
         self.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
     }
 
-    /// Returns the folder with the guest's files.
+    /// Returns the directory with the guest's files.
     pub(crate) fn root(&self, id: InstanceId) -> PathBuf {
         self.root_in("default", id)
     }
 
     pub(crate) fn root_in(&self, pool: &str, id: InstanceId) -> PathBuf {
-        let folder = self.dir.path().join("storage-pools").join(pool).join("instances").join(id.to_string());
-        assert!(folder.join("rootfs").is_dir(), "{}", folder.display());
-        folder.join("rootfs")
+        let directory = self.dir.path().join("storage-pools").join(pool).join("instances").join(id.to_string());
+        assert!(directory.join("rootfs").is_dir(), "{}", directory.display());
+        directory.join("rootfs")
     }
 }
 

@@ -29,7 +29,7 @@ impl Node {
         self.manage(VolumeCommand::Create { volume: Box::new(volume), snapshots });
         let stage = self.until(|view| {
             let stage = view.volumes.get(&id)?.stage.clone();
-            (stage != Stage::Wanted).then_some(stage)
+            (stage != Stage::Pending).then_some(stage)
         });
         assert_eq!(stage.await, Stage::Ready);
         id
@@ -52,18 +52,18 @@ impl Node {
         self.until(|view| view.volumes.get(&id).filter(|v| v.job.work.is_none()).map(|v| v.job.failed.clone())).await
     }
 
-    /// Returns the folder with the files of a volume.
+    /// Returns the directory with the files of a volume.
     pub(crate) fn files(&self, pool: &str, id: VolumeId) -> PathBuf {
         self.root_in(pool, InstanceId(id.0))
     }
 
     pub(crate) async fn snapshot_of(&self, id: VolumeId) -> SnapshotId {
-        let taken = record(id, snapshot::Stage::Wanted);
+        let taken = record(id, snapshot::Stage::Pending);
         let key = (id, taken.id);
         self.manage(VolumeCommand::AddSnapshot(Box::new(taken)));
         let stage = self.until(|view| {
             let stage = view.volume_snapshots.get(&key)?.stage.clone();
-            (stage != snapshot::Stage::Wanted).then_some(stage)
+            (stage != snapshot::Stage::Pending).then_some(stage)
         });
         assert_eq!(stage.await, snapshot::Stage::Ready);
         key.1
@@ -136,7 +136,7 @@ async fn a_moved_volume_takes_everything_along_and_leaves_nothing() {
     let old = node.snapshot_of(id).await;
     std::fs::write(node.files("default", id).join("diary"), "now").unwrap();
     let moved = testing::volume("other", "moved");
-    let new = record(moved.id, snapshot::Stage::Coming);
+    let new = record(moved.id, snapshot::Stage::Receiving);
     let taken = new.id;
     let copy = CopyOf { source: id, point: None, snapshots: vec![(old, taken)], moves: true };
     let moved = node.made(Volume { origin: Origin::Copy(Box::new(copy)), ..moved }, vec![new]).await;
@@ -297,7 +297,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
     node.kill_agent();
     let pool = node.dir.path().join("storage-pools/other");
     std::fs::rename(&pool, node.dir.path().join("aside")).unwrap();
-    std::fs::write(&pool, "no folder").unwrap();
+    std::fs::write(&pool, "no directory").unwrap();
     node.start_agent();
     let more = [("type", "disk"), ("source", "/"), ("path", "/host")];
     node.change(guest, &[("data", &optional[..]), ("more", &more[..])]).await;
@@ -307,30 +307,30 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
 }
 
 /// Starts a machine that has a volume of 1 MiB as a disk.
-async fn machine_with_disk(node: &Node) -> (InstanceId, VolumeId) {
+async fn vm_with_disk(node: &Node) -> (InstanceId, VolumeId) {
     let config = testing::map(&[("size", "1MiB")]);
     let disk = Volume { content: Content::Block, config, ..testing::volume("default", "disk") };
     let id = node.made(disk, Vec::new()).await;
-    let mut machine = testing::instance("v1");
-    machine.spec.kind = Kind::VirtualMachine;
-    machine.spec.devices = [("more".to_owned(), testing::map(DISK))].into();
-    let guest = machine.id;
-    node.propose(InstanceCommand::Create(Box::new(machine)));
+    let mut vm = testing::instance("v1");
+    vm.spec.kind = Kind::VirtualMachine;
+    vm.spec.devices = [("more".to_owned(), testing::map(DISK))].into();
+    let guest = vm.id;
+    node.propose(InstanceCommand::Create(Box::new(vm)));
     node.propose(InstanceCommand::Place { id: guest, node: ME, epoch: Epoch(1) });
     node.run(guest, Intent::Running);
     assert_eq!(node.settled(guest).await, (Phase::Running, None));
     (guest, id)
 }
 
-/// Plain folders copy a disk bit by bit.
+/// Plain directories copy a disk bit by bit.
 #[tokio::test]
-async fn a_machine_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown() {
+async fn a_vm_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown() {
     let node = Node::begin().await;
-    let (guest, id) = machine_with_disk(&node).await;
-    let source = node.machines.disks(guest).unwrap()["more"].clone();
+    let (guest, id) = vm_with_disk(&node).await;
+    let source = node.vms.disks(guest).unwrap()["more"].clone();
     assert_eq!(source.metadata().unwrap().len(), 1 << 20);
 
-    let calls = |op| node.machines.calls(guest, op).unwrap();
+    let calls = |op| node.vms.calls(guest, op).unwrap();
     node.snapshot_of(id).await;
     assert_eq!((calls(Op::Pause), calls(Op::Resume)), (1, 1));
     assert_eq!(node.cluster.view().instances.get(&guest).unwrap().phase(), Some(Phase::Running));
@@ -343,17 +343,17 @@ async fn a_machine_pauses_while_its_disk_is_copied_and_learns_that_it_has_grown(
 }
 
 #[tokio::test]
-async fn a_machine_that_was_left_paused_resumes() {
+async fn a_vm_that_was_left_paused_resumes() {
     let mut node = Node::begin().await;
-    let (guest, id) = machine_with_disk(&node).await;
-    let is = |node: &Node, state| node.machines.guests().unwrap().iter().any(|found| found.state == state);
-    node.machines.set_delay(Op::Resume, Duration::from_secs(3600));
-    let taken = record(id, snapshot::Stage::Wanted);
+    let (guest, id) = vm_with_disk(&node).await;
+    let is = |node: &Node, state| node.vms.guests().unwrap().iter().any(|found| found.state == state);
+    node.vms.set_delay(Op::Resume, Duration::from_secs(3600));
+    let taken = record(id, snapshot::Stage::Pending);
     let snapshot = taken.id;
     node.manage(VolumeCommand::AddSnapshot(Box::new(taken)));
     soon(|| is(&node, State::Frozen)).await;
     node.kill_agent();
-    node.machines.set_delay(Op::Resume, Duration::ZERO);
+    node.vms.set_delay(Op::Resume, Duration::ZERO);
     // So nobody copies the disk again.
     node.manage(VolumeCommand::DeleteSnapshot { volume: id, id: snapshot });
     node.start_agent();

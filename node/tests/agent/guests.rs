@@ -224,8 +224,8 @@ async fn a_device_that_the_engine_cannot_provide_is_left_out_only_if_a_profile_b
 #[tokio::test]
 async fn a_restart_without_what_its_devices_need_harms_no_running_guest() {
     let node = Node::begin().await;
-    let folder = node.dir.path().join("data");
-    let source = folder.to_str().unwrap();
+    let directory = node.dir.path().join("data");
+    let source = directory.to_str().unwrap();
     let disk = testing::map(&[("type", "disk"), ("source", source), ("path", "/data")]);
     let nic = testing::map(&[("type", "nic"), ("nictype", "bridged"), ("parent", "no-such-bridge")]);
     let lacks = ["device own: source: ", "device own: member node1 has no bridge no-such-bridge"];

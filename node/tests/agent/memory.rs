@@ -16,14 +16,14 @@ use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;
 
 /// Starts a machine with a small disk.
-async fn machine(node: &Node) -> InstanceId {
-    let mut machine = testing::instance("v1");
-    machine.spec.kind = Kind::VirtualMachine;
-    machine.spec.config = map(&[("migration.stateful", "true"), ("boot.host_shutdown_action", "stateful-stop")]);
+async fn vm(node: &Node) -> InstanceId {
+    let mut vm = testing::instance("v1");
+    vm.spec.kind = Kind::VirtualMachine;
+    vm.spec.config = map(&[("migration.stateful", "true"), ("boot.host_shutdown_action", "stateful-stop")]);
     let root = [("type", "disk"), ("path", "/"), ("pool", "default"), ("size", "1MiB")];
-    machine.spec.devices = [("root".to_owned(), map(&root))].into();
-    let id = machine.id;
-    node.propose(InstanceCommand::Create(Box::new(machine)));
+    vm.spec.devices = [("root".to_owned(), map(&root))].into();
+    let id = vm.id;
+    node.propose(InstanceCommand::Create(Box::new(vm)));
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.run(id, Intent::Running);
     assert_eq!(node.settled(id).await, (Phase::Running, None));
@@ -43,14 +43,14 @@ impl Node {
     async fn goes_on(&self, id: InstanceId) -> bool {
         assert_eq!(self.settled(id).await, (Phase::Running, None));
         assert!(!self.has_memory(id), "it is used once");
-        self.machines.went_on(id).unwrap()
+        self.vms.went_on(id).unwrap()
     }
 }
 
 #[tokio::test]
-async fn a_machine_goes_on_with_its_memory_once() {
+async fn a_vm_goes_on_with_its_memory_once() {
     let mut node = Node::begin().await;
-    let id = machine(&node).await;
+    let id = vm(&node).await;
     node.ask_for(id, Intent::Stopped, Memory::Save);
     assert_eq!((node.settled(id).await, node.has_memory(id)), ((Phase::Stopped, None), true));
     node.kill_agent();
@@ -67,25 +67,25 @@ async fn a_machine_goes_on_with_its_memory_once() {
 }
 
 #[tokio::test]
-async fn a_machine_whose_memory_cannot_be_saved_runs_on() {
+async fn a_vm_whose_memory_cannot_be_saved_runs_on() {
     let node = Node::begin().await;
-    let id = machine(&node).await;
-    node.machines.fail_next(id, Op::Save, "a device refuses").unwrap();
+    let id = vm(&node).await;
+    node.vms.fail_next(id, Op::Save, "a device refuses").unwrap();
     node.ask_for(id, Intent::Stopped, Memory::Save);
     let (phase, why) = node.settled(id).await;
     assert!(phase == Phase::Running && why.as_ref().is_some_and(|why| why.contains("a device refuses")), "{why:?}");
-    assert_eq!(node.machines.calls(id, Op::Stop).unwrap(), 0);
+    assert_eq!(node.vms.calls(id, Op::Stop).unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_machine_goes_back_to_the_memory_of_a_snapshot() {
+async fn a_vm_goes_back_to_the_memory_of_a_snapshot() {
     let node = Node::begin().await;
-    let id = machine(&node).await;
+    let id = vm(&node).await;
     let (snapshot, name) = (SnapshotId(uuid::Uuid::now_v7()), SnapshotName::new("s0").unwrap());
     let (at, expires_at) = (Timestamp(1), Timestamp::NEVER);
     node.ask(SnapshotCommand::CreateWithMemory { instance: id, id: snapshot, name, at, expires_at });
     assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
-    let calls = |op| node.machines.calls(id, op).unwrap();
+    let calls = |op| node.vms.calls(id, op).unwrap();
     assert_eq!([Op::Save, Op::Resume, Op::Start].map(calls), [1, 1, 1], "it runs on");
     let spec = node.cluster.view().snapshots.get(&(id, snapshot)).unwrap().spec.clone();
     let stop = StopMode { force: true, timeout_secs: None };
@@ -99,7 +99,7 @@ async fn a_machine_goes_back_to_the_memory_of_a_snapshot() {
 #[tokio::test]
 async fn a_snapshot_without_memory_says_that_file_systems_are_whole() {
     let node = Node::begin().await;
-    let id = machine(&node).await;
+    let id = vm(&node).await;
     let snapshot = node.snapshot(id, "s0");
     assert_eq!(node.stage(id, snapshot).await, Some(Stage::Ready));
     let config = node.cluster.view().snapshots.get(&(id, snapshot)).unwrap().spec.config.clone();
@@ -107,17 +107,17 @@ async fn a_snapshot_without_memory_says_that_file_systems_are_whole() {
 }
 
 #[tokio::test]
-async fn machines_go_on_after_their_host_has_booted() {
+async fn vms_go_on_after_their_host_has_booted() {
     let mut node = Node::begin().await;
-    let id = machine(&node).await;
+    let id = vm(&node).await;
     node.kill_agent();
-    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.machines.clone(), Engine::Qemu));
+    let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
     let drivers: Drivers = BTreeMap::from([(Kind::VirtualMachine, driver)]);
     stop_guests(&drivers, &node.cluster.view()).await;
-    assert_eq!((node.machines.running().unwrap(), node.machines.calls(id, Op::Save).unwrap()), (0, 1));
-    node.machines.reboot().unwrap();
+    assert_eq!((node.vms.running().unwrap(), node.vms.calls(id, Op::Save).unwrap()), (0, 1));
+    node.vms.reboot().unwrap();
     node.host.reboot().unwrap();
     node.start_agent();
-    soon(|| node.machines.went_on(id).unwrap()).await;
-    assert_eq!(node.machines.running().unwrap(), 1);
+    soon(|| node.vms.went_on(id).unwrap()).await;
+    assert_eq!(node.vms.running().unwrap(), 1);
 }

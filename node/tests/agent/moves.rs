@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_agent::Agent;
 use basalt_driver::fake::Op;
 use basalt_migration::source::vm;
-use basalt_migration::vm_transport::{Departure, Line};
+use basalt_migration::vm_transport::{Line, OutgoingId};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
@@ -33,12 +33,12 @@ impl Node {
     }
 
     /// Starts a virtual machine, and begins to move it to the other member.
-    async fn machine_leaving(&self, budget_ms: Option<u64>) -> InstanceId {
+    async fn vm_leaving(&self, budget_ms: Option<u64>) -> InstanceId {
         self.join();
-        let mut machine = testing::instance("v1");
-        machine.spec.kind = Kind::VirtualMachine;
-        let id = machine.id;
-        self.propose(InstanceCommand::Create(Box::new(machine)));
+        let mut vm = testing::instance("v1");
+        vm.spec.kind = Kind::VirtualMachine;
+        let id = vm.id;
+        self.propose(InstanceCommand::Create(Box::new(vm)));
         self.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
         self.leave(id, budget_ms).await;
         id
@@ -55,7 +55,7 @@ impl Node {
 
     /// Starts a virtual machine, which the other member may run once this returns. There is no agent then.
     async fn sent(&mut self) -> InstanceId {
-        let id = self.machine_leaving(None).await;
+        let id = self.vm_leaving(None).await;
         // It would have a move aborted that it has not carried out itself.
         self.kill_agent();
         for stage in [LiveStage::Paused, LiveStage::Sent] {
@@ -70,7 +70,7 @@ fn connect(agent: &Arc<Agent>, id: InstanceId) {
     for line in [Line::Memory, Line::Disk] {
         vm::depart(
             agent.for_migration(),
-            Departure { id, target_epoch: THERE },
+            OutgoingId { id, target_epoch: THERE },
             line,
             Box::new(tokio::io::duplex(1).0),
         );
@@ -109,15 +109,15 @@ async fn nobody_else_reads_a_volume_that_is_being_moved() {
         rate: None,
     };
     let copy = ask(VolumeId(Uuid::nil()));
-    let refusal = sender.lend(&copy).await.unwrap_err();
+    let refusal = sender.export_volume(&copy).await.unwrap_err();
     assert!(refusal.passes && refusal.why.contains("instance c1 is being moved"), "{refusal:?}");
-    drop(sender.lend(&ask(id.into())).await.unwrap());
+    drop(sender.export_volume(&ask(id.into())).await.unwrap());
     node.propose(InstanceCommand::AbortMove { id, target_epoch: THERE, reason: "no space".into() });
-    drop(sender.lend(&copy).await.unwrap());
+    drop(sender.export_volume(&copy).await.unwrap());
 }
 
 #[tokio::test]
-async fn a_machine_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
+async fn a_vm_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
     let mut node = Node::begin().await;
     let id = node.sent().await;
     // An earlier agent could not resume it after a snapshot.
@@ -129,7 +129,7 @@ async fn a_machine_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
     // Connections of an earlier attempt come late.
     connect(&agent, id);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let resumed = || (node.stays.load(Ordering::Relaxed), node.machines.calls(id, Op::Resume).unwrap());
+    let resumed = || (node.stays.load(Ordering::Relaxed), node.vms.calls(id, Op::Resume).unwrap());
     assert_eq!(resumed(), (0, 0));
     let stage = node.cluster.view().instances.get(&id).unwrap().placement.moving().unwrap().stage();
     assert_eq!(stage, Some(LiveStage::Sent));
@@ -139,9 +139,9 @@ async fn a_machine_that_was_sent_does_not_go_on_before_its_move_is_aborted() {
 
 /// Its engine would keep what the move has connected to it.
 #[tokio::test]
-async fn a_machine_whose_move_was_aborted_without_its_agent_is_let_go() {
+async fn a_vm_whose_move_was_aborted_without_its_agent_is_let_go() {
     let mut node = Node::begin().await;
-    let id = node.machine_leaving(None).await;
+    let id = node.vm_leaving(None).await;
     node.kill_agent();
     node.propose(InstanceCommand::AbortMove { id, target_epoch: THERE, reason: "the connection was lost".into() });
     node.start_agent();
@@ -150,10 +150,10 @@ async fn a_machine_whose_move_was_aborted_without_its_agent_is_let_go() {
 }
 
 #[tokio::test]
-async fn the_disk_of_a_machine_is_copied_before_and_beside_its_memory() {
+async fn the_disk_of_a_vm_is_copied_before_and_beside_its_memory() {
     let node = Node::without_agent(FEATURE_LEVEL);
     let agent = node.start_agent();
-    let id = node.machine_leaving(None).await;
+    let id = node.vm_leaving(None).await;
     connect(&agent, id);
     let is_sent =
         |view: &StateView| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last());
@@ -167,34 +167,34 @@ async fn the_disk_of_a_machine_is_copied_before_and_beside_its_memory() {
 }
 
 #[tokio::test]
-async fn a_machine_is_sent_once_each_disk_that_it_writes_to_is_connected() {
+async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     let node = Node::without_agent(FEATURE_LEVEL);
     let agent = node.start_agent();
     node.join();
-    let mut machine = testing::instance("v1");
-    machine.spec.kind = Kind::VirtualMachine;
+    let mut vm = testing::instance("v1");
+    vm.spec.kind = Kind::VirtualMachine;
     for (name, readonly) in [("data", "false"), ("fixed", "true")] {
         let config = testing::map(&[("size", "1MiB")]);
         node.made(Volume { content: Content::Block, config, ..testing::volume("default", name) }, Vec::new()).await;
         let device = [("type", "disk"), ("pool", "default"), ("source", name), ("readonly", readonly)];
-        machine.spec.devices.insert(name.into(), testing::map(&device));
+        vm.spec.devices.insert(name.into(), testing::map(&device));
     }
-    let id = machine.id;
-    node.propose(InstanceCommand::Create(Box::new(machine)));
+    let id = vm.id;
+    node.propose(InstanceCommand::Create(Box::new(vm)));
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.leave(id, None).await;
     connect(&agent, id);
     let line = Line::named(&Line::Volume(0).name()).unwrap();
-    vm::depart(agent.for_migration(), Departure { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
+    vm::depart(agent.for_migration(), OutgoingId { id, target_epoch: THERE }, line, Box::new(tokio::io::duplex(1).0));
     node.until(|view| view.instances.get(&id)?.placement.moving()?.stage().filter(|stage| stage.is_last())).await;
     assert_eq!(node.steps.lock().unwrap()[..2], ["volume", "disk"]);
 }
 
 #[tokio::test]
-async fn a_machine_that_writes_too_much_is_refused_while_it_runs() {
+async fn a_vm_that_writes_too_much_is_refused_while_it_runs() {
     let node = Node::without_agent(FEATURE_LEVEL);
     let agent = node.start_agent();
-    let id = node.machine_leaving(Some(1)).await;
+    let id = node.vm_leaving(Some(1)).await;
     connect(&agent, id);
     let why = node.until(|view| view.instances.get(&id)?.pending.move_failed.clone()).await;
     assert!(why.contains("the last changes would take") && why.contains("0.2 s are left"), "{why}");
@@ -203,16 +203,16 @@ async fn a_machine_that_writes_too_much_is_refused_while_it_runs() {
 }
 
 #[tokio::test]
-async fn a_machine_is_not_copied_to_a_member_that_lacks_its_hardware() {
+async fn a_vm_is_not_copied_to_a_member_that_lacks_its_hardware() {
     let node = Node::begin().await;
     node.join();
     // The storage pool is open once this has a volume.
     let other = node.create("c1");
     node.settled(other).await;
-    let mut machine = testing::instance("v1");
-    machine.spec.kind = Kind::VirtualMachine;
-    let id = machine.id;
-    node.propose(InstanceCommand::Create(Box::new(machine)));
+    let mut vm = testing::instance("v1");
+    vm.spec.kind = Kind::VirtualMachine;
+    let id = vm.id;
+    node.propose(InstanceCommand::Create(Box::new(vm)));
     node.propose(InstanceCommand::Place { id, node: OTHER, epoch: Epoch(1) });
     let found = node.cluster.view().instances.get(&id).unwrap().clone();
     let report = Report {

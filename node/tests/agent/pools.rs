@@ -39,9 +39,9 @@ async fn a_replaced_pool_is_ready_at_once() {
 #[tokio::test]
 async fn a_pool_that_moved_leaves_nothing_at_its_old_place() {
     let node = Node::begin().await;
-    let place = |folder: &str| node.dir.path().join(folder);
-    let at = |folder: &str| {
-        let source = place(folder).to_str().unwrap().to_owned();
+    let place = |directory: &str| node.dir.path().join(directory);
+    let at = |directory: &str| {
+        let source = place(directory).to_str().unwrap().to_owned();
         Pool { config: [("source".to_owned(), source)].into(), ..testing::pool("fast") }
     };
     let (old, new) = (at("old"), at("new"));
@@ -70,10 +70,10 @@ async fn a_replaced_pool_of_another_size_is_made_again() {
 #[tokio::test]
 async fn a_source_that_was_refused_stays_untouched() {
     let node = Node::begin().await;
-    let folder = node.dir.path().join("photos");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join("cat"), "meow").unwrap();
-    let config = [("source".to_owned(), folder.to_str().unwrap().to_owned())].into();
+    let directory = node.dir.path().join("photos");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join("cat"), "meow").unwrap();
+    let config = [("source".to_owned(), directory.to_str().unwrap().to_owned())].into();
     let pool = Pool { config, ..testing::pool("fast") };
     node.define(&pool);
     let PoolStatus::Failed { reason } = node.status(&pool.name).await else { panic!("it holds other files") };
@@ -81,7 +81,7 @@ async fn a_source_that_was_refused_stays_untouched() {
     node.drop_pool(&pool.name);
     node.define(&testing::pool("fast"));
     assert!(matches!(node.status(&pool.name).await, PoolStatus::Ready { .. }));
-    assert_eq!(std::fs::read_to_string(folder.join("cat")).unwrap(), "meow");
+    assert_eq!(std::fs::read_to_string(directory.join("cat")).unwrap(), "meow");
 }
 
 #[tokio::test]

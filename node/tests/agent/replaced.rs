@@ -16,7 +16,7 @@ use basalt_node::peer::standbys::PeerStandbys;
 use basalt_runtime::Supervisor;
 use basalt_runtime::clock::Clock;
 use basalt_storage::Store;
-use basalt_transfer::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
+use basalt_transfer::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};
@@ -26,18 +26,24 @@ const GENERATION: &str = "volatile.uuid.generation";
 
 /// The pool of the home.
 #[derive(Debug)]
-struct Lender {
+struct Exporter {
     store: Store,
     is_lost: AtomicBool,
 }
 
 #[async_trait]
-impl Library for Lender {
-    async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
+impl Library for Exporter {
+    async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         if self.is_lost.load(Ordering::SeqCst) {
             return Err(Refusal { why: "the home is lost".into(), passes: false });
         }
-        Ok(Loan { store: self.store.clone(), freeze: Freeze::Never, rate: None, compress: false, held: Box::new(()) })
+        Ok(VolumeExport {
+            store: self.store.clone(),
+            freeze: Freeze::Never,
+            rate: None,
+            compress: false,
+            held: Box::new(()),
+        })
     }
 }
 
@@ -54,7 +60,7 @@ struct Pair {
     keeper: Node,
     /// Only has the volume.
     home: Node,
-    lender: Arc<Lender>,
+    exporter: Arc<Exporter>,
     id: InstanceId,
 }
 
@@ -76,10 +82,10 @@ impl Pair {
         assert_eq!(home.settled(id).await, (Phase::Stopped, None));
         let store = home.sender().pools.get(&testing::pool("default").name).unwrap();
         home.kill_agent();
-        let lender = Arc::new(Lender { store, is_lost: AtomicBool::new(false) });
+        let exporter = Arc::new(Exporter { store, is_lost: AtomicBool::new(false) });
         let (notes, supervisor) = (Scratch::new(home.dir.path().join("notes")), Supervisor::new(home.shutdown.clone()));
-        keeper.lent = Some(Sessions::new(lender.clone(), notes, supervisor));
-        let pair = Pair { keeper, home, lender, id };
+        keeper.exported = Some(Sessions::new(exporter.clone(), notes, supervisor));
+        let pair = Pair { keeper, home, exporter, id };
         pair.report();
         match kind {
             Kind::Container => pair.write("old"),
@@ -119,7 +125,7 @@ impl Pair {
 
     async fn snapshot(&self, name: &str) -> SnapshotId {
         let (instance, id, name) = (self.id, SnapshotId(Uuid::now_v7()), SnapshotName::new(name).unwrap());
-        self.lender.store.snapshots.take(instance.into(), id).await.unwrap();
+        self.exporter.store.snapshots.take(instance.into(), id).await.unwrap();
         let (at, expires_at) = (Clock::default().now(), Timestamp::NEVER);
         self.keeper.ask(SnapshotCommand::Create { instance, id, name, at, expires_at });
         self.keeper.ask(SnapshotCommand::Taken { instance, id, epoch: self.epoch(), size: 0 });
@@ -196,7 +202,7 @@ async fn a_replaced_disk_is_copied_at_once() {
 async fn nobody_takes_over_with_the_copy_of_a_replaced_disk() {
     let check = async |way| {
         let mut pair = Pair::begin(Kind::Container).await;
-        pair.lender.is_lost.store(true, Ordering::SeqCst);
+        pair.exporter.is_lost.store(true, Ordering::SeqCst);
         // The node sees nothing but the result.
         pair.keeper.kill_agent();
         pair.replace(way).await;

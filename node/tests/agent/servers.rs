@@ -12,7 +12,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Content, Origin, Stage, Volume, VolumeSnapshot, Work};
 use basalt_model::{Cluster, PoolName, VolumeId, snapshot, testing};
 use basalt_pools::image_cache::ImageCache;
-use basalt_port::migration::{Cargo, Migrations, Parcel, Way};
+use basalt_port::migration::{Migrations, Payload, PayloadKind, Way};
 use basalt_remote::NodeRemotes;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Task};
 use basalt_storage::Attached;
@@ -38,7 +38,7 @@ impl Node {
         NodeMigrations {
             remotes: Arc::new(NodeRemotes::new(self.cluster.clone(), Arc::new(images), None)),
             sender: self.sender(),
-            arrivals: self.arrivals.clone(),
+            incoming_volumes: self.incoming_volumes.clone(),
             rsync: rsync.with_program(env!("CARGO_BIN_EXE_basaltd").into()),
         }
     }
@@ -95,7 +95,7 @@ async fn copy(
     (to, wanted, refresh): (VolumeId, Vec<VolumeSnapshot>, bool),
     begin: VolumeCommand,
 ) {
-    let cargo = if volume.content == Content::Files { Cargo::Files } else { Cargo::Disk };
+    let payload_kind = if volume.content == Content::Files { PayloadKind::Files } else { PayloadKind::Disk };
     let described = |one: &&VolumeSnapshot| wire::Snapshot {
         name: one.name.to_string(),
         created_at: "2026-01-01T00:00:00Z".into(),
@@ -106,8 +106,8 @@ async fn copy(
         volume_snapshots: snapshots.iter().map(described).collect(),
         ..Config::default()
     };
-    let parcel = Parcel {
-        cargo,
+    let payload = Payload {
+        payload_kind,
         volume: volume.id,
         pool: volume.pool.clone(),
         point: None,
@@ -118,7 +118,7 @@ async fn copy(
     let (source, target, _tasks) = joined(ours).await;
     let (sender, receiver) = (near.migrations(), far.migrations());
     let receiving = async {
-        let mut incoming = receiver.open(target, cargo).await.unwrap();
+        let mut incoming = receiver.open(target, payload_kind).await.unwrap();
         assert_eq!(incoming.snapshots().len(), snapshots.len());
         let names: Vec<String> = wanted.iter().map(|one| one.name.to_string()).collect();
         let config = incoming.choose(&names, refresh).await.unwrap();
@@ -129,7 +129,7 @@ async fn copy(
         let is_done = |volume: &&Volume| volume.stage == Stage::Ready && volume.job.work.is_none();
         far.until(|view| view.volumes.get(&to).filter(is_done).map(|_| ())).await;
     };
-    let (sent, ()) = tokio::join!(sender.send(source, parcel, &|_| ()), receiving);
+    let (sent, ()) = tokio::join!(sender.send(source, payload, &|_| ()), receiving);
     sent.unwrap();
 }
 
@@ -182,7 +182,7 @@ async fn files_travel_with_their_snapshots_and_refreshes() {
         let taken = near.cluster.view().volume_snapshots.get(&(id, taken)).unwrap().clone();
 
         let copied = Volume { origin: Origin::External, ..testing::volume("default", "copy") };
-        let arriving = record(copied.id, snapshot::Stage::Coming);
+        let arriving = record(copied.id, snapshot::Stage::Receiving);
         let (to, snapshots) = (copied.id, vec![arriving.clone()]);
         let create = VolumeCommand::Create { volume: Box::new(copied), snapshots: snapshots.clone() };
         copy((&near, &far), ours, (&volume, &[&taken]), (to, snapshots, false), create).await;

@@ -68,7 +68,7 @@ async fn a_restore_that_fails_changes_nothing() {
         spec.config.insert("user.when".into(), "then".into());
         let temporary = node.dir.path().join("storage-pools/default/tmp");
         std::fs::remove_dir_all(&temporary).unwrap();
-        std::fs::write(&temporary, "no folder").unwrap();
+        std::fs::write(&temporary, "no directory").unwrap();
         let stop = StopMode { force: true, timeout_secs: None };
         node.propose(InstanceCommand::Restore { id, snapshot, spec, stop });
         let (phase, reason) = node.settled(id).await;

@@ -114,7 +114,7 @@ async fn a_refresh_in_place_is_done_before_the_guest_starts() {
     assert_eq!((node.stage(copy, new).await, node.stage(copy, own).await), (Some(Stage::Ready), None));
 }
 
-/// It looks for them in the folder that has the instance's id as its name.
+/// It looks for them in the directory that has the instance's id as its name.
 #[tokio::test]
 async fn an_earlier_release_finds_the_snapshots_of_a_rebuilt_instance() {
     let node = Node::begin_at(2).await;

@@ -14,7 +14,7 @@ use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::{InstanceDriver, testing};
 use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_migration::lease::guard::{self, Guard};
-use basalt_migration::vm_transport::{Departure, Line, MachineTransport};
+use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, Kind, Phase, StopMode};
 use basalt_model::{
@@ -29,7 +29,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::StorageHost;
 use basalt_storage::image::ImageStore;
-use basalt_transfer::external::Arrivals;
+use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume::{VolumeRequest, VolumeSender, VolumeTransport};
 
 const ME: NodeId = NodeId(1);
@@ -63,12 +63,12 @@ impl VolumeTransport for NoCarry {
 }
 
 #[async_trait::async_trait]
-impl MachineTransport for NoCarry {
-    async fn hardware(&self, _: NodeId, _: Departure) -> Result<Option<String>, StepError> {
+impl VmTransport for NoCarry {
+    async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
         Err("this test has no other member".into())
     }
 
-    async fn describe(&self, _: NodeId, _: Departure) -> Result<String, StepError> {
+    async fn describe(&self, _: NodeId, _: OutgoingId) -> Result<String, StepError> {
         Err("this test has no other member".into())
     }
 
@@ -76,7 +76,7 @@ impl MachineTransport for NoCarry {
         None
     }
 
-    async fn open(&self, _: NodeId, _: Departure, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
+    async fn open(&self, _: NodeId, _: OutgoingId, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
         panic!("this test has no other member")
     }
 }
@@ -167,8 +167,8 @@ impl Bed {
         let agent = Agent::new(Context {
             volume_sender,
             transport: Arc::new(NoCarry),
-            machines: Arc::new(NoCarry),
-            arrivals: Arc::new(Arrivals::new(cluster.clone())),
+            vms: Arc::new(NoCarry),
+            incoming_volumes: Arc::new(IncomingVolumes::new(cluster.clone())),
             me: ME,
             cluster: cluster.clone(),
             drivers,
@@ -261,7 +261,7 @@ impl Bed {
     }
 }
 
-/// Destroys the guest if the test fails, so that its folder can be deleted.
+/// Destroys the guest if the test fails, so that its directory can be deleted.
 struct Guest(Arc<dyn InstanceDriver>, InstanceId);
 
 impl Drop for Guest {
@@ -277,8 +277,8 @@ impl Drop for Guest {
 }
 
 fn busybox(root: &Path) {
-    for folder in ["bin", "sbin", "etc", "dev", "proc", "sys", "tmp", "root", "mnt"] {
-        std::fs::create_dir_all(root.join(folder)).unwrap();
+    for directory in ["bin", "sbin", "etc", "dev", "proc", "sys", "tmp", "root", "mnt"] {
+        std::fs::create_dir_all(root.join(directory)).unwrap();
     }
     std::fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
     for applet in ["sh", "cat", "ls", "sleep"] {

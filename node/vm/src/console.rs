@@ -6,7 +6,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Folder, ignore_missing};
+use basalt_driver::host::record::{Directory, ignore_missing};
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
@@ -21,8 +21,8 @@ const LINES: usize = 5;
 const LONGEST_LINE: usize = 200;
 
 /// Adds the last lines of the console to a reason.
-pub fn with_last_words(folder: &Folder, why: String) -> String {
-    match last_words(&log(folder).unwrap_or_default()) {
+pub fn with_last_words(directory: &Directory, why: String) -> String {
+    match last_words(&log(directory).unwrap_or_default()) {
         words if words.is_empty() => why,
         words => format!("{why}. Its console ended with: {words}"),
     }
@@ -46,29 +46,29 @@ fn escaped(line: &str) -> String {
 }
 
 /// Recent console output.
-pub fn log(folder: &Folder) -> io::Result<Vec<u8>> {
-    let mut log = tail(&folder.file("console.old"))?;
-    log.extend(tail(&folder.file("console.log"))?);
+pub fn log(directory: &Directory) -> io::Result<Vec<u8>> {
+    let mut log = tail(&directory.file("console.old"))?;
+    log.extend(tail(&directory.file("console.log"))?);
     let excess = log.len().saturating_sub(usize::try_from(MAX_LOG).unwrap_or(usize::MAX));
     log.drain(..excess);
     Ok(log)
 }
 
 /// Clears the log. The engine has the files open, and appends to them, wherever their ends are.
-pub fn clear(folder: &Folder) -> io::Result<()> {
-    let empty = |name| File::options().write(true).open(folder.file(name)).and_then(|file| file.set_len(0));
+pub fn clear(directory: &Directory) -> io::Result<()> {
+    let empty = |name| File::options().write(true).open(directory.file(name)).and_then(|file| file.set_len(0));
     ["console.old", "console.log"].into_iter().try_for_each(|name| ignore_missing(empty(name)))
 }
 
 /// Rotates the log if it has grown too large. Output printed between reading and truncating is lost.
-pub fn rotate(folder: &Folder) -> io::Result<()> {
-    let path = folder.file("console.log");
+pub fn rotate(directory: &Directory) -> io::Result<()> {
+    let path = directory.file("console.log");
     match std::fs::metadata(&path) {
         Ok(file) if file.len() > ROTATE_AT => {}
         Ok(_) => return Ok(()),
         Err(error) => return ignore_missing(Err(error)),
     }
-    std::fs::write(folder.file("console.old"), tail(&path)?)?;
+    std::fs::write(directory.file("console.old"), tail(&path)?)?;
     File::options().write(true).open(path)?.set_len(0)
 }
 
@@ -84,23 +84,23 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
     Ok(tail)
 }
 
-/// Attaches to the serial port of a running machine. Its engine serves one client at a time: the next one gets the guest's
+/// Attaches to the serial port of a running VM. Its engine serves one client at a time: the next one gets the guest's
 /// output when that one has left.
 pub async fn attach(
     id: InstanceId,
-    folder: &Folder,
-    machine: Process,
+    directory: &Directory,
+    vm: Process,
 ) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-    let stream = UnixStream::connect(folder.file("console.sock")).await;
+    let stream = UnixStream::connect(directory.file("console.sock")).await;
     let stream = stream.and_then(UnixStream::into_std).map_err(step(id, "attach to the console"))?;
-    Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, machine })))
+    Ok((GuestIo::Terminal(stream.into()), Box::new(ConsoleClient { id, vm })))
 }
 
 /// A client of the guest's serial port, attached until the engine ends.
 #[derive(Debug)]
 struct ConsoleClient {
     id: InstanceId,
-    machine: Process,
+    vm: Process,
 }
 
 #[async_trait]
@@ -115,7 +115,7 @@ impl GuestProcess for ConsoleClient {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        self.machine.ended().await.map(|()| 0).map_err(step(self.id, "wait for the end"))
+        self.vm.ended().await.map(|()| 0).map_err(step(self.id, "wait for the end"))
     }
 }
 
@@ -128,18 +128,18 @@ mod tests {
     #[test]
     fn the_log_is_bounded_and_keeps_its_end() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Folder::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        std::fs::create_dir(folder.path()).unwrap();
-        assert_eq!(log(&folder).unwrap(), b"");
-        rotate(&folder).unwrap();
-        let file = File::create(folder.file("console.log")).unwrap();
+        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(directory.path()).unwrap();
+        assert_eq!(log(&directory).unwrap(), b"");
+        rotate(&directory).unwrap();
+        let file = File::create(directory.file("console.log")).unwrap();
         file.write_all_at(b"last words", ROTATE_AT).unwrap();
-        rotate(&folder).unwrap();
+        rotate(&directory).unwrap();
         assert_eq!(file.metadata().unwrap().len(), 0);
         file.write_all_at(b", and more", 0).unwrap();
-        let log_now = log(&folder).unwrap();
+        let log_now = log(&directory).unwrap();
         assert!(log_now.ends_with(b"last words, and more") && log_now.len() == 1 << 20);
-        clear(&folder).unwrap();
-        assert_eq!(log(&folder).unwrap(), b"");
+        clear(&directory).unwrap();
+        assert_eq!(log(&directory).unwrap(), b"");
     }
 }

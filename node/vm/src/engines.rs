@@ -1,8 +1,8 @@
-//! One driver for all virtual machines, which passes each call to the engine that has the machine.
+//! One driver for all virtual machines, which passes each call to the engine that has the VM.
 //!
-//! **Invariants.** A machine belongs to the engine that has its runtime folder, whatever its configuration says by now. It
+//! **Invariants.** A VM belongs to the engine that has its runtime directory, whatever its configuration says by now. It
 //! changes engines only while it is stopped: the new one prepares it, then the old one forgets it. After a crash in between,
-//! both have a machine that is stopped, and the next start ends the change.
+//! both have a VM that is stopped, and the next start ends the change.
 
 mod access;
 mod memory;
@@ -21,44 +21,44 @@ use basalt_runtime::{Task, spawn};
 use tokio::sync::mpsc;
 
 /// An engine of virtual machines.
-pub trait MachineEngine:
+pub trait VmEngine:
     InstanceDriver + GuestAccess + GuestFiles + GuestScreen + GuestCalls + Migratable + Stateful
 {
-    /// Whether the machine has a runtime folder of this engine.
+    /// Whether the VM has a runtime directory of this engine.
     fn has(&self, id: InstanceId) -> bool;
 }
 
 /// Both engines of virtual machines.
 #[derive(Debug)]
 pub struct Engines {
-    qemu: Arc<dyn MachineEngine>,
-    micro: Arc<dyn MachineEngine>,
+    qemu: Arc<dyn VmEngine>,
+    micro: Arc<dyn VmEngine>,
     /// Pass on events and calls of guests.
     forwarders: Mutex<Vec<Task<()>>>,
 }
 
 impl Engines {
-    pub fn new(qemu: Arc<dyn MachineEngine>, micro: Arc<dyn MachineEngine>) -> Self {
+    pub fn new(qemu: Arc<dyn VmEngine>, micro: Arc<dyn VmEngine>) -> Self {
         Engines { qemu, micro, forwarders: Mutex::default() }
     }
 
-    fn both(&self) -> [&dyn MachineEngine; 2] {
+    fn both(&self) -> [&dyn VmEngine; 2] {
         [&*self.qemu, &*self.micro]
     }
 
-    /// The engine that has a machine.
-    fn of(&self, id: InstanceId) -> &dyn MachineEngine {
+    /// The engine that has a VM.
+    fn of(&self, id: InstanceId) -> &dyn VmEngine {
         if self.micro.has(id) { &*self.micro } else { &*self.qemu }
     }
 
     /// The engine that a configuration asks for, and the other one.
-    fn chosen(&self, guest: &GuestSpec) -> Result<[&dyn MachineEngine; 2], Error> {
+    fn chosen(&self, guest: &GuestSpec) -> Result<[&dyn VmEngine; 2], Error> {
         let [qemu, micro] = self.both();
-        Ok(if guest.machine()?.micro.is_some() { [micro, qemu] } else { [qemu, micro] })
+        Ok(if guest.vm()?.micro.is_some() { [micro, qemu] } else { [qemu, micro] })
     }
 
-    /// Gives a machine to the engine that it asks for, unless it runs. Returns the one that has it then.
-    async fn hand_over(&self, guest: &GuestSpec) -> Result<&dyn MachineEngine, Error> {
+    /// Gives a VM to the engine that it asks for, unless it runs. Returns the one that has it then.
+    async fn hand_over(&self, guest: &GuestSpec) -> Result<&dyn VmEngine, Error> {
         let [wanted, other] = self.chosen(guest)?;
         if !other.has(guest.id) {
             return Ok(wanted);

@@ -20,12 +20,12 @@ use std::sync::Arc;
 
 use basalt_runtime::{CommandRunner, Supervisor};
 
-pub use engines::{Engines, MachineEngine};
+pub use engines::{Engines, VmEngine};
 
 /// Settings of an engine on its node.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Parent of the engine's folder, which holds the runtime folders.
+    /// Parent of the engine's directory, which holds the runtime directories.
     pub state_dir: PathBuf,
     /// The node's own cgroup, e.g. `basalt/node1`: two nodes on one host must differ.
     pub cgroup_prefix: String,

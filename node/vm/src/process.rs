@@ -1,11 +1,11 @@
-//! The process of a machine's engine: its user, how it is found again, and how it is ended.
+//! The process of a VM's engine: its user, how it is found again, and how it is ended.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Folder, Started};
+use basalt_driver::host::record::{Directory, Started};
 use basalt_driver::host::step;
 use basalt_model::{InstanceId, Timestamp};
 
@@ -19,9 +19,9 @@ pub fn user(id: InstanceId) -> u32 {
     0x7000_0000 | (u32::from_be_bytes([a, b, c, d]) & 0x0FFF_FFFF)
 }
 
-/// The process that wrote its pid into the folder, if it is still the same one.
-pub fn process_of(folder: &Folder) -> Option<Process> {
-    let path = folder.file("pid");
+/// The process that wrote its pid into the directory, if it is still the same one.
+pub fn process_of(directory: &Directory) -> Option<Process> {
+    let path = directory.file("pid");
     let process = Process::find(std::fs::read_to_string(&path).ok()?.trim().parse().ok()?)?;
     names(process, &path).then_some(process)
 }
@@ -34,10 +34,10 @@ fn names(process: Process, path: &Path) -> bool {
 }
 
 /// The record of a start in this `boot` of the host, which has just succeeded.
-pub fn started(folder: &Folder, (start, boot): (u64, &str), process: Process) -> Started {
+pub fn started(directory: &Directory, (start, boot): (u64, &str), process: Process) -> Started {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let at = Timestamp(u64::try_from(since.as_micros()).unwrap_or(u64::MAX));
-    let monitor = process.parent().filter(|parent| names(*parent, &folder.file("pid")));
+    let monitor = process.parent().filter(|parent| names(*parent, &directory.file("pid")));
     Started { start, boot: boot.to_owned(), monitor, init: Some(process), at }
 }
 
@@ -51,7 +51,7 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
     Err(Error::Step { id, doing: "kill", detail, source: None })
 }
 
-/// Time for which the CPUs of a machine have waited for one of the host, from the folder of its engine's threads.
+/// Time for which the CPUs of a VM have waited for one of the host, from the directory of its engine's threads.
 pub fn steal(threads: &Path) -> u64 {
     let waited = |thread: std::fs::DirEntry| {
         let read = |name| std::fs::read_to_string(thread.path().join(name)).ok();
@@ -68,13 +68,13 @@ mod tests {
 
     #[test]
     fn only_the_threads_of_processors_count_as_waiting() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for (thread, name, waited) in [("1", "qemu-system-x86", 5), ("2", "CPU 0/KVM", 30), ("3", "CPU 1/KVM", 12)] {
-            let thread = folder.path().join(thread);
+            let thread = directory.path().join(thread);
             std::fs::create_dir(&thread).unwrap();
             std::fs::write(thread.join("comm"), format!("{name}\n")).unwrap();
             std::fs::write(thread.join("schedstat"), format!("900 {waited} 7\n")).unwrap();
         }
-        assert_eq!(steal(folder.path()), 42);
+        assert_eq!(steal(directory.path()), 42);
     }
 }

@@ -11,7 +11,7 @@ use basalt_runtime::{BoxError, CommandRunner, chain, spawn_blocking};
 use crate::agent::{Keys, METADATA, Mount, NamedInterface, Share, Templates, cd, program};
 use crate::process::user;
 
-/// Fills the folder that the guest mounts. Its agent then `mounts` folders of the host.
+/// Fills the directory that the guest mounts. Its agent then `mounts` directories of the host.
 /// Without an agent on the host it stays empty, and `probe` reports that.
 pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<Mount>) -> Result<(), Error> {
     let copy = guest.clone();
@@ -20,11 +20,11 @@ pub async fn prepare(runner: &dyn CommandRunner, guest: &GuestSpec, mounts: Vec<
     write_cd(runner, guest).await
 }
 
-/// Copies the folder to the CD with the agent, if the guest has one.
+/// Copies the directory to the CD with the agent, if the guest has one.
 pub async fn write_cd(runner: &dyn CommandRunner, guest: &GuestSpec) -> Result<(), Error> {
-    let machine = guest.machine()?;
-    match machine.agent_cd {
-        Some(_) => cd::write(runner, &machine.state).await.map_err(|error| failed(guest.id, error)),
+    let vm = guest.vm()?;
+    match vm.agent_cd {
+        Some(_) => cd::write(runner, &vm.state).await.map_err(|error| failed(guest.id, error)),
         None => Ok(()),
     }
 }
@@ -34,20 +34,20 @@ fn failed(id: InstanceId, error: BoxError) -> Error {
 }
 
 fn write(guest: &GuestSpec, mounts: &[Mount]) -> Result<(), BoxError> {
-    let (machine, user) = (guest.machine()?, user(guest.id));
-    let folder = machine.state.join("config");
+    let (vm, user) = (guest.vm()?, user(guest.id));
+    let directory = vm.state.join("config");
     let Ok(program) = program() else {
-        std::fs::create_dir_all(folder)?;
+        std::fs::create_dir_all(directory)?;
         return Ok(());
     };
-    let keys = Keys::load_or_make(&machine.state)?;
-    let mut rendered = rendered(&machine.files)?;
+    let keys = Keys::load_or_make(&vm.state)?;
+    let mut rendered = rendered(&vm.files)?;
     let metadata = rendered.remove(METADATA);
     let templates = metadata.as_ref().map(|metadata| Templates { metadata, rendered: &rendered });
-    let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| machine.names_interfaces).map(named).collect();
+    let interfaces: Vec<NamedInterface> = guest.nics.iter().filter(|_| vm.names_interfaces).map(named).collect();
     let (interfaces, has_api) = (&interfaces, guest.has_api);
     let share = Share { program, keys: &keys, templates, mounts, interfaces, has_api, owner: (user, user) };
-    Ok(share.write(&folder)?)
+    Ok(share.write(&directory)?)
 }
 
 fn named(nic: &Nic) -> NamedInterface {
@@ -56,8 +56,8 @@ fn named(nic: &Nic) -> NamedInterface {
 }
 
 /// Rendered templates by name.
-fn rendered(folder: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let entries = match std::fs::read_dir(folder) {
+fn rendered(directory: &Path) -> io::Result<BTreeMap<String, Vec<u8>>> {
+    let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         other => other?,
     };

@@ -1,4 +1,4 @@
-//! Host ends of the network interfaces of machines, which are taps.
+//! Host ends of the network interfaces of VMs, which are taps.
 
 use std::path::Path;
 
@@ -101,8 +101,8 @@ impl Tap {
 
     /// The guest's interface of this name, as the host sees it: without addresses.
     pub fn link(&self, name: &str, mac: Mac) -> Link {
-        let folder = Path::new("/sys/class/net").join(&self.host_name);
-        let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+        let directory = Path::new("/sys/class/net").join(&self.host_name);
+        let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap_or_default();
         let number = |name: String| read(&name).trim().parse().unwrap_or(0);
         let traffic = |direction: &str| {
             let count = |what: &str| number(format!("statistics/{direction}_{what}"));

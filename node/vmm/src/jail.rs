@@ -10,11 +10,11 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{Gid, Uid, chdir, pivot_root, setgroups, setresgid, setresuid};
 
-use crate::protocol::{Config, VSOCK_FOLDER};
+use crate::protocol::{Config, VSOCK_DIRECTORY};
 use crate::sys;
 pub(crate) use seccomp::{Role, restrict};
 
-/// All folders in the jail.
+/// All directories in the jail.
 pub(crate) const SHARE: &str = "/share";
 pub(crate) const SOCKETS: &str = "/vsock";
 /// Bytes of stack for each thread.
@@ -25,7 +25,7 @@ const NOTHING: Option<&str> = None;
 pub(crate) fn enter(config: &Config) -> Result<()> {
     let own = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS;
     unshare(own).context("make namespaces")?;
-    change_root(config).context("change the root folder")?;
+    change_root(config).context("change the root directory")?;
     sys::drop_bounding_set().context("drop capabilities")?;
     let (user, group) = (Uid::from_raw(config.user), Gid::from_raw(config.user));
     // With its last ID of root, a process loses all capabilities.
@@ -41,7 +41,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
 }
 
 fn change_root(config: &Config) -> Result<()> {
-    let root = config.folder.join("jail");
+    let root = config.directory.join("jail");
     std::fs::create_dir_all(&root)?;
     let plain = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let seal = |path: &Path| {
@@ -49,7 +49,7 @@ fn change_root(config: &Config) -> Result<()> {
     };
     mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NOTHING)?;
     mount(Some("jail"), &root, Some("tmpfs"), plain, Some("mode=0755,size=4k"))?;
-    for (source, inside) in [(config.share.clone(), SHARE), (config.folder.join(VSOCK_FOLDER), SOCKETS)] {
+    for (source, inside) in [(config.share.clone(), SHARE), (config.directory.join(VSOCK_DIRECTORY), SOCKETS)] {
         let target = root.join(&inside[1..]);
         std::fs::create_dir(&target)?;
         mount(Some(&source), &target, NOTHING, MsFlags::MS_BIND, NOTHING)

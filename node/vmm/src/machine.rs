@@ -28,7 +28,7 @@ use crate::kvm::Vm;
 use crate::layout::{FIRST_INTERFACE_BUS, POWER_BUTTON_LINE, Slot};
 use crate::memory::{self, Memory};
 use crate::protocol::{
-    Config, Limits, MAX_DISKS, MAX_INTERFACES, MAX_PROCESSORS, Stage, Status, VSOCK_FOLDER, VSOCK_SOCKET,
+    Config, Limits, MAX_DISKS, MAX_INTERFACES, MAX_PROCESSORS, Stage, Status, VSOCK_DIRECTORY, VSOCK_SOCKET,
 };
 use life::Life;
 
@@ -58,7 +58,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
 }
 
 impl Machine {
-    /// Opens all that the machine needs of the host. Returns what has to be passed to [`Self::supervise`].
+    /// Opens all that the VM needs of the host. Returns what has to be passed to [`Self::supervise`].
     pub(crate) fn new(config: &Config) -> Result<(Arc<Self>, Receiver<Event>)> {
         ensure!((1..=MAX_PROCESSORS).contains(&config.processors), "a microVM has 1 to {MAX_PROCESSORS} processors");
         ensure!(config.disks.len() <= MAX_DISKS, "a microVM has at most {MAX_DISKS} disks");
@@ -68,13 +68,13 @@ impl Machine {
         let vm = Vm::new(memory, config.processors)?;
         let disks: Vec<_> = config.disks.iter().map(|disk| Disk::open(disk).map(Arc::new)).collect::<Result<_>>()?;
         let taps: Vec<_> = config.interfaces.iter().map(|tap| Tap::open(tap).map(Arc::new)).collect::<Result<_>>()?;
-        let sockets = config.folder.join(VSOCK_FOLDER);
+        let sockets = config.directory.join(VSOCK_DIRECTORY);
         std::fs::create_dir_all(&sockets)?;
         std::fs::set_permissions(&sockets, Permissions::from_mode(0o700))?;
         chown(&sockets, Some(config.user), Some(config.user))?;
         let (balloon, agent) = (Arc::<BalloonSize>::default(), Arc::<AgentPorts>::default());
 
-        // Saved machines depend on this order.
+        // Saved VMs depend on this order.
         let mut devices: Vec<Box<dyn Device>> = vec![
             Box::new(Rng),
             Box::new(Balloon::new(Arc::clone(&balloon))),
@@ -92,7 +92,7 @@ impl Machine {
             Ok(Arc::new(function))
         };
         let functions = on_first_bus.chain(on_own_buses).map(plug).collect::<Result<_>>()?;
-        let serial = Serial::new(&config.folder, listen(&config.folder.join("console.sock"))?, vm.interrupts())?;
+        let serial = Serial::new(&config.directory, listen(&config.directory.join("console.sock"))?, vm.interrupts())?;
 
         let (events, received) = channel();
         let machine = Machine {
@@ -127,7 +127,7 @@ impl Machine {
 
     pub(crate) fn disk(&self, name: &str) -> Result<&Disk> {
         let found = self.disks.iter().find(|disk| disk.name() == name);
-        found.map(|disk| &**disk).with_context(|| format!("the machine has no disk {name}"))
+        found.map(|disk| &**disk).with_context(|| format!("the VM has no disk {name}"))
     }
 
     pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {

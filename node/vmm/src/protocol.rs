@@ -17,16 +17,17 @@ pub const MAX_INTERFACES: usize = 16;
 pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
 pub const MAX_LINE: usize = 1 << 20;
-/// The folder with the sockets of vsock(7), in [`Config::folder`], and the socket there that leads into the guest. A client sends
+/// The directory with the sockets of vsock(7), in [`Config::directory`], and the socket there that leads into the guest. A client sends
 /// `CONNECT <port>\n`, and reads `OK <port>\n`. The guest's own connections go to `guest_<port>`.
-pub const VSOCK_FOLDER: &str = "vsock";
+pub const VSOCK_DIRECTORY: &str = "vsock";
 pub const VSOCK_SOCKET: &str = "guest";
 
 /// A machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// Gets `console.sock`, `console.log`, `console.old` and the [`VSOCK_FOLDER`].
-    pub folder: PathBuf,
+    /// Gets `console.sock`, `console.log`, `console.old` and the [`VSOCK_DIRECTORY`].
+    #[serde(rename = "folder")]
+    pub directory: PathBuf,
     /// The user and group that it runs as.
     pub user: u32,
     pub processors: u32,
@@ -41,7 +42,7 @@ pub struct Config {
     pub arguments: String,
     pub disks: Vec<Disk>,
     pub interfaces: Vec<Interface>,
-    /// The folder that the guest can read over 9P as `config`.
+    /// The directory that the guest can read over 9P as `config`.
     pub share: PathBuf,
 }
 

@@ -35,9 +35,9 @@ macro_rules! require {
 
 /// Why a program, or a file given by its absolute path, is missing.
 pub(crate) fn lack(need: &str) -> Option<String> {
-    let folders = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+    let directories = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
     let found = Path::new(need).is_absolute() && Path::new(need).exists()
-        || folders.iter().any(|folder| Path::new(folder).join(need).exists());
+        || directories.iter().any(|directory| Path::new(directory).join(need).exists());
     (!found).then(|| format!("{need} is not installed"))
 }
 

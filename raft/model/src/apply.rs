@@ -6,6 +6,7 @@
 mod acl;
 mod address;
 mod backup;
+mod backup_target;
 mod cluster;
 mod copy;
 mod create;
@@ -30,7 +31,6 @@ mod run;
 mod snapshot;
 mod spec;
 mod standby;
-mod vault;
 mod volume;
 mod warning;
 mod zone;

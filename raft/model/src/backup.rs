@@ -1,7 +1,7 @@
 //! Backups of instances and storage volumes: points in time that can be exported as a file.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Doomed --home--> gone
+//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
 //!                    |                                      ^
 //!                    +---home--> Failed ----user Delete-----+      the volume moves away, or is replaced: Doomed
 //! ```
@@ -16,7 +16,7 @@ use crate::instance::{Config, Spec};
 use crate::snapshot::Stage;
 use crate::{BackupName, ClusterState, SnapshotId, Timestamp, VolumeId};
 
-/// One backup. Its stages are those of snapshots; none is ever `Coming` or `Former`.
+/// One backup. Its stages are those of snapshots; none is ever `Receiving` or `Former`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// Also the id of the snapshot on disk.

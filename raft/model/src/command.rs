@@ -7,6 +7,7 @@
 
 mod acl;
 mod backup;
+mod backup_target;
 mod cluster;
 mod failover;
 mod identity;
@@ -18,13 +19,13 @@ mod pool;
 mod profile;
 mod project;
 mod snapshot;
-mod vault;
 mod volume;
 mod warning;
 mod zone;
 
 pub use acl::AclCommand;
 pub use backup::BackupCommand;
+pub use backup_target::BackupTargetCommand;
 pub use cluster::{ClusterCommand, Init};
 pub use failover::FailoverCommand;
 pub use identity::IdentityCommand;
@@ -36,7 +37,6 @@ pub use pool::PoolCommand;
 pub use profile::ProfileCommand;
 pub use project::ProjectCommand;
 pub use snapshot::SnapshotCommand;
-pub use vault::VaultCommand;
 pub use volume::VolumeCommand;
 pub use warning::WarningCommand;
 pub use zone::ZoneCommand;
@@ -50,11 +50,11 @@ use crate::{ClusterState, ProjectName, device};
 
 /// Declares all commands: the variants of [`Command`], each with the type that implements [`Change`].
 macro_rules! commands {
-    ($($kind:ident($command:ty),)*) => {
+    ($($(#[$attribute:meta])* $kind:ident($command:ty),)*) => {
         /// One change to the cluster.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum Command {
-            $($kind($command)),*
+            $($(#[$attribute])* $kind($command)),*
         }
 
         impl Command {
@@ -101,7 +101,8 @@ commands! {
     AddressSet(AddressSetCommand),
     Volume(VolumeCommand),
     Backup(BackupCommand),
-    Vault(VaultCommand),
+    #[serde(rename = "Vault")]
+    BackupTarget(BackupTargetCommand),
     Failover(FailoverCommand),
 }
 
@@ -157,7 +158,7 @@ impl Command {
                 | Command::Member(MemberCommand::Remove { .. } | MemberCommand::RemoveGroup(_))
                 | Command::Warning(WarningCommand::Remove(_))
                 | Command::Backup(BackupCommand::Delete { .. })
-                | Command::Vault(VaultCommand::Remove(_) | VaultCommand::End { .. })
+                | Command::BackupTarget(BackupTargetCommand::Remove(_) | BackupTargetCommand::End { .. })
         )
     }
 }

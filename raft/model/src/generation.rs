@@ -35,7 +35,7 @@ counter!(
     Generation
 );
 counter!(
-    /// Counter of an instance's changes of home. The fencing token: stamped on datasets, runtime folders and reports.
+    /// Counter of an instance's changes of home. The fencing token: stamped on datasets, runtime directories and reports.
     Epoch
 );
 

@@ -62,7 +62,7 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// Id of an instance for its whole life: survives renames and moves, and names its dataset and its runtime folder.
+    /// Id of an instance for its whole life: survives renames and moves, and names its dataset and its runtime directory.
     InstanceId
 );
 uuid_id!(
@@ -166,7 +166,7 @@ fn host_label(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts host names of machines; dots and leading digits are allowed.
-fn machine_name(s: &str) -> Result<(), &'static str> {
+fn host_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 63 {
         return Err("must be 1 to 63 characters long");
     }
@@ -304,7 +304,7 @@ text_name!(
 );
 text_name!(
     /// A member's name: unique in the cluster.
-    MemberName, "member name", machine_name
+    MemberName, "member name", host_name
 );
 text_name!(
     /// A storage pool's name.
@@ -316,7 +316,7 @@ text_name!(
 );
 text_name!(
     /// A backup target's name. Its files on the members are called after it.
-    VaultName, "backup target name", worded
+    BackupTargetName, "backup target name", worded
 );
 text_name!(
     /// A network's name; for a bridge also its interface on every member.

@@ -51,11 +51,11 @@ pub type Config = BTreeMap<String, String>;
 pub type Devices = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Memory of a virtual machine without `limits.memory`, in bytes.
-pub const MACHINE_MEMORY: u64 = 1 << 30;
-/// File with the hardware that a virtual machine keeps, in the engine's folder on its volume.
-pub const MACHINE_HARDWARE: &str = "hardware.json";
-/// Folder with what the TPM of a virtual machine remembers, beside that file.
-pub const MACHINE_TPM: &str = "tpm";
+pub const VM_MEMORY: u64 = 1 << 30;
+/// File with the hardware that a virtual machine keeps, in the engine's directory on its volume.
+pub const VM_HARDWARE: &str = "hardware.json";
+/// Directory with what the TPM of a virtual machine remembers, beside that file.
+pub const VM_TPM: &str = "tpm";
 
 /// Initial contents of the root file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

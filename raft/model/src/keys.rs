@@ -13,6 +13,7 @@
 
 pub mod acl;
 pub mod address_set;
+pub mod backup_target;
 pub mod balancer;
 pub mod bridge;
 pub mod check;
@@ -36,7 +37,6 @@ pub mod tpm;
 pub mod unix;
 pub mod uplink;
 pub mod usb;
-pub mod vault;
 pub mod volume;
 pub mod zone;
 pub mod zone_record;
@@ -255,7 +255,7 @@ macro_rules! objects {
 
 objects! {
     instance, cluster, member, bridge, logical, uplink, disk, nic, unix, proxy, tpm, pci, gpu, usb, acl, forward, balancer,
-    address_set, zone, zone_record, pool, volume, vault, project
+    address_set, zone, zone_record, pool, volume, backup_target, project
 }
 
 /// An invalid key, and the reason.

@@ -19,6 +19,7 @@ pub mod address_set;
 pub mod apply;
 pub mod architecture;
 pub mod backup;
+pub mod backup_target;
 pub mod change;
 pub mod cloud_init;
 pub mod codec;
@@ -40,9 +41,8 @@ pub mod keys;
 pub mod kind;
 pub mod level;
 pub mod limit;
-mod live_move;
 pub mod member;
-pub mod micro;
+pub mod microvm;
 pub mod mount;
 pub mod network;
 pub mod pool;
@@ -60,8 +60,8 @@ pub mod state;
 pub mod table;
 pub mod target;
 pub mod testing;
-pub mod vault;
 pub mod view;
+pub mod vm_rules;
 pub mod volume;
 pub mod warning;
 
@@ -70,9 +70,9 @@ pub use apply::Applied;
 pub use command::Command;
 pub use generation::{Epoch, Generation, Timestamp, Version};
 pub use id::{
-    AclName, AliasName, BackupName, Fingerprint, GroupName, InstanceId, InstanceName, Mac, MemberName, NetworkName,
-    NodeId, PeerName, PoolName, ProfileName, ProjectName, RecordName, SnapshotId, SnapshotName, TokenId, VaultName,
-    VolumeId, VolumeName, WarningId, ZoneName,
+    AclName, AliasName, BackupName, BackupTargetName, Fingerprint, GroupName, InstanceId, InstanceName, Mac,
+    MemberName, NetworkName, NodeId, PeerName, PoolName, ProfileName, ProjectName, RecordName, SnapshotId,
+    SnapshotName, TokenId, VolumeId, VolumeName, WarningId, ZoneName,
 };
 pub use in_project::{AclKey, AliasKey, ImageKey, InProject, NetworkKey};
 pub use port::{Cluster, ProposeError, ReadError};

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_name_themselves() {
+    fn hosts_name_themselves() {
         let mac: Mac = "00:16:3e:0a:0b:0c".parse().unwrap();
         assert_eq!(eui64("fd42::1/64".parse().unwrap(), mac), Some("fd42::216:3eff:fe0a:b0c".parse().unwrap()));
         assert_eq!(eui64("fd42::1/80".parse().unwrap(), mac), None);

@@ -186,7 +186,7 @@ fn counts(volume: &Volume, project: &ProjectName, resource: &Resource) -> bool {
         | Resource::Processes
         | Resource::VirtualMachines => false,
     };
-    let is_there = matches!(volume.stage, Stage::Wanted | Stage::Ready) && volume.origin != Origin::Abandoned;
+    let is_there = matches!(volume.stage, Stage::Pending | Stage::Ready) && volume.origin != Origin::Abandoned;
     is_limited && volume.project == *project && is_there
 }
 

@@ -69,15 +69,15 @@ pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
     restricted(project) && word(project, key.name()) == "block"
 }
 
-/// Checks that virtual machines of a project may have folders of their member. Their root user is the member's there, and
+/// Checks that virtual machines of a project may have directories of their member. Their root user is the member's there, and
 /// could leave programs that run with its rights.
 ///
 /// # Errors
 /// Names the restriction.
-pub fn check_machine_folders(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
+pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
     let Some(project) = state.projects.get(project) else { return Ok(()) };
     match devices::against_host_owners(project) {
-        Some(key) => Err(format!("{key} keeps virtual machines of this project from folders of their member")),
+        Some(key) => Err(format!("{key} keeps virtual machines of this project from directories of their member")),
         None => Ok(()),
     }
 }
@@ -128,7 +128,7 @@ impl ClusterState {
         project.is_default() || self.projects.get(project).is_none_or(|p| opens_uplink(p, uplink.as_str()))
     }
 
-    /// Returns the host folders to which disks of a project are confined; `None` for any.
+    /// Returns the host directories to which disks of a project are confined; `None` for any.
     pub fn disk_paths(&self, project: &ProjectName) -> Option<Vec<String>> {
         let project = self.projects.get(project)?;
         Some(list(project, PATHS)?.map(str::to_owned).collect())

@@ -2,7 +2,7 @@
 //!
 //! They are part of the replicated state so that any member can sign the certificate of a joining member, and so that a
 //! client sees the same certificate on every member. The state, its log and its snapshots are therefore secret: files
-//! have mode 0600, folders mode 0700.
+//! have mode 0600, directories mode 0700.
 
 use std::fmt;
 

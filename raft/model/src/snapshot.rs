@@ -1,9 +1,9 @@
 //! Snapshots of instances: the volume and the configuration at one point in time.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Doomed --home--> gone
+//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
 //!                    |                                      ^
-//!                    +---home--> Failed ----user Delete-----+        copied with an instance: Coming -> Ready
+//!                    +---home--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
 //!
 //!  while the root file system is rebuilt: Ready -> Former -> gone with the old one, or Ready again if that fails
 //!  while it is refreshed, if its source lacks the snapshot: Ready -> Former -> Doomed, or Ready again
@@ -21,15 +21,18 @@ use crate::{InstanceId, SnapshotId, SnapshotName, Timestamp};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// Requested by the user; not yet taken by the home member.
-    Wanted,
+    #[serde(rename = "Wanted")]
+    Pending,
     /// Available.
     Ready,
     /// Could not be taken.
     Failed { reason: String },
     /// The user requested its deletion; not yet removed by the home member.
-    Doomed,
+    #[serde(rename = "Doomed")]
+    Deleting,
     /// Arrives with the volume of a copy that is being made.
-    Coming,
+    #[serde(rename = "Coming")]
+    Receiving,
     /// Level 9: goes if the rebuild or refresh in progress succeeds.
     Former,
 }
@@ -38,8 +41,8 @@ impl Stage {
     /// Whether a snapshot in this stage occupies its name.
     pub(crate) fn holds_name(&self) -> bool {
         match self {
-            Stage::Wanted | Stage::Ready | Stage::Coming => true,
-            Stage::Failed { .. } | Stage::Doomed | Stage::Former => false,
+            Stage::Pending | Stage::Ready | Stage::Receiving => true,
+            Stage::Failed { .. } | Stage::Deleting | Stage::Former => false,
         }
     }
 }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::acl::Acl;
 use crate::address_set::AddressSet;
 use crate::backup::Backup;
+use crate::backup_target::{BackupTarget, Series};
 use crate::failover::Failover;
 use crate::identity::{Certificate, Token};
 use crate::image::{Alias, Image};
@@ -21,12 +22,11 @@ use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
 use crate::snapshot::Snapshot;
-use crate::vault::{Series, Vault};
 use crate::volume::{Volume, VolumeSnapshot};
 use crate::warning::Warning;
 use crate::{
-    AclKey, AliasKey, Epoch, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, NetworkKey,
-    NodeId, PoolName, ProfileName, ProjectName, SetKey, SnapshotId, Table, TokenId, VaultName, VolumeId, VolumeName,
+    AclKey, AliasKey, BackupTargetName, Epoch, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName,
+    NetworkKey, NodeId, PoolName, ProfileName, ProjectName, SetKey, SnapshotId, Table, TokenId, VolumeId, VolumeName,
     WarningId, ZoneName,
 };
 
@@ -120,7 +120,8 @@ pub struct ClusterState {
     /// tombstones, but nobody has deleted them: they are still on its disks, and can be recovered.
     pub lost_volumes: Table<VolumeId, ()>,
     /// Backup targets.
-    pub vaults: Table<VaultName, Vault>,
+    #[serde(rename = "vaults")]
+    pub backup_targets: Table<BackupTargetName, BackupTarget>,
     /// What is known of the scheduled backups of each volume, by target.
-    pub series: Table<(VolumeId, VaultName), Series>,
+    pub series: Table<(VolumeId, BackupTargetName), Series>,
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use uuid::Uuid;
 
+use crate::backup_target::{BackupTarget, BackupTargetKind};
 use crate::command::{Init, ProfileCommand};
 use crate::image::{Format, Image};
 use crate::instance::{Devices, Instance, Kind, Origin, Placement, Run, Spec};
@@ -16,11 +17,10 @@ use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
 use crate::target::Target;
-use crate::vault::{Vault, VaultKind};
 use crate::volume::{self, Content, Stage, Volume};
 use crate::{
-    Command, Epoch, Fingerprint, Generation, InstanceId, InstanceName, MemberName, NodeId, PoolName, ProfileName,
-    ProjectName, Timestamp, VaultName, VolumeId, VolumeName,
+    BackupTargetName, Command, Epoch, Fingerprint, Generation, InstanceId, InstanceName, MemberName, NodeId, PoolName,
+    ProfileName, ProjectName, Timestamp, VolumeId, VolumeName,
 };
 
 /// Builds a configuration, or the properties of a device.
@@ -161,11 +161,11 @@ pub fn volume(pool: &str, name: &str) -> Volume {
     }
 }
 
-/// Returns a backup target in a folder on member 1.
-pub fn vault(name: &str) -> Vault {
-    Vault {
-        name: VaultName::new(name).expect("a valid name"),
-        kind: VaultKind::Dir,
+/// Returns a backup target in a directory on member 1.
+pub fn backup_target(name: &str) -> BackupTarget {
+    BackupTarget {
+        name: BackupTargetName::new(name).expect("a valid name"),
+        kind: BackupTargetKind::Dir,
         home: Some(NodeId(1)),
         description: String::new(),
         config: map(&[("path", "/srv/backups")]),

@@ -2,7 +2,7 @@
 //! devices, and which stay when those are deleted.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Doomed --home--> gone
+//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
 //!                    |                                      ^
 //!                    +---home--> Failed ----user Delete-----+
 //!
@@ -12,7 +12,7 @@
 //! its pool, and its home only with an instance: see `carry`. Any other move is a copy that takes the place of its source once
 //! it is ready. On disk a volume is named by its id, so a rename changes only records.
 
-mod carry;
+mod attached_move;
 mod find;
 mod report;
 
@@ -127,13 +127,15 @@ pub struct CopyOf {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// Requested by the user; not yet made by the home member.
-    Wanted,
+    #[serde(rename = "Wanted")]
+    Pending,
     /// Available.
     Ready,
     /// Could not be made, and never will be. Its home removes what there is of it.
     Failed { reason: String },
     /// The user requested its deletion; not yet removed by the home member. Its name is free.
-    Doomed,
+    #[serde(rename = "Doomed")]
+    Deleting,
 }
 
 /// The latest work on the content of a volume.
@@ -194,8 +196,8 @@ impl Volume {
     /// Whether users see the volume, and its name is taken.
     pub fn holds_name(&self) -> bool {
         match self.stage {
-            Stage::Wanted | Stage::Ready | Stage::Failed { .. } => true,
-            Stage::Doomed => false,
+            Stage::Pending | Stage::Ready | Stage::Failed { .. } => true,
+            Stage::Deleting => false,
         }
     }
 
@@ -207,8 +209,8 @@ impl Volume {
     /// Returns the source that the home is copying from now.
     pub fn copies(&self) -> Option<&CopyOf> {
         match (&self.stage, &self.origin, &self.job.work) {
-            (Stage::Wanted, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
-            (Stage::Wanted | Stage::Ready | Stage::Failed { .. } | Stage::Doomed, _, _) => None,
+            (Stage::Pending, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
+            (Stage::Pending | Stage::Ready | Stage::Failed { .. } | Stage::Deleting, _, _) => None,
         }
     }
 

@@ -316,9 +316,9 @@ fn what_an_earlier_release_stored_can_be_edited() {
 #[test]
 fn what_a_profile_of_an_earlier_release_has_can_be_edited() {
     let mut world = World::new();
-    let folder = map(&[("type", "disk"), ("source", "/srv"), ("path", "/mnt")]);
+    let directory = map(&[("type", "disk"), ("source", "/srv"), ("path", "/mnt")]);
     let mut devices = nic(&[("ipv4.address", "10.8.0.5")]);
-    devices.extend([("a".to_owned(), folder.clone()), ("b".to_owned(), folder)]);
+    devices.extend([("a".to_owned(), directory.clone()), ("b".to_owned(), directory)]);
     world.0.feature_level = 2;
     world.ok(profile(devices.clone()));
     world.0.feature_level = LEVEL_9;

@@ -13,9 +13,9 @@ use std::path::PathBuf;
 
 use basalt_model::Command;
 use basalt_model::command::{
-    AclCommand, AddressSetCommand, BackupCommand, ClusterCommand, FailoverCommand, IdentityCommand, ImageCommand,
-    InstanceCommand, MemberCommand, NetworkCommand, PoolCommand, ProfileCommand, ProjectCommand, SnapshotCommand,
-    VaultCommand, VolumeCommand, WarningCommand, ZoneCommand,
+    AclCommand, AddressSetCommand, BackupCommand, BackupTargetCommand, ClusterCommand, FailoverCommand,
+    IdentityCommand, ImageCommand, InstanceCommand, MemberCommand, NetworkCommand, PoolCommand, ProfileCommand,
+    ProjectCommand, SnapshotCommand, VolumeCommand, WarningCommand, ZoneCommand,
 };
 
 const ID: &str = "0189f7ea-0b5c-7c3e-8f00-000000000001";
@@ -593,14 +593,14 @@ fn label(command: &Command) -> (&'static str, &'static str) {
                 BackupCommand::Delete { .. } => "Delete",
             },
         ),
-        C::Vault(c) => (
+        C::BackupTarget(c) => (
             "vault",
             match c {
-                VaultCommand::Put { .. } => "Put",
-                VaultCommand::Remove(_) => "Remove",
-                VaultCommand::Begin { .. } => "Begin",
-                VaultCommand::End { .. } => "End",
-                VaultCommand::Verified { .. } => "Verified",
+                BackupTargetCommand::Put { .. } => "Put",
+                BackupTargetCommand::Remove(_) => "Remove",
+                BackupTargetCommand::Begin { .. } => "Begin",
+                BackupTargetCommand::End { .. } => "End",
+                BackupTargetCommand::Verified { .. } => "Verified",
             },
         ),
         C::Failover(c) => (

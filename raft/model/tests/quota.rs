@@ -133,9 +133,9 @@ fn virtual_machines_declare_no_processes() {
     let mut state = begun(LEVEL_9);
     state.apply(&bound(&[("limits.processes", "100")])).unwrap();
     refused(&mut state, &create(1, &[]), "limits.processes", &["\"c1\""]);
-    let Command::Instance(InstanceCommand::Create(mut machine)) = create(1, &[]) else { panic!("it creates one") };
-    machine.spec.kind = Kind::VirtualMachine;
-    state.apply(&Command::Instance(InstanceCommand::Create(machine))).unwrap();
+    let Command::Instance(InstanceCommand::Create(mut vm)) = create(1, &[]) else { panic!("it creates one") };
+    vm.spec.kind = Kind::VirtualMachine;
+    state.apply(&Command::Instance(InstanceCommand::Create(vm))).unwrap();
 }
 
 #[test]

@@ -35,7 +35,7 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.ok(remove(9));
     let late = SnapshotCommand::Taken { instance: id("a"), id: shot(9), epoch: Epoch(1), size: 1 };
     world.ok(Command::Snapshot(late));
-    assert_eq!(world.0.snapshots.get(&(id("a"), shot(9))).unwrap().stage, Stage::Doomed);
+    assert_eq!(world.0.snapshots.get(&(id("a"), shot(9))).unwrap().stage, Stage::Deleting);
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
 }
 
 #[test]
-fn the_memory_of_a_machine_belongs_to_one_request_or_snapshot() {
+fn the_memory_of_a_vm_belongs_to_one_request_or_snapshot() {
     let mut world = World::new();
     world.0.feature_level = LEVEL_9;
     let with_memory = |number| {

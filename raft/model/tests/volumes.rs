@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
+mod backup_targets;
 mod backups;
 mod moves;
-mod vaults;
 mod world;
 
 use basalt_model::command::{
@@ -32,7 +32,7 @@ fn a_volume_comes_and_goes() {
     let new = create(volume(1, "data"), &[]);
     world.ok(new.clone());
     world.ok(new.clone());
-    assert_eq!(*world.stage(1), Stage::Wanted);
+    assert_eq!(*world.stage(1), Stage::Pending);
     world.busy(rename(1, "z"), "not there yet");
     let other = VolumeCommand::Report { id: id(1), epoch: Epoch(2), report: Report::Ready };
     assert!(matches!(world.refused(Command::Volume(other)), Rejected::Stale(_)));
@@ -153,7 +153,7 @@ fn a_volume_that_moves_takes_its_devices_along() {
     world.ok(report(2, Report::Ready));
     let device = &world.get("a").spec.devices["data"];
     assert_eq!((device["pool"].as_str(), device["source"].as_str()), ("q", "new"));
-    assert_eq!((world.stage(1), world.stage(2)), (&Stage::Doomed, &Stage::Ready));
+    assert_eq!((world.stage(1), world.stage(2)), (&Stage::Deleting, &Stage::Ready));
     assert!(world.0.snapshots_of_volume(id(2)).all(|snapshot| snapshot.is_ready()));
     world.ok(run("a", Intent::Running));
     world.ok(report(1, Report::Gone));
@@ -486,7 +486,7 @@ fn an_instance_from_elsewhere_has_its_home_from_the_start() {
     world.ok(import(&new));
     world.ok(import(&new));
     assert_eq!(world.get("b").placement, new.placement);
-    assert_eq!(world.0.snapshots_of(new.id).next().unwrap().stage, Taken::Coming);
+    assert_eq!(world.0.snapshots_of(new.id).next().unwrap().stage, Taken::Receiving);
     world.settle("b");
     assert!(world.0.snapshots_of(new.id).all(Snapshot::is_ready));
 }

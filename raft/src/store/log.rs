@@ -133,7 +133,7 @@ impl Log {
         self.content().last_beyond(limit)
     }
 
-    /// Writes the queued operations and ends the threads, so that the folder can be opened again.
+    /// Writes the queued operations and ends the threads, so that the directory can be opened again.
     pub(crate) async fn close(&self) -> io::Result<()> {
         let closed = self.submit(Op::Stop).await;
         self.0.spare.stop();

@@ -33,7 +33,7 @@ pub struct Recovered {
     pub last: u64,
     /// The greatest entry that was still readable behind the damage.
     pub lost: Option<u64>,
-    /// Folder with a copy of the damaged part.
+    /// Directory with a copy of the damaged part.
     pub backup: PathBuf,
 }
 
@@ -70,7 +70,7 @@ impl Damage {
     }
 }
 
-/// Truncates the log after its last good entry. The caller holds the folder's lock.
+/// Truncates the log after its last good entry. The caller holds the directory's lock.
 pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error> {
     let refused = |why: &str| Err(Error::NotRecovered(why.into()));
     let dir = &options.raft_dir;
@@ -78,7 +78,7 @@ pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error>
     if !damage.is_only_member(me) {
         return refused(
             "other members may have a copy of it. To rejoin: on another member run `basalt cluster remove --force \
-             NAME`, here delete only `raft` and `identity` in the state folder, then join again with a new token",
+             NAME`, here delete only `raft` and `identity` in the state directory, then join again with a new token",
         );
     }
     let Some(last) = damage.last else { return refused("it has no good entry, and there is no snapshot") };
@@ -212,7 +212,7 @@ fn entries(payload: &[u8]) -> impl Iterator<Item = Entry> {
     bodies.filter_map(|(_, body)| codec::decode(body).ok())
 }
 
-/// Copies the damaged segment and all later ones into a new folder.
+/// Copies the damaged segment and all later ones into a new directory.
 fn back_up(dir: &Path, damage: &Damage) -> Result<PathBuf, Error> {
     let mut number = 1;
     while dir.join(format!("damaged-{number}")).exists() {

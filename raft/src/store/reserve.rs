@@ -64,16 +64,16 @@ mod tests {
             return basalt_facility::skip(module_path!(), &format!("there is no {device}"));
         }
         let dir = tempfile::tempdir().unwrap();
-        let (image, folder) = (dir.path().join("image"), dir.path().join("mount"));
+        let (image, directory) = (dir.path().join("image"), dir.path().join("mount"));
         File::create(&image).unwrap().set_len(256 << 20).unwrap();
-        std::fs::create_dir(&folder).unwrap();
+        std::fs::create_dir(&directory).unwrap();
         let make = "mkfs.btrfs -q \"$0\" && mount -o loop \"$0\" \"$1\"";
-        let made = Command::new("sh").args(["-ec", make]).arg(&image).arg(&folder).output().unwrap();
+        let made = Command::new("sh").args(["-ec", make]).arg(&image).arg(&directory).output().unwrap();
         if !made.status.success() {
             let why = String::from_utf8_lossy(&made.stderr).into_owned();
             return basalt_facility::skip(module_path!(), &format!("no btrfs can be mounted here: {why}"));
         }
-        let mounted = Mounted(&folder);
+        let mounted = Mounted(&directory);
         let log = mounted.0.join("raft");
         Log::create(&log, 1 << 20).unwrap();
         let flags = std::fs::read_dir(&log).unwrap().map(|file| {

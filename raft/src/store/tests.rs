@@ -4,20 +4,21 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use super::{Channels, Log, Machine};
+use super::{Channels, Log, StateMachine};
 use crate::metrics::Metrics;
 use crate::types::TypeConfig;
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, Log, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), StorageError<TypeConfig>> {
-        let dir = TempDir::new().expect("a temporary folder");
+impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
+        let dir = TempDir::new().expect("a temporary directory");
         let metrics = Metrics::register(&prometheus::Registry::new()).expect("an empty registry");
         Log::create(dir.path(), 256 << 10).expect("an empty log");
         let log = Log::open(dir.path(), 256 << 10, metrics.clone()).expect("the log opens");
-        let machine = Machine::open(dir.path().to_owned(), Channels::default(), metrics).expect("no snapshot");
-        Ok((dir, log, machine))
+        let state_machine =
+            StateMachine::open(dir.path().to_owned(), Channels::default(), metrics).expect("no snapshot");
+        Ok((dir, log, state_machine))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Members in one process: real logs in temporary folders, real TLS on loopback.
+//! Members in one process: real logs in temporary directories, real TLS on loopback.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One member.
 pub struct Node {
@@ -137,7 +137,7 @@ impl Node {
     }
 }
 
-/// Opens a folder again: its lock is free once the last task has dropped the handle.
+/// Opens a directory again: its lock is free once the last task has dropped the handle.
 pub async fn reopen(dir: &std::path::Path) -> Arc<RaftCluster> {
     reopen_with(&options(dir)).await
 }
@@ -147,7 +147,7 @@ pub async fn reopen_with(options: &Options) -> Arc<RaftCluster> {
     loop {
         match open(options.clone()).await {
             Ok(cluster) => return cluster,
-            Err(basalt_raft::Error::InUse(_)) if began.elapsed() < PATIENCE => {
+            Err(basalt_raft::Error::InUse(_)) if began.elapsed() < TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             Err(error) => panic!("{error:?}"),
@@ -298,7 +298,7 @@ pub async fn write_with_retry(cluster: &RaftCluster, name: &str) {
         let answer: Result<Applied, ProposeError> = cluster.propose(write(name)).await;
         match answer {
             Ok(_) | Err(ProposeError::Rejected(basalt_model::Rejected::AlreadyExists { .. })) => return,
-            Err(error) => assert!(began.elapsed() < PATIENCE, "{error}"),
+            Err(error) => assert!(began.elapsed() < TIMEOUT, "{error}"),
         }
     }
 }
@@ -306,7 +306,7 @@ pub async fn write_with_retry(cluster: &RaftCluster, name: &str) {
 pub async fn until(what: &str, mut done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !done() {
-        assert!(began.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
+        assert!(began.elapsed() < TIMEOUT, "not within {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -63,7 +63,7 @@ async fn exchange(from: &Node, to: &Node, bytes: &[u8]) -> String {
     let mut stream = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config)).connect(name, tcp).await.unwrap();
     stream.write_all(bytes).await.unwrap();
     let mut answer = Vec::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
     String::from_utf8_lossy(&answer).into_owned()
 }
 
@@ -120,7 +120,7 @@ async fn a_member_that_returns_is_stale_until_it_has_what_it_missed() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, current).await.unwrap();
+        tokio::time::timeout(TIMEOUT, current).await.unwrap();
         assert!(has(&member.cluster, &name), "{name}");
         nodes.push(member);
     }

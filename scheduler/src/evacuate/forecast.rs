@@ -6,8 +6,8 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use super::room::ways;
-use super::way::{Way, runs_on};
+use super::action::{Action, runs_on};
+use super::capacity::ways;
 use super::{absence, runs};
 
 /// Only both members know whether the memory of a virtual machine can be moved, and they find out when it is.
@@ -63,7 +63,7 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
     let (home, _) = instance.placement.home()?;
     if home != node && view.online(home) {
         let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
-        let way = view.cannot_carry(instance, &carried, Some(node)).map_or(Way::Moves(node), Way::Not);
+        let way = view.cannot_carry(instance, &carried, Some(node)).map_or(Action::Moves(node), Action::Not);
         return Some(foretell(view, instance, way));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
@@ -74,21 +74,21 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
     Some(Forecast { id: instance.id, to: None, guest, why })
 }
 
-fn foretell(view: &ClusterState, instance: &Instance, way: Way<NodeId>) -> Forecast {
-    let anchor = view.live_move_obstacle(instance).filter(|_| runs(instance));
+fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Forecast {
+    let anchor = view.live_migration_blocker(instance).filter(|_| runs(instance));
     let guest = match &way {
         _ if !runs(instance) => Guest::Down,
-        Way::Moves(_) if runs_on(view, instance) && anchor.is_none() => Guest::RunsOn,
-        Way::Moves(_) | Way::Stays { .. } => Guest::Stops,
-        Way::Not(_) => Guest::RunsOn,
+        Action::Moves(_) if runs_on(view, instance) && anchor.is_none() => Guest::RunsOn,
+        Action::Moves(_) | Action::Stays { .. } => Guest::Stops,
+        Action::Not(_) => Guest::RunsOn,
     };
     let (to, why) = match way {
-        Way::Moves(to) => {
+        Action::Moves(to) => {
             let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
             (Some(to), anchor.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
-        Way::Stays { why, .. } => (None, why),
-        Way::Not(why) => (None, Some(why)),
+        Action::Stays { why, .. } => (None, why),
+        Action::Not(why) => (None, Some(why)),
     };
     let runs_again = guest == Guest::Stops && instance.phase() == Some(Phase::Frozen);
     let why = match runs_again {

@@ -12,13 +12,13 @@ use crate::evacuate::world::{Idle, NODES, World, no};
 #[test]
 fn a_forecast_comes_true() {
     let mut world = World::new();
-    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
     for (name, runs, config, devices) in [
         ("runs", true, no(), no()),
         ("rests", false, no(), no()),
-        ("bound", true, no(), folder.clone()),
+        ("bound", true, no(), directory.clone()),
         ("kept", true, json!({"cluster.evacuate": "stop"}), no()),
-        ("held", true, json!({"cluster.evacuate": "migrate"}), folder),
+        ("held", true, json!({"cluster.evacuate": "migrate"}), directory),
     ] {
         world.add(name, 1, runs, config, devices);
     }
@@ -81,23 +81,23 @@ fn an_evacuation_keeps_to_its_forecast_while_it_can() {
 }
 
 #[test]
-fn a_forecast_says_that_machines_may_have_to_restart() {
+fn a_forecast_says_that_vms_may_have_to_restart() {
     let mut world = World::new();
-    let [container, machine] = ["container", "machine"].map(|name| world.add(name, 1, true, no(), no()));
-    world.0.instances.get_mut(&machine).unwrap().spec.kind = Kind::VirtualMachine;
+    let [container, vm] = ["container", "machine"].map(|name| world.add(name, 1, true, no(), no()));
+    world.0.instances.get_mut(&vm).unwrap().spec.kind = Kind::VirtualMachine;
     for node in NODES {
         let drivers = testing::map(&[("container", "1"), ("virtual-machine", "1")]);
         world.0.members.get_mut(&node).unwrap().announced.drivers = drivers;
     }
     let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
-    for (id, may_restart) in [(container, false), (machine, true)] {
+    for (id, may_restart) in [(container, false), (vm, true)] {
         let told = told.iter().find(|told| told.id == id).unwrap();
         assert!(told.to.is_some() && told.guest == Guest::RunsOn, "{told:?}");
         assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("started again")), may_restart, "{told:?}");
     }
     // With a TPM, that is certain.
-    world.0.instances.get_mut(&machine).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|told| told.id == machine).unwrap();
+    world.0.instances.get_mut(&vm).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
+    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|told| told.id == vm).unwrap();
     assert!(told.to.is_some() && told.guest == Guest::Stops, "{told:?}");
     assert!(told.why.unwrap().starts_with("device tpm is a TPM"));
 }
@@ -105,8 +105,8 @@ fn a_forecast_says_that_machines_may_have_to_restart() {
 #[test]
 fn a_forecast_says_that_what_is_paused_will_run() {
     let mut world = World::new();
-    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
-    for (name, devices) in [("free", no()), ("bound", folder)] {
+    let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    for (name, devices) in [("free", no()), ("bound", directory)] {
         let id = world.add(name, 1, true, no(), devices);
         world.pause(id);
     }

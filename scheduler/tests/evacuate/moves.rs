@@ -20,10 +20,10 @@ fn what_can_move_moves_and_comes_back() {
     world.add("rests", 1, false, no(), no());
     world.add("stubborn", 1, true, json!({"cluster.evacuate": "migrate"}), no());
     world.add("other", 2, true, no(), no());
-    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
-    world.add("bound", 1, true, no(), folder.clone());
-    let of_machines = json!({"data": {"type": "disk", "source": "/dev/sdb"}});
-    world.add("free", 1, true, no(), of_machines);
+    let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    world.add("bound", 1, true, no(), directory.clone());
+    let of_vms = json!({"data": {"type": "disk", "source": "/dev/sdb"}});
+    world.add("free", 1, true, no(), of_vms);
     world.add("kept", 1, true, json!({"cluster.evacuate": "stop"}), no());
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
@@ -91,16 +91,16 @@ fn guests_have_the_time_to_shut_down_that_is_configured() {
     for command in world.steps() {
         world.0.apply(&command).unwrap();
     }
-    let patience = |name: &str| (world.get(name).run.intent, world.get(name).run.stop.timeout_secs);
-    assert_eq!(patience("usual"), (Intent::Stopped, Some(30)));
-    assert_eq!(patience("slow"), (Intent::Stopped, Some(120)));
+    let time_limit = |name: &str| (world.get(name).run.intent, world.get(name).run.stop.timeout_secs);
+    assert_eq!(time_limit("usual"), (Intent::Stopped, Some(30)));
+    assert_eq!(time_limit("slow"), (Intent::Stopped, Some(120)));
 }
 
 #[test]
 fn what_cannot_move_runs_on_when_it_was_to_move_and_is_named() {
     let mut world = World::new();
-    let folder = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
-    world.add("bound", 1, true, no(), folder);
+    let directory = json!({"srv": {"type": "disk", "source": "/srv", "path": "/srv"}});
+    world.add("bound", 1, true, no(), directory);
     world.add("big", 1, true, json!({"limits.memory": "7GiB"}), no());
     for node in [2, 3] {
         world.add(&format!("full-{node}"), node, true, json!({"limits.memory": "6GiB"}), no());

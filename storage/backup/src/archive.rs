@@ -13,7 +13,7 @@
 //!
 //! Nothing is written beside the volume, in either direction: both ends are streams. **Invariants.** A file from outside
 //! is untrusted, and may have been made by anybody: the index is bounded, every name is checked, everything is created
-//! through [`basalt_storage::beneath`] in a folder that nobody else knows, and what a stream of Btrfs says is done by [`btrfs`],
+//! through [`basalt_storage::confined`] in a directory that nobody else knows, and what a stream of Btrfs says is done by [`btrfs`],
 //! never by a program with the host's rights. **Failure.** A file that is refused, or ends early, leaves nothing.
 //!
 //! **Not here.** The meaning of the index: it is the caller's.

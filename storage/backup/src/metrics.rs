@@ -39,11 +39,11 @@ impl BackupMetrics {
     pub fn tell(&self, view: &ClusterState) {
         self.verified.reset();
         self.verified_at.reset();
-        for vault in view.vaults.values() {
-            if let Some(verified) = &vault.verified {
+        for backup_target in view.backup_targets.values() {
+            if let Some(verified) = &backup_target.verified {
                 let at = i64::try_from(verified.at.secs()).unwrap_or(i64::MAX);
-                self.verified.with_label_values(&[vault.name.as_str()]).set(verified.failed.is_none().into());
-                self.verified_at.with_label_values(&[vault.name.as_str()]).set(at);
+                self.verified.with_label_values(&[backup_target.name.as_str()]).set(verified.failed.is_none().into());
+                self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(at);
             }
         }
     }

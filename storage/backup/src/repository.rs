@@ -35,10 +35,10 @@ mod save;
 use std::sync::Arc;
 
 use basalt_model::VolumeId;
-use basalt_model::vault::Keep;
+use basalt_model::backup_target::Keep;
 use basalt_storage::{Error, ErrorKind, Guid};
 
-use crate::store::Shelf;
+use crate::store::ObjectStore;
 use chain::expired;
 pub use key::Key;
 pub use manifest::{Manifest, Saved};
@@ -54,17 +54,17 @@ const TRIED: usize = 8;
 
 /// A place with backups, and the key to them. Clones are the same place.
 #[derive(Debug, Clone)]
-pub struct Vault {
-    shelf: Arc<dyn Shelf>,
+pub struct Repository {
+    store: Arc<dyn ObjectStore>,
     key: Key,
 }
 
-impl Vault {
-    /// Opens a place that holds backups. A folder whose disk is not mounted does not count as an empty one.
-    pub async fn open(shelf: Arc<dyn Shelf>, key: Key) -> Result<Self, Error> {
-        let vault = Vault { shelf, key };
-        match vault.is_begun().await? {
-            true => Ok(vault),
+impl Repository {
+    /// Opens a place that holds backups. A directory whose disk is not mounted does not count as an empty one.
+    pub async fn open(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
+        let repository = Repository { store, key };
+        match repository.is_begun().await? {
+            true => Ok(repository),
             false => {
                 let why = "nothing of Basalt is there: was it emptied, or is its disk not mounted?";
                 Err(Error::invalid(WHAT, why))
@@ -73,20 +73,20 @@ impl Vault {
     }
 
     /// Opens a place that holds backups of this key, or begins to use an empty one.
-    pub async fn begin(shelf: Arc<dyn Shelf>, key: Key) -> Result<Self, Error> {
-        let vault = Vault { shelf, key };
-        if vault.is_begun().await? {
-            return Ok(vault);
+    pub async fn begin(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
+        let repository = Repository { store, key };
+        if repository.is_begun().await? {
+            return Ok(repository);
         }
-        vault.mark().await?;
+        repository.mark().await?;
         // Somebody else may have begun at the same time, with another key.
-        Vault::open(vault.shelf, vault.key).await
+        Repository::open(repository.store, repository.key).await
     }
 
     /// Whether the place is in use, with this key. If the first object is lost or damaged, the manifests prove the key: a
     /// restore needs nothing else.
     async fn is_begun(&self) -> Result<bool, Error> {
-        let head = match self.shelf.get(HEAD).await {
+        let head = match self.store.get(HEAD).await {
             Ok(head) => self.key.open(HEAD, head).await,
             Err(error) => Err(error),
         };
@@ -110,7 +110,7 @@ impl Vault {
     }
 
     async fn mark(&self) -> Result<(), Error> {
-        self.shelf.put(HEAD, self.key.seal(HEAD, Vec::new()).await?).await
+        self.store.put(HEAD, self.key.seal(HEAD, Vec::new()).await?).await
     }
 
     /// Whether the key opens one of the newest manifests; `None` if there are no backups.
@@ -130,13 +130,13 @@ impl Vault {
 
     /// The series that have backups.
     pub async fn series(&self) -> Result<Vec<VolumeId>, Error> {
-        let names = self.shelf.list("backups").await?;
+        let names = self.store.list("backups").await?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// The backups of a series, oldest first.
     pub async fn saved(&self, series: VolumeId) -> Result<Vec<Saved>, Error> {
-        let names = self.shelf.list(&manifest::folder(series)).await?;
+        let names = self.store.list(&manifest::directory(series)).await?;
         let mut all: Vec<Saved> = names.iter().filter_map(|name| Saved::parse(name)).collect();
         all.sort_by_key(|saved| (saved.at, saved.guid));
         Ok(all)
@@ -177,19 +177,19 @@ impl Vault {
 
     /// The manifest goes first: without it there is no backup, whatever is left of the rest.
     async fn discard(&self, series: VolumeId, saved: &Saved) -> Result<(), Error> {
-        self.shelf.remove(&saved.object(series)).await?;
-        self.shelf.clear(&manifest::data(series, saved.guid)).await
+        self.store.remove(&saved.object(series)).await?;
+        self.store.clear(&manifest::data(series, saved.guid)).await
     }
 
     /// Whether the place can be reached.
     async fn answers(&self) -> bool {
-        self.shelf.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
+        self.store.get(HEAD).await.map_or_else(|error| error.kind() == ErrorKind::NotFound, |_| true)
     }
 
     /// Reads an object. One that should be there, and is not, is damage; and so is one that cannot be read while others can:
     /// a disk may have lost only that part.
     async fn read(&self, name: &str) -> Result<Vec<u8>, Error> {
-        let error = match self.shelf.get(name).await {
+        let error = match self.store.get(name).await {
             Ok(object) => return self.key.open(name, object).await,
             Err(error) => error,
         };

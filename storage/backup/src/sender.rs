@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::backup::Backup;
-use basalt_model::command::VaultCommand;
+use basalt_model::command::BackupTargetCommand;
 use basalt_model::snapshot::Stage;
 use basalt_model::{
-    Cluster, Command, InstanceId, NodeId, PoolName, ProposeError, SnapshotId, StateView, Timestamp, VaultName, VolumeId,
+    BackupTargetName, Cluster, Command, InstanceId, NodeId, PoolName, ProposeError, SnapshotId, StateView, Timestamp,
+    VolumeId,
 };
 use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
@@ -33,8 +34,8 @@ use futures_util::{FutureExt, StreamExt};
 
 use crate::leftovers::leftovers;
 use crate::metrics::BackupMetrics;
-use crate::repository::{Saved, Source, Vault};
-use crate::targets::Vaults;
+use crate::repository::{Repository, Saved, Source};
+use crate::targets::BackupTargets;
 
 /// Number of backups that are sent at the same time.
 const AT_ONCE: usize = 2;
@@ -44,14 +45,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TRIES: u32 = 3;
 
 /// A volume, and the target that it is sent to.
-type Key = (VolumeId, VaultName);
+type Key = (VolumeId, BackupTargetName);
 
 /// The task of this member.
 #[derive(Debug)]
 pub struct Sender {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    pub vaults: Arc<Vaults>,
+    pub backup_targets: Arc<BackupTargets>,
     pub clock: Clock,
     pub metrics: BackupMetrics,
     /// Describes the instance or volume of a backup as the API does. `None` if it no longer exists.
@@ -117,7 +118,8 @@ impl Sender {
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
                 let me = self.cluster.standing().me;
-                let is_left = |member: NodeId, created_at: Timestamp| member == me && created_at < self.vaults.since;
+                let is_left =
+                    |member: NodeId, created_at: Timestamp| member == me && created_at < self.backup_targets.since;
                 let mut is_done = true;
                 for command in leftovers(&view, is_left, self.clock.now()) {
                     match self.cluster.propose(command).await {
@@ -143,13 +145,13 @@ impl Sender {
         let failed = outcome.err();
         if let Some(why) = &failed {
             self.metrics.failures.inc();
-            tracing::warn!(volume = %key.0, vault = %key.1, why, "a backup has failed");
+            tracing::warn!(volume = %key.0, backup_target = %key.1, why, "a backup has failed");
         }
         let mut backoff = Backoff::new(PAUSE, 30 * PAUSE);
         loop {
-            let (vault, at, failed) = (key.1.clone(), self.clock.now(), failed.clone());
-            let end = VaultCommand::End { vault, volume: key.0, id, at, failed };
-            match self.cluster.propose(Command::Vault(end)).await {
+            let (backup_target, at, failed) = (key.1.clone(), self.clock.now(), failed.clone());
+            let end = BackupTargetCommand::End { backup_target, volume: key.0, id, at, failed };
+            match self.cluster.propose(Command::BackupTarget(end)).await {
                 Ok(_) => break,
                 Err(error) => tracing::debug!(%error, "cannot report the end of a backup yet"),
             }
@@ -167,7 +169,7 @@ impl Sender {
         loop {
             match self.send(key, id).await {
                 Err(error) if error.kind() == ErrorKind::Host && tries < TRIES => {
-                    tracing::info!(volume = %key.0, vault = %key.1, error = chain(&error), "trying to back up again");
+                    tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "trying to back up again");
                 }
                 ended => return ended,
             }
@@ -177,12 +179,12 @@ impl Sender {
     }
 
     async fn send(&self, key: &Key, id: SnapshotId) -> Result<(), Error> {
-        let vault = self.vaults.open(&key.1).await?;
+        let backup_target = self.backup_targets.open(&key.1).await?;
         let view = self.cluster.view();
         let source = self.source(&view, key, id).await?;
         let progress = Progress::new();
         let draft = tokio::select! {
-            draft = vault.save(&source, &progress) => draft?,
+            draft = backup_target.save(&source, &progress) => draft?,
             () = self.given_up(key, id) => return Err(over(key)),
         };
         // `None`: this member was killed right after it had completed the backup.
@@ -193,13 +195,13 @@ impl Sender {
             source: error.into(),
         })?;
         if Wanted::find(&fresh, key, id, self.cluster.standing().me).is_none() {
-            vault.abandon(draft).await?;
+            backup_target.abandon(draft).await?;
             return Err(over(key));
         }
-        let saved = vault.complete(draft).await?;
+        let saved = backup_target.complete(draft).await?;
         self.metrics.bytes.inc_by(saved.bytes);
-        if let Err(error) = self.tidy(&fresh, &vault, key, &saved).await {
-            tracing::warn!(vault = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
+        if let Err(error) = self.tidy(&fresh, &backup_target, key, &saved).await {
+            tracing::warn!(backup_target = %key.1, error = chain(&error), "cannot remove old backups; the next run tries again");
         }
         Ok(())
     }
@@ -234,15 +236,15 @@ impl Sender {
     }
 
     /// Removes what need not be kept any more, and with each whole backup what is left of volumes that are gone.
-    async fn tidy(&self, view: &StateView, vault: &Vault, key: &Key, saved: &Saved) -> Result<(), Error> {
-        if let (Some(series), Some(target)) = (view.series.get(key), view.vaults.get(&key.1)) {
-            vault.prune(series.id, target.keep()).await?;
+    async fn tidy(&self, view: &StateView, backup_target: &Repository, key: &Key, saved: &Saved) -> Result<(), Error> {
+        if let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) {
+            backup_target.prune(series.id, target.keep()).await?;
         }
         match saved.base {
             Some(_) => Ok(()),
             None => {
                 let is_over = |series: VolumeId| !view.series.values().any(|known| known.id == series);
-                vault.tidy(self.clock.now(), is_over).await
+                backup_target.tidy(self.clock.now(), is_over).await
             }
         }
     }
@@ -256,10 +258,10 @@ fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>
         .filter_map(|(key, id)| {
             let stage = view.backups.get(&(key.0, id)).map(|backup| &backup.stage);
             let snapshot = match stage {
-                Some(Stage::Wanted) => return None,
+                Some(Stage::Pending) => return None,
                 Some(Stage::Ready) => Ok(()),
                 Some(Stage::Failed { reason }) => Err(format!("cannot take a snapshot: {reason}")),
-                Some(Stage::Doomed | Stage::Coming | Stage::Former) | None => Err(over(key).to_string()),
+                Some(Stage::Deleting | Stage::Receiving | Stage::Former) | None => Err(over(key).to_string()),
             };
             Some((key.clone(), id, snapshot))
         })

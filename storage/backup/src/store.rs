@@ -1,4 +1,4 @@
-//! The port to a place that keeps objects under names: a folder, a store on the network.
+//! The port to a place that keeps objects under names: a directory, a store on the network.
 
 #[cfg(test)]
 pub(crate) mod conformance;
@@ -19,19 +19,19 @@ pub const LARGEST: usize = 9 << 20;
 /// Names are relative paths of letters, digits, dots and hyphens. Calls for different names may run at the same time, and
 /// each can be repeated: a reply that was lost does no harm.
 #[async_trait]
-pub trait Shelf: Send + Sync + Debug {
+pub trait ObjectStore: Send + Sync + Debug {
     /// Stores an object, in place of the one that has this name. All or nothing, and it survives a crash.
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error>;
 
     /// Reads an object of at most [`LARGEST`] bytes. A missing one is [`Error::NotFound`].
     async fn get(&self, name: &str) -> Result<Bytes, Error>;
 
-    /// Names in a folder, of objects and further folders. A missing folder is an empty one.
-    async fn list(&self, folder: &str) -> Result<Vec<String>, Error>;
+    /// Names in a directory, of objects and further directories. A missing directory is an empty one.
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Error>;
 
     /// Removes an object; a missing one is a success.
     async fn remove(&self, name: &str) -> Result<(), Error>;
 
-    /// Removes a folder with everything in it; a missing one is a success.
-    async fn clear(&self, folder: &str) -> Result<(), Error>;
+    /// Removes a directory with everything in it; a missing one is a success.
+    async fn clear(&self, directory: &str) -> Result<(), Error>;
 }

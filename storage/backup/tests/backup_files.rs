@@ -35,18 +35,18 @@ fn snapshot() -> SnapshotId {
     SnapshotId(uuid::Uuid::now_v7())
 }
 
-/// A pool of plain folders, unless the test does not run as root.
-async fn store(folder: &Path, test: &str) -> Option<Store> {
+/// A pool of plain directories, unless the test does not run as root.
+async fn store(directory: &Path, test: &str) -> Option<Store> {
     if !nix::unistd::geteuid().is_root() {
         basalt_facility::skip(test, "owners can only be set by root");
         return None;
     }
-    Some(open_pool(&host(folder), &plain(), PoolKind::Dir, &BTreeMap::new()).await.unwrap())
+    Some(open_pool(&host(directory), &plain(), PoolKind::Dir, &BTreeMap::new()).await.unwrap())
 }
 
-fn host(folder: &Path) -> StorageHost {
+fn host(directory: &Path) -> StorageHost {
     let member = MemberName::new("here").unwrap();
-    StorageHost { state_dir: folder.to_owned(), runner: Arc::new(HostRunner), member }
+    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member }
 }
 
 fn plain() -> PoolName {
@@ -208,7 +208,7 @@ async fn what_was_exported_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_comes_back_with_its_hardware_and_its_secrets() {
+async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let Some(store) = store(dir.path(), module_path!()).await else { return };
     let root =
@@ -224,7 +224,7 @@ async fn a_machine_comes_back_with_its_hardware_and_its_secrets() {
     std::fs::write(state.join("tpm/tpm2-00.permall"), "sealed").unwrap();
     let export = Export {
         volume: from.id,
-        subject: Subject::Machine,
+        subject: Subject::Vm,
         index: b"name: v1\n".to_vec(),
         parts: vec![Part { point: Point::Now, name: String::new(), config: None }],
         streams: None,
@@ -232,7 +232,7 @@ async fn a_machine_comes_back_with_its_hardware_and_its_secrets() {
         compression: Compression::None,
     };
     let file = exported(&store, export).await;
-    restore(&store, file, &to, &contents(Subject::Machine, &[])).await.unwrap();
+    restore(&store, file, &to, &contents(Subject::Vm, &[])).await.unwrap();
     let Some(Attached::Device { state, .. }) = store.volumes.open(to.id).await.unwrap() else { panic!("no disk") };
     assert_eq!(std::fs::read_to_string(state.join("hardware.json")).unwrap(), "{}");
     assert_eq!(std::fs::read_to_string(state.join("tpm/tpm2-00.permall")).unwrap(), "sealed");
@@ -270,7 +270,7 @@ async fn a_pool_on_btrfs_exports_its_own_streams() {
     basalt_facility::require!(basalt_facility::missing_btrfs());
     let dir = tempfile::tempdir().unwrap();
     let Some(store) = store(dir.path(), module_path!()).await else { return };
-    let first = maker::Stream::volume().folder("rootfs").file("rootfs/a", b"one").end();
+    let first = maker::Stream::volume().directory("rootfs").file("rootfs/a", b"one").end();
     let second = maker::Stream::increment([7; 16]).file("rootfs/b", b"two").end();
     let part = |name: &str, config| Part { point: Point::Snapshot(snapshot()), name: name.into(), config };
     // More than fits into one command.
@@ -311,10 +311,10 @@ async fn a_pool_on_btrfs_exports_its_own_streams() {
 }
 
 /// Unpacks the file and reads its streams with the programs that LXD and Incus use.
-async fn received_by_btrfs(folder: &Path, file: &[u8]) {
-    std::fs::write(folder.join("file"), file).unwrap();
+async fn received_by_btrfs(directory: &Path, file: &[u8]) {
+    std::fs::write(directory.join("file"), file).unwrap();
     let run = async |program: &str, args: &[&str]| {
-        let command = Invocation::new(program).args(args.iter().copied()).folder(folder);
+        let command = Invocation::new(program).args(args.iter().copied()).directory(directory);
         HostRunner.run(command).await.unwrap().text()
     };
     run("tar", &["-xzf", "file"]).await;
@@ -328,7 +328,7 @@ async fn received_by_btrfs(folder: &Path, file: &[u8]) {
 async fn an_old_index_is_found_with_its_configuration() {
     let old = maker::Archive::new()
         .file("backup/index.yaml", b"name: c1\n")
-        .folder("backup/container")
+        .directory("backup/container")
         .file("backup/container/backup.yaml", b"container: {}\n")
         .end();
     let (_, config) = BackupFile::open(Box::new(Cursor::new(old))).await.unwrap().config().await.unwrap();
@@ -338,10 +338,10 @@ async fn an_old_index_is_found_with_its_configuration() {
     assert!(refused.to_string().contains("must come first"), "{refused}");
 }
 
-/// Everything below a folder, as it would be noticed if it changed.
-fn census(folder: &Path) -> Vec<(PathBuf, u32, u32, u64, i64, Vec<u8>)> {
+/// Everything below a directory, as it would be noticed if it changed.
+fn census(directory: &Path) -> Vec<(PathBuf, u32, u32, u64, i64, Vec<u8>)> {
     let mut found = Vec::new();
-    let mut left = vec![folder.to_owned()];
+    let mut left = vec![directory.to_owned()];
     while let Some(path) = left.pop() {
         let facts = path.symlink_metadata().unwrap();
         let content = if facts.is_file() { std::fs::read(&path).unwrap() } else { Vec::new() };
@@ -366,7 +366,7 @@ async fn hostile_files_reach_nothing_else() {
     let cases = hostile::cases(canary.to_str().unwrap());
     assert!(cases.len() >= 100, "only {} cases", cases.len());
     for hostile::Case { name, file, subject, backend, is_harmless } in cases {
-        let content = if subject == Subject::Machine { Content::Block } else { Content::Files };
+        let content = if subject == Subject::Vm { Content::Block } else { Content::Files };
         let to = NewVolume::custom(id(), Epoch(1), content, None);
         let contents = Contents { backend: backend.into(), ..contents(subject, &["snap0"]) };
         let restored = restore(&store, file, &to, &contents).await;
@@ -375,7 +375,7 @@ async fn hostile_files_reach_nothing_else() {
             (Ok(()), false) => panic!("{name} was accepted"),
             (Ok(()), true) => {
                 let now = view(&store, to.id, Point::Now).await;
-                assert!(now.root().symlink_metadata().unwrap().is_dir(), "{name}: the root is no folder");
+                assert!(now.root().symlink_metadata().unwrap().is_dir(), "{name}: the root is no directory");
                 store.volumes.destroy(to.id).await.unwrap();
             }
             (Err(error), _) => assert_eq!(error.kind(), ErrorKind::Invalid, "{name}: {error}"),
@@ -385,5 +385,5 @@ async fn hostile_files_reach_nothing_else() {
     // What was begun is removed by whoever needs the space next.
     store.volumes.space().await.unwrap();
     let left = std::fs::read_dir(host(&dir.path().join("state")).pool_dir(&plain()).join("tmp")).unwrap().count();
-    assert_eq!(left, 0, "folders of volumes that were never made");
+    assert_eq!(left, 0, "directories of volumes that were never made");
 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::{Pools, Slot, config_of};
 
 /// How long the pool may be busy with being opened or checked.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Pools {
     /// Enlarges the loop file of an open pool to `size` bytes.
@@ -42,7 +42,7 @@ impl Pools {
     }
 
     async fn exclusive(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
-        timeout(PATIENCE, self.turns_at(name).lock_owned())
+        timeout(TIMEOUT, self.turns_at(name).lock_owned())
             .await
             .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
     }

@@ -17,12 +17,12 @@ pub fn root(view: &ClusterState, instance: &Instance) -> Result<Root, StepError>
     root_of(view, &instance.project, &instance.spec)
 }
 
-/// Returns the root disk of an instance with this spec. A pool of plain folders cannot limit their size: there, that of a
+/// Returns the root disk of an instance with this spec. A pool of plain directories cannot limit their size: there, that of a
 /// container is left out, so that it can be created, copied and moved like any other.
 pub fn root_of(view: &ClusterState, project: &ProjectName, spec: &Spec) -> Result<Root, StepError> {
     let root = view.root_disk(project, spec).ok_or("the instance has no root disk")?;
-    let folders = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
-    let size = root.size.filter(|_| !folders || spec.kind == Kind::VirtualMachine);
+    let directories = view.pools.get(&root.pool).is_some_and(|pool| pool.kind == PoolKind::Dir);
+    let size = root.size.filter(|_| !directories || spec.kind == Kind::VirtualMachine);
     Ok(Root { size, ..root })
 }
 

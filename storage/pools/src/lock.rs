@@ -25,12 +25,12 @@ type Held = Weak<RwLock<()>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Content,
-    Loans,
+    Exports,
 }
 
 impl Locks {
     pub(super) fn of(&self, id: VolumeId) -> VolumeLock {
-        VolumeLock { content: self.part(id, Part::Content), loans: self.part(id, Part::Loans) }
+        VolumeLock { content: self.part(id, Part::Content), exports: self.part(id, Part::Exports) }
     }
 
     fn part(&self, id: VolumeId, part: Part) -> Arc<RwLock<()>> {
@@ -49,14 +49,14 @@ impl Locks {
 #[derive(Debug)]
 pub struct VolumeLock {
     content: Arc<RwLock<()>>,
-    loans: Arc<RwLock<()>>,
+    exports: Arc<RwLock<()>>,
 }
 
 /// Holds a volume lock until dropped.
 #[derive(Debug)]
 pub enum VolumeGuard {
     Read(OwnedRwLockReadGuard<()>),
-    Lend(OwnedRwLockReadGuard<()>),
+    VolumeExporter(OwnedRwLockReadGuard<()>),
     Snapshot(OwnedRwLockWriteGuard<()>),
     Write(OwnedRwLockWriteGuard<()>, OwnedRwLockWriteGuard<()>),
 }
@@ -68,8 +68,8 @@ impl VolumeLock {
     }
 
     /// Locks the volume for sending it to a standby copy.
-    pub async fn lend(self) -> VolumeGuard {
-        VolumeGuard::Lend(self.loans.read_owned().await)
+    pub async fn export_volume(self) -> VolumeGuard {
+        VolumeGuard::VolumeExporter(self.exports.read_owned().await)
     }
 
     /// Locks the volume for taking or removing a snapshot that no loan needs.
@@ -85,13 +85,13 @@ impl VolumeLock {
     /// Locks the volume exclusively, for changing it as a whole or for excluding all other users.
     pub async fn write(self) -> VolumeGuard {
         let content = self.content.write_owned().await;
-        VolumeGuard::Write(content, self.loans.write_owned().await)
+        VolumeGuard::Write(content, self.exports.write_owned().await)
     }
 
     /// The same if nobody uses the volume now. Unlike a waiting writer, this keeps no reader waiting.
     pub fn try_write(self) -> Option<VolumeGuard> {
         let content = self.content.try_write_owned().ok()?;
-        Some(VolumeGuard::Write(content, self.loans.try_write_owned().ok()?))
+        Some(VolumeGuard::Write(content, self.exports.try_write_owned().ok()?))
     }
 
     /// Whether somebody keeps readers out, or waits until they have finished.
@@ -101,7 +101,7 @@ impl VolumeLock {
 
     /// Whether somebody needs the whole volume, and waits for the end of all loans.
     pub fn is_recalled(&self) -> bool {
-        self.loans.try_read().is_err()
+        self.exports.try_read().is_err()
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
         let take = |kind: &str| match kind {
             "read" => lock().read().now_or_never(),
-            "lend" => lock().lend().now_or_never(),
+            "lend" => lock().export_volume().now_or_never(),
             "snapshot" => lock().snapshot().now_or_never(),
             _ => lock().write().now_or_never(),
         };
@@ -138,7 +138,7 @@ mod tests {
     async fn a_loan_is_recalled_for_the_whole_volume_only() {
         let locks = Locks::default();
         let lock = || locks.of(VolumeId(uuid::Uuid::nil()));
-        let _lent = lock().lend().await;
+        let _exported = lock().export_volume().await;
         let taking = lock().snapshot().await;
         assert!(lock().is_awaited() && !lock().is_recalled());
         assert!(lock().try_snapshot().is_none());

@@ -103,7 +103,7 @@ impl Note {
 /// What is known of the copies, by instance.
 #[derive(Debug)]
 pub struct Copies {
-    folder: PathBuf,
+    directory: PathBuf,
     boot: Option<String>,
     notes: Mutex<BTreeMap<InstanceId, Note>>,
     late: watch::Sender<Option<Late>>,
@@ -114,14 +114,14 @@ pub type Late = BTreeMap<InstanceId, String>;
 
 impl Copies {
     /// Reads what an earlier run has noted.
-    pub(super) fn read(folder: PathBuf) -> Self {
+    pub(super) fn read(directory: PathBuf) -> Self {
         let note = |file: std::fs::DirEntry| {
             let note = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
             Some((file.file_name().to_str()?.parse().ok()?, note))
         };
-        let files = std::fs::read_dir(&folder).into_iter().flatten().flatten();
+        let files = std::fs::read_dir(&directory).into_iter().flatten().flatten();
         let notes = Mutex::new(files.filter_map(note).collect());
-        Copies { folder, boot: boot_id().ok(), notes, late: watch::channel(None).0 }
+        Copies { directory, boot: boot_id().ok(), notes, late: watch::channel(None).0 }
     }
 
     fn notes(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Note>> {
@@ -182,8 +182,8 @@ impl Copies {
 
     /// Replaces the file at once. Nobody takes over with a copy of unknown age, even if this host has lost its power.
     async fn write(&self, id: InstanceId, note: &Note) -> io::Result<()> {
-        let (file, next) = (self.folder.join(id.to_string()), self.folder.join(format!("{id}.next")));
-        tokio::fs::create_dir_all(&self.folder).await?;
+        let (file, next) = (self.directory.join(id.to_string()), self.directory.join(format!("{id}.next")));
+        tokio::fs::create_dir_all(&self.directory).await?;
         tokio::fs::write(&next, serde_json::to_vec(note)?).await?;
         tokio::fs::File::open(&next).await?.sync_all().await?;
         tokio::fs::rename(next, file).await
@@ -195,7 +195,7 @@ impl Copies {
             let stays = is_kept(*id);
             if !stays {
                 // One that stays is forgotten after the next restart.
-                let _ = std::fs::remove_file(self.folder.join(id.to_string()));
+                let _ = std::fs::remove_file(self.directory.join(id.to_string()));
             }
             stays
         });
@@ -215,14 +215,14 @@ mod tests {
     #[tokio::test]
     async fn the_age_of_a_copy_survives_restarts_and_wrong_clocks() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = || dir.path().join("copies");
+        let directory = || dir.path().join("copies");
         let [web, gone] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
-        let copies = Copies::read(folder());
+        let copies = Copies::read(directory());
         copies.set(web, (Disk::default(), moment(1000, 50)), None).await;
         copies.set(gone, (Disk::default(), moment(1, 50)), None).await;
         copies.retain(|id| id == web);
-        let restarted = Copies::read(folder());
-        let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(folder()) };
+        let restarted = Copies::read(directory());
+        let rebooted = Copies { boot: Some("another one".into()), ..Copies::read(directory()) };
         for (copies, now, age) in [
             (&restarted, moment(1005, 55), 5),
             // Its clock was set back, or forth.

@@ -1,7 +1,7 @@
-//! Makes the changes of a stream in a folder, on any file system.
+//! Makes the changes of a stream in a directory, on any file system.
 //!
 //! A stream comes from another server but contains data from a guest, so nothing in it is trusted: every path is opened
-//! through [`crate::beneath`], which follows no link, and only regular files are written. That is why this is not left to
+//! through [`crate::confined`], which follows no link, and only regular files are written. That is why this is not left to
 //! `btrfs receive`, which a stream can make write through links and device nodes. Blocks.
 
 use std::fs::File;
@@ -13,25 +13,25 @@ use rustix::fs::copy_file_range;
 use rustix::io::Errno;
 
 use super::stream::{Attribute, Command, Head, Kind, Stream, bad};
-use crate::beneath::{Node, NodeKind, Tree};
+use crate::confined::{Node, NodeKind, Tree};
 use crate::shift::Ids;
 use crate::transfer;
 
 /// Where the changes are made.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target<'a> {
-    /// A folder with the state that the stream changes. Nobody else knows it.
-    pub(crate) folder: &'a Path,
+    /// A directory with the state that the stream changes. Nobody else knows it.
+    pub(crate) directory: &'a Path,
     /// A copy of that state, which keeps what is removed or overwritten, as some of it may be needed later.
     pub(crate) before: Option<&'a Path>,
-    /// Whether it is the folder of a volume, which keeps its owner and mode and gets no stamps.
+    /// Whether it is the directory of a volume, which keeps its owner and mode and gets no stamps.
     pub(crate) is_volume: bool,
 }
 
 /// Makes all changes up to the end mark of a stream.
 pub(crate) fn apply(target: Target<'_>, head: Head, stream: &mut Stream<impl Read>) -> io::Result<()> {
     let before = target.before.map(Tree::open).transpose()?;
-    let tree = Tree::open(target.folder)?;
+    let tree = Tree::open(target.directory)?;
     let mut changes = Changes { tree, before, is_volume: target.is_volume, head, written: None };
     loop {
         match stream.next()? {
@@ -61,14 +61,14 @@ impl Changes {
             Kind::Truncate => return self.file(path)?.set_len(command.number(Attribute::Size)?),
             Kind::Clone => return self.clone_range(path, command),
             Kind::File => tree.create(path, 0o600).map(drop),
-            Kind::Folder => tree.mkdir(path, 0o700),
+            Kind::Directory => tree.mkdir(path, 0o700),
             Kind::Device => device(tree, path, command),
             Kind::Fifo => tree.mknod(path, NodeKind::Fifo, 0o600, 0),
             Kind::Socket => tree.mknod(path, NodeKind::Socket, 0o600, 0),
             Kind::Symlink => tree.symlink(command.path(Attribute::PathLink)?, path),
             Kind::Rename => tree.rename(path, self.allowed(command.path(Attribute::PathTo)?)?),
             Kind::Link => tree.hard_link(self.allowed(command.path(Attribute::PathLink)?)?, path),
-            Kind::Unlink | Kind::RemoveFolder => tree.remove(path),
+            Kind::Unlink | Kind::RemoveDirectory => tree.remove(path),
             Kind::Mode | Kind::Owner if self.is_volume && path.as_os_str().is_empty() => Ok(()),
             Kind::Mode => tree.chmod(path, command.small(Attribute::Mode)? & 0o7777),
             Kind::Owner => owner(&tree.node(path)?, command, &Ids::default()),
@@ -170,12 +170,12 @@ mod tests {
     use super::super::stream::sample::{ONE, Step, TWO, stream};
     use super::{Attribute as A, Kind as C, *};
 
-    /// Makes the changes in `folder`, with a copy of the state before.
-    fn change(folder: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
+    /// Makes the changes in `directory`, with a copy of the state before.
+    fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
         let bytes = stream(true, steps);
         let mut stream = Stream::new(bytes.as_slice());
         let head = stream.begin()?;
-        apply(Target { folder, before: Some(before), is_volume: true }, head, &mut stream)
+        apply(Target { directory, before: Some(before), is_volume: true }, head, &mut stream)
     }
 
     #[test]
@@ -184,17 +184,17 @@ mod tests {
             return basalt_facility::skip(module_path!(), "owners can only be set by root");
         }
         let dir = tempfile::tempdir().unwrap();
-        let [folder, before] = ["now", "before"].map(|name| dir.path().join(name));
-        for folder in [&folder, &before] {
-            std::fs::create_dir(folder).unwrap();
-            std::fs::write(folder.join("old"), "what was there").unwrap();
+        let [directory, before] = ["now", "before"].map(|name| dir.path().join(name));
+        for directory in [&directory, &before] {
+            std::fs::create_dir(directory).unwrap();
+            std::fs::write(directory.join("old"), "what was there").unwrap();
         }
         let number = |number: u64| number.to_le_bytes();
         let (none, three, four) = (number(0), number(3), number(4));
         let (owner, mode) = (number(7), number(0o4711));
         let steps: [Step<'_>; 14] = [
             (C::Unlink, &[(A::Path, b"old")]),
-            (C::Folder, &[(A::Path, b"d")]),
+            (C::Directory, &[(A::Path, b"d")]),
             (C::File, &[(A::Path, b"o1")]),
             (C::Rename, &[(A::Path, b"o1"), (A::PathTo, b"d/f")]),
             (C::Write, &[(A::Path, b"d/f"), (A::Offset, &three), (A::Data, b"new")]),
@@ -228,27 +228,27 @@ mod tests {
             (C::SetXattr, &[(A::Path, b"d/f"), (A::XattrName, b"security.selinux"), (A::XattrValue, b"x")]),
             (C::Mode, &[(A::Path, b""), (A::Mode, &mode)]),
         ];
-        std::fs::set_permissions(&folder, std::fs::Permissions::from_mode(0o700)).unwrap();
-        change(&folder, &before, &steps).unwrap();
-        assert_eq!(std::fs::read_to_string(folder.join("again")).unwrap(), "whanewwh");
-        let found = std::fs::metadata(folder.join("d/f")).unwrap();
+        std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700)).unwrap();
+        change(&directory, &before, &steps).unwrap();
+        assert_eq!(std::fs::read_to_string(directory.join("again")).unwrap(), "whanewwh");
+        let found = std::fs::metadata(directory.join("d/f")).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777, found.nlink()), (7, 4, 0o4711, 2));
-        assert_eq!(std::fs::read_link(folder.join("link")).unwrap(), Path::new("/etc"));
-        assert!(!folder.join("old").exists() && before.join("old").exists());
-        assert_eq!(std::fs::metadata(&folder).unwrap().mode() & 0o7777, 0o700, "the volume stays closed");
+        assert_eq!(std::fs::read_link(directory.join("link")).unwrap(), Path::new("/etc"));
+        assert!(!directory.join("old").exists() && before.join("old").exists());
+        assert_eq!(std::fs::metadata(&directory).unwrap().mode() & 0o7777, 0o700, "the volume stays closed");
     }
 
     #[test]
     fn nothing_outside_is_touched() {
         let dir = tempfile::tempdir().unwrap();
-        let [folder, before, canary] = ["now", "before", "canary"].map(|name| dir.path().join(name));
-        for folder in [&folder, &before, &canary] {
-            std::fs::create_dir(folder).unwrap();
-            std::fs::write(folder.join("f"), "kept").unwrap();
+        let [directory, before, canary] = ["now", "before", "canary"].map(|name| dir.path().join(name));
+        for directory in [&directory, &before, &canary] {
+            std::fs::create_dir(directory).unwrap();
+            std::fs::write(directory.join("f"), "kept").unwrap();
         }
-        symlink(&canary, folder.join("folder")).unwrap();
-        symlink(canary.join("f"), folder.join("file")).unwrap();
-        symlink("/dev/null", folder.join("device")).unwrap();
+        symlink(&canary, directory.join("folder")).unwrap();
+        symlink(canary.join("f"), directory.join("file")).unwrap();
+        symlink("/dev/null", directory.join("device")).unwrap();
         let (none, absolute) = (0u64.to_le_bytes(), canary.join("f"));
         let absolute = absolute.as_os_str().as_encoded_bytes();
         for path in [&b"folder/f"[..], b"file", b"device", b"../canary/f", b"folder/../f", absolute] {
@@ -263,16 +263,16 @@ mod tests {
                 (A::CloneLength, &[1, 0, 0, 0, 0, 0, 0, 0]),
             ];
             for step in [(C::Write, &write[..]), (C::Truncate, &size[..]), (C::Clone, &taken[..])] {
-                let done = change(&folder, &before, &[step]);
+                let done = change(&directory, &before, &[step]);
                 assert!(done.is_err(), "{step:?}");
             }
         }
         for path in [&b"folder/f"[..], b"../canary/f", absolute, b"volume.json", b"./record.json"] {
-            for kind in [C::Unlink, C::File, C::Folder] {
-                assert!(change(&folder, &before, &[(kind, &[(A::Path, path)])]).is_err(), "{kind:?}");
+            for kind in [C::Unlink, C::File, C::Directory] {
+                assert!(change(&directory, &before, &[(kind, &[(A::Path, path)])]).is_err(), "{kind:?}");
             }
             let moved: [(A, &[u8]); 2] = [(A::Path, b"f"), (A::PathTo, path)];
-            assert!(change(&folder, &before, &[(C::Rename, &moved)]).is_err());
+            assert!(change(&directory, &before, &[(C::Rename, &moved)]).is_err());
         }
         assert_eq!(std::fs::read_to_string(canary.join("f")).unwrap(), "kept");
         assert_eq!(std::fs::read_dir(&canary).unwrap().count(), 1);

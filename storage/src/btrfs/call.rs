@@ -1,7 +1,7 @@
 //! System calls for btrfs: neither nix nor rustix has them.
 //!
-//! A folder is found by the number of its subvolume and its own number there, never by a path: whatever a guest does with
-//! its folders meanwhile, nothing else is reached.
+//! A directory is found by the number of its subvolume and its own number there, never by a path: whatever a guest does with
+//! its directories meanwhile, nothing else is reached.
 
 #![expect(unsafe_code, reason = "there are no safe functions for them")]
 
@@ -39,7 +39,7 @@ struct Info {
     id: u64,
     name: [u8; 256],
     parent: u64,
-    folder: u64,
+    directory: u64,
     generation: u64,
     flags: u64,
     rest: [u64; 26],
@@ -114,31 +114,31 @@ const INFO: Opcode = opcode::read::<Info>(BTRFS, 60);
 /// The flag of a read-only subvolume, when it is set and when it is read.
 const SET_READ_ONLY: u64 = 2;
 const IS_READ_ONLY: u64 = 1;
-/// The top folder of each subvolume has this number in it.
+/// The top directory of each subvolume has this number in it.
 pub(super) const TOP: u64 = 256;
 /// The type of a handle that consists of two numbers and a generation, and its length.
 const HANDLE: i32 = 0x4D;
 const HANDLE_LENGTH: u32 = 20;
 
 /// Makes an empty subvolume.
-pub(super) fn create(folder: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub(super) fn create(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
-    unsafe { ioctl::ioctl(folder, Setter::<CREATE, Name>::new(named(name)?)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<CREATE, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
 /// Removes a subvolume in which there are no others.
-pub(super) fn destroy(folder: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub(super) fn destroy(directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args`.
-    unsafe { ioctl::ioctl(folder, Setter::<DESTROY, Name>::new(named(name)?)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<DESTROY, Name>::new(named(name)?)) }.map_err(io::Error::from)
 }
 
 /// Makes a copy of a subvolume that can be written, without the subvolumes in it. It is on disk afterwards.
-pub(super) fn snapshot(source: impl AsFd, folder: impl AsFd, name: &OsStr) -> io::Result<()> {
+pub(super) fn snapshot(source: impl AsFd, directory: impl AsFd, name: &OsStr) -> io::Result<()> {
     let source = source.as_fd();
     let wanted =
         Snapshot { source: source.as_raw_fd().into(), transaction: 0, flags: 0, unused: [0; 4], name: padded(name)? };
     // SAFETY: this operation reads one `struct btrfs_ioctl_vol_args_v2`, whose descriptor stays open until it returns.
-    unsafe { ioctl::ioctl(folder, Setter::<SNAPSHOT, Snapshot>::new(wanted)) }.map_err(io::Error::from)
+    unsafe { ioctl::ioctl(directory, Setter::<SNAPSHOT, Snapshot>::new(wanted)) }.map_err(io::Error::from)
 }
 
 fn named(name: &OsStr) -> io::Result<Name> {
@@ -162,10 +162,10 @@ pub(super) struct Subvolume {
     pub(super) read_only: bool,
 }
 
-/// The subvolume of an open folder.
-pub(super) fn subvolume(folder: impl AsFd) -> io::Result<Subvolume> {
+/// The subvolume of an open directory.
+pub(super) fn subvolume(directory: impl AsFd) -> io::Result<Subvolume> {
     // SAFETY: this operation writes one `struct btrfs_ioctl_get_subvol_info_args`.
-    let found = unsafe { ioctl::ioctl(folder, Getter::<INFO, Info>::new())? };
+    let found = unsafe { ioctl::ioctl(directory, Getter::<INFO, Info>::new())? };
     Ok(Subvolume { id: found.id, read_only: found.flags & IS_READ_ONLY != 0 })
 }
 
@@ -183,7 +183,7 @@ pub(super) fn set_received(subvolume: impl AsFd, name: Uuid) -> io::Result<()> {
     unsafe { ioctl::ioctl(subvolume, Updater::<SET_RECEIVED, Received>::new(&mut received)) }.map_err(io::Error::from)
 }
 
-/// Opens a folder by the number of its subvolume and its own there. `pool` is any folder of the file system.
+/// Opens a directory by the number of its subvolume and its own there. `pool` is any directory of the file system.
 pub(super) fn open(pool: impl AsFd, subvolume: u64, number: u64) -> io::Result<OwnedFd> {
     let mut handle = Handle { length: HANDLE_LENGTH, kind: HANDLE, number, subvolume, generation: 0 };
     let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;

@@ -40,12 +40,12 @@ impl Pool {
     pub(super) fn set_limit(&self, id: u64, bytes: Option<u64>) -> io::Result<()> {
         match bytes.is_none() && self.limit(id)?.is_none() {
             true => Ok(()),
-            false => call::set_limit(&self.folder, id, bytes),
+            false => call::set_limit(&self.directory, id, bytes),
         }
     }
 
     fn quota_item(&self, kind: u32, id: u64) -> io::Result<Option<Vec<u8>>> {
-        match call::items(&self.folder, QUOTAS, 0, kind, id..=id) {
+        match call::items(&self.directory, QUOTAS, 0, kind, id..=id) {
             // There is no such tree as long as nothing is counted.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             items => Ok(items?.pop().map(|item| item.content)),
@@ -54,21 +54,21 @@ impl Pool {
 }
 
 impl Limits for Subvolumes {
-    fn used(&self, folder: &Path) -> io::Result<u64> {
-        let (pool, id) = (self.pool()?, call::subvolume(File::open(folder)?)?.id);
+    fn used(&self, directory: &Path) -> io::Result<u64> {
+        let (pool, id) = (self.pool()?, call::subvolume(File::open(directory)?)?.id);
         if let Some(counted) = pool.counted(id)? {
             return Ok(counted.all);
         }
-        tracing::info!(pool = %folder.display(), "btrfs begins to count the space of subvolumes");
-        call::count_space(&pool.folder)?;
+        tracing::info!(pool = %directory.display(), "btrfs begins to count the space of subvolumes");
+        call::count_space(&pool.directory)?;
         Ok(pool.counted(id)?.map_or(0, |counted| counted.all))
     }
 
-    fn limit(&self, folder: &Path) -> io::Result<Option<u64>> {
-        self.pool()?.limit(call::subvolume(File::open(folder)?)?.id)
+    fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
+        self.pool()?.limit(call::subvolume(File::open(directory)?)?.id)
     }
 
-    fn set_limit(&self, folder: &Path, bytes: Option<u64>) -> io::Result<()> {
-        self.pool()?.set_limit(call::subvolume(File::open(folder)?)?.id, bytes)
+    fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
+        self.pool()?.set_limit(call::subvolume(File::open(directory)?)?.id, bytes)
     }
 }

@@ -15,7 +15,7 @@ use basalt_runtime::{CommandRunner, Invocation};
 use super::send::BtrfsStreams;
 use super::source::{self, Content, Source};
 use super::subvolumes::Subvolumes;
-use crate::dir::{self, Base, make_folder};
+use crate::dir::{self, Base, make_directory};
 use crate::memory::Memory;
 use crate::{Error, StorageHost, Store, filesystem, loop_file};
 
@@ -65,7 +65,7 @@ pub(crate) async fn update(
     }
 }
 
-/// Makes an existing pool this state folder's, if the one that it belongs to has gone.
+/// Makes an existing pool this state directory's, if the one that it belongs to has gone.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = Setup::read(host, name, config)?;
     let was_mounted = setup.is_mounted()?;
@@ -79,7 +79,7 @@ pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<
     }
 }
 
-/// Removes the pool unless it holds volumes. A folder or device of the operator stays, without anything of ours.
+/// Removes the pool unless it holds volumes. A directory or device of the operator stays, without anything of ours.
 pub(crate) async fn remove(
     host: &StorageHost,
     name: &PoolName,
@@ -115,7 +115,7 @@ pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> 
 struct Setup {
     source: Source,
     /// Where the file system is mounted, unless the operator has done it.
-    folder: PathBuf,
+    directory: PathBuf,
     /// As configured.
     options: Option<String>,
     memory: Memory,
@@ -130,7 +130,7 @@ impl Setup {
         Ok(Setup {
             memory: Memory::new(host, name, source.path()),
             source,
-            folder: host.pool_dir(name),
+            directory: host.pool_dir(name),
             options: keys::pool::BTRFS_MOUNT_OPTIONS.text(config).map(str::to_owned),
             runner: host.runner.clone(),
             place: format!("pool {name}"),
@@ -148,9 +148,9 @@ impl Setup {
 
     fn base(&self) -> Base {
         let (path, own) = match &self.source {
-            Source::Folder(path) => (path, false),
-            Source::Device(_) => (&self.folder, false),
-            Source::File { own, .. } => (&self.folder, *own),
+            Source::Directory(path) => (path, false),
+            Source::Device(_) => (&self.directory, false),
+            Source::File { own, .. } => (&self.directory, *own),
         };
         Base { path: path.clone(), own, disk: self.disk().map(Path::to_owned), find: Subvolumes::find }
     }
@@ -159,13 +159,13 @@ impl Setup {
     fn disk(&self) -> Option<&Path> {
         match &self.source {
             Source::File { path, .. } | Source::Device(path) => Some(path),
-            Source::Folder(_) => None,
+            Source::Directory(_) => None,
         }
     }
 
     fn is_mounted(&self) -> Result<bool, Error> {
         match self.disk() {
-            Some(_) => filesystem::is_mount_point(&self.folder).map_err(|error| self.io("look for mount", error)),
+            Some(_) => filesystem::is_mount_point(&self.directory).map_err(|error| self.io("look for mount", error)),
             None => Ok(true),
         }
     }
@@ -175,7 +175,7 @@ impl Setup {
         let Some(disk) = self.disk() else { return Ok(true) };
         match (Content::of(disk).map_err(|error| self.io("look at source", error))?, &self.source) {
             (Content::Btrfs, _) => Ok(true),
-            (Content::Nothing, _) | (Content::Other, Source::Device(_) | Source::Folder(_)) => Ok(false),
+            (Content::Nothing, _) | (Content::Other, Source::Device(_) | Source::Directory(_)) => Ok(false),
             (Content::Other, Source::File { .. }) => {
                 let why = format!("{} holds no btrfs: restore it, or remove it to start over", disk.display());
                 Err(Error::invalid(&self.place, why))
@@ -190,11 +190,11 @@ impl Setup {
             Source::Device(device) if !device.exists() => return Err(Error::not_found(device.display().to_string())),
             // It is refused if there is anything on it.
             Source::Device(device) => return self.run("make file system", mkfs(device)).await,
-            Source::Folder(_) => return Ok(()),
+            Source::Directory(_) => return Ok(()),
             Source::File { path, size, own } => (path, *size, *own),
         };
         let (new, parent) = (unfinished(path), path.parent().unwrap_or(path));
-        let made = if own { make_folder(parent, 0o700) } else { Ok(()) };
+        let made = if own { make_directory(parent, 0o700) } else { Ok(()) };
         made.and_then(|()| loop_file::make(&new, size)).map_err(|error| self.io("make file", error))?;
         if let Err(error) = self.run("make file system", mkfs(&new)).await {
             // The next attempt empties it.
@@ -210,32 +210,32 @@ impl Setup {
     async fn remount(&self) -> Result<(), Error> {
         let (Some(_), Some(options)) = (self.disk(), &self.options) else { return Ok(()) };
         let remount = Invocation::new("mount").arg("-o").arg(format!("remount,{options}"));
-        self.run("change mount options", remount.arg(self.folder.display().to_string())).await
+        self.run("change mount options", remount.arg(self.directory.display().to_string())).await
     }
 
     /// Mounts the file system, or gives a mounted one its options.
     async fn mount(&self, is_mounted: bool) -> Result<(), Error> {
         let Some(disk) = self.disk() else { return Ok(()) };
-        let folder = self.folder.display().to_string();
+        let directory = self.directory.display().to_string();
         if is_mounted {
             if let Err(error) = self.remount().await {
                 tracing::warn!(%error, "{} keeps its former mount options", self.place);
             }
             return Ok(());
         }
-        make_folder(&self.folder, 0o711).map_err(|error| self.io("make folder", error))?;
+        make_directory(&self.directory, 0o711).map_err(|error| self.io("make directory", error))?;
         let options = self.options.as_deref().unwrap_or(OPTIONS);
         let options = match self.source {
             Source::File { .. } => format!("loop,{options}"),
-            Source::Device(_) | Source::Folder(_) => options.to_owned(),
+            Source::Device(_) | Source::Directory(_) => options.to_owned(),
         };
         let mount = Invocation::new("mount").args(["-t", "btrfs", "-o"]).arg(options);
-        self.run("mount", mount.arg(disk.display().to_string()).arg(folder)).await
+        self.run("mount", mount.arg(disk.display().to_string()).arg(directory)).await
     }
 
     async fn unmount(&self) -> Result<(), Error> {
         match self.disk() {
-            Some(_) => self.run("unmount", Invocation::new("umount").arg(self.folder.display().to_string())).await,
+            Some(_) => self.run("unmount", Invocation::new("umount").arg(self.directory.display().to_string())).await,
             None => Ok(()),
         }
     }
@@ -248,17 +248,17 @@ impl Setup {
         error
     }
 
-    /// Removes the folder that the file system was mounted on, and then the file if it is at our default path.
+    /// Removes the directory that the file system was mounted on, and then the file if it is at our default path.
     fn remove_files(&self) -> io::Result<()> {
         let gone = |removed: io::Result<()>| match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
         };
         match &self.source {
-            Source::Folder(_) => Ok(()),
-            Source::Device(_) | Source::File { own: false, .. } => gone(std::fs::remove_dir(&self.folder)),
+            Source::Directory(_) => Ok(()),
+            Source::Device(_) | Source::File { own: false, .. } => gone(std::fs::remove_dir(&self.directory)),
             Source::File { path, own: true, .. } => {
-                gone(std::fs::remove_dir(&self.folder))?;
+                gone(std::fs::remove_dir(&self.directory))?;
                 gone(std::fs::remove_file(unfinished(path)))?;
                 gone(std::fs::remove_file(path))
             }

@@ -24,8 +24,8 @@ use super::apply::{Target, apply};
 use super::call;
 use super::stream::{Head, Stream, bad};
 use super::subvolumes::{Nested, Subvolumes};
-use crate::beneath::Tree;
-use crate::dir::{Trees, make_folder};
+use crate::confined::Tree;
+use crate::dir::{Trees, make_directory};
 use crate::feed::{self, Feed};
 use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
 
@@ -91,8 +91,8 @@ impl BtrfsBuild {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the present one")));
         }
         let attached = self.build.state(head.parent.is_some(), None).await?;
-        let (trees, folder) = (self.trees.clone(), attached.volume().to_owned());
-        let receive = move || Receiver::new(&trees, &folder).and_then(|receiver| receiver.run(head, &mut stream));
+        let (trees, directory) = (self.trees.clone(), attached.volume().to_owned());
+        let receive = move || Receiver::new(&trees, &directory).and_then(|receiver| receiver.run(head, &mut stream));
         spawn_blocking("receive volume", receive).await?.map_err(|error| refused(&self.place, error))?;
         match attached.root() {
             Some(root) if !root.path.is_dir() => Err(Error::invalid("stream", "holds no files of a volume")),
@@ -127,7 +127,7 @@ fn refused(place: &str, error: io::Error) -> Error {
 /// Makes a state from a stream. Everything here blocks.
 struct Receiver<'a> {
     trees: &'a Subvolumes,
-    /// The volume, and the folder that holds it with what is needed only now.
+    /// The volume, and the directory that holds it with what is needed only now.
     volume: &'a Path,
     staging: &'a Path,
 }
@@ -135,7 +135,7 @@ struct Receiver<'a> {
 impl<'a> Receiver<'a> {
     fn new(trees: &'a Subvolumes, volume: &'a Path) -> io::Result<Self> {
         let staging = volume.parent().ok_or(io::ErrorKind::InvalidInput)?;
-        make_folder(&staging.join("inner"), 0o700)?;
+        make_directory(&staging.join("inner"), 0o700)?;
         Ok(Receiver { trees, volume, staging })
     }
 
@@ -175,12 +175,12 @@ impl<'a> Receiver<'a> {
     }
 
     /// Makes the changes of one stream in a subvolume without others in it.
-    fn apply(&self, folder: &Path, is_volume: bool, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
+    fn apply(&self, directory: &Path, is_volume: bool, head: Head, stream: &mut Stream<Feed>) -> io::Result<()> {
         let before = self.staging.join("before");
         if head.parent.is_some() {
-            self.trees.copy(folder, &before, &[], &mut |_| {})?;
+            self.trees.copy(directory, &before, &[], &mut |_| {})?;
         }
-        let target = Target { folder, before: head.parent.is_some().then_some(&*before), is_volume };
+        let target = Target { directory, before: head.parent.is_some().then_some(&*before), is_volume };
         apply(target, head, stream)?;
         self.trees.remove(&before)
     }

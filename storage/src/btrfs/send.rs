@@ -56,15 +56,15 @@ impl BtrfsStreams {
         found.map(|(_, guid)| guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
-    /// Prepares a snapshot for sending: copies of its subvolumes in `folder`, that of the volume first.
-    async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, folder: PathBuf) -> Result<Vec<Part>, Error> {
+    /// Prepares a snapshot for sending: copies of its subvolumes in `directory`, that of the volume first.
+    async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, directory: PathBuf) -> Result<Vec<Part>, Error> {
         let (guid, view) = (self.guid(id, snapshot).await?, self.store.view(id, Point::Snapshot(snapshot)).await?);
         if view.shifted().is_some() {
             let why = "its owner ids are shifted, and would arrive like that";
             return Err(Error::unsupported(format!("snapshot {snapshot} as a stream of btrfs"), why));
         }
         let trees = self.trees.clone();
-        let parts = spawn_blocking("prepare stream", move || parts(&trees, &view, guid, &folder)).await?;
+        let parts = spawn_blocking("prepare stream", move || parts(&trees, &view, guid, &directory)).await?;
         parts.map_err(|error| Error::io(&self.place, "prepare stream", error))
     }
 
@@ -115,14 +115,14 @@ impl Native for BtrfsStreams {
         out: &mut (dyn AsyncWrite + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
-        let folder = self.store.temp_folder().await?;
+        let directory = self.store.temp_directory().await?;
         let earlier = match base {
-            Some(base) => self.prepare(id, base, folder.path.join("earlier")).await?,
+            Some(base) => self.prepare(id, base, directory.path.join("earlier")).await?,
             None => Vec::new(),
         };
-        let parts = self.prepare(id, point, folder.path.join("state")).await?;
+        let parts = self.prepare(id, point, directory.path.join("state")).await?;
         let sent = self.send_parts((&parts, &earlier), out, progress).await;
-        drop(folder);
+        drop(directory);
         self.store.remove_unused().await?;
         sent
     }
@@ -141,15 +141,15 @@ impl Native for BtrfsStreams {
     }
 }
 
-/// Copies the subvolumes of a state to a new folder, and names them for streams.
-fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, folder: &Path) -> io::Result<Vec<Part>> {
-    std::fs::create_dir(folder)?;
-    let (pool, holder, source) = (trees.pool()?, File::open(folder)?, File::open(view.volume())?);
+/// Copies the subvolumes of a state to a new directory, and names them for streams.
+fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<Part>> {
+    std::fs::create_dir(directory)?;
+    let (pool, holder, source) = (trees.pool()?, File::open(directory)?, File::open(view.volume())?);
     let top = call::subvolume(&source)?.id;
     let mut parts = Vec::new();
     let mut add = |source: File, frame: Frame| -> io::Result<()> {
         let name = parts.len().to_string();
-        let copy = folder.join(&name);
+        let copy = directory.join(&name);
         call::snapshot(source, &holder, OsStr::new(&name))?;
         if parts.is_empty() {
             remove_stamps(&copy)?;

@@ -20,14 +20,14 @@ pub(super) enum Source {
     File { path: PathBuf, size: Option<u64>, own: bool },
     /// A whole disk or partition, which may be missing.
     Device(PathBuf),
-    /// A folder on a btrfs that the operator has mounted.
-    Folder(PathBuf),
+    /// A directory on a btrfs that the operator has mounted.
+    Directory(PathBuf),
 }
 
 impl Source {
     pub(super) fn path(&self) -> &Path {
         match self {
-            Source::File { path, .. } | Source::Device(path) | Source::Folder(path) => path,
+            Source::File { path, .. } | Source::Device(path) | Source::Directory(path) => path,
         }
     }
 }
@@ -45,24 +45,26 @@ pub(super) fn read(host: &StorageHost, pool: &PoolName, config: &BTreeMap<String
     let path = PathBuf::from(source);
     let is_plain = path.is_absolute() && path.components().all(|part| part != Component::ParentDir);
     let Some(parent) = path.parent().filter(|_| is_plain) else {
-        return Err(bad(format!("source {source:?} is not an absolute path to a folder, a device or a file")));
+        return Err(bad(format!("source {source:?} is not an absolute path to a directory, a device or a file")));
     };
-    let is_btrfs = |folder: &Path| filesystem::is_btrfs(folder).unwrap_or(false);
+    let is_btrfs = |directory: &Path| filesystem::is_btrfs(directory).unwrap_or(false);
     match std::fs::metadata(&path) {
-        Ok(found) if found.is_dir() && is_btrfs(&path) => Ok(Source::Folder(path)),
-        Ok(found) if found.is_dir() => Err(bad(format!("the folder {source} is not on btrfs: is its disk mounted?"))),
+        Ok(found) if found.is_dir() && is_btrfs(&path) => Ok(Source::Directory(path)),
+        Ok(found) if found.is_dir() => {
+            Err(bad(format!("the directory {source} is not on btrfs: is its disk mounted?")))
+        }
         Ok(found) if found.file_type().is_block_device() => Ok(Source::Device(path)),
         Ok(found) if found.is_file() => Ok(Source::File { path, size, own: false }),
-        Ok(_) => Err(bad(format!("source {source} is neither a folder nor a device nor a file"))),
+        Ok(_) => Err(bad(format!("source {source} is neither a directory nor a device nor a file"))),
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(source, "look for source", error)),
         Err(_) if path.starts_with("/dev") => Ok(Source::Device(path)),
         // A file there would only make everything slower.
-        Err(_) if size.is_none() && is_btrfs(parent) => Ok(Source::Folder(path)),
+        Err(_) if size.is_none() && is_btrfs(parent) => Ok(Source::Directory(path)),
         Err(_) => Ok(Source::File { path, size, own: false }),
     }
 }
 
-/// The pools whose file systems are in the default files of a state folder.
+/// The pools whose file systems are in the default files of a state directory.
 pub(crate) fn in_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut found = loop_file::found(state_dir, "btrfs")?;
     found.retain(|(_, path)| Content::of(path).is_ok_and(|content| content == Content::Btrfs));
@@ -132,7 +134,7 @@ mod tests {
         assert_eq!(source(&[("source", "/dev/no-such")]).unwrap(), Source::Device("/dev/no-such".into()), "it is away");
         for (bad, says) in [
             (("source", "/proc"), "is not on btrfs"),
-            (("source", "/dev/null"), "neither a folder nor a device nor a file"),
+            (("source", "/dev/null"), "neither a directory nor a device nor a file"),
             (("source", "/"), "not an absolute path"),
             (("source", "../x"), "not an absolute path"),
             (("source", "/dev/../etc"), "not an absolute path"),

@@ -1,6 +1,6 @@
 //! Trees as subvolumes, which are copied at once and share their data.
 //!
-//! A guest can make subvolumes of its own in its volume. A copy of a subvolume leaves them out, with empty folders in their
+//! A guest can make subvolumes of its own in its volume. A copy of a subvolume leaves them out, with empty directories in their
 //! places, so they are copied after it, one by one, and get back the flag that forbids changes.
 
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
 use super::call::{self, TOP};
-use crate::beneath::Tree;
+use crate::confined::Tree;
 use crate::dir::{Abilities, Trees};
 use crate::{Space, filesystem};
 
@@ -26,7 +26,7 @@ const SUBVOLUMES: u64 = 1;
 const NAMED_IN: u32 = 156;
 /// Most subvolumes of a guest that are copied with its volume: each takes some milliseconds.
 const MOST: usize = 2000;
-/// Most levels of our own folders above a subvolume.
+/// Most levels of our own directories above a subvolume.
 const LEVELS: usize = 4;
 
 /// The subvolumes of one pool. No file stays open, so that the pool can be unmounted.
@@ -36,7 +36,7 @@ pub(super) struct Subvolumes {
 }
 
 impl Subvolumes {
-    /// Those of the pool in this folder.
+    /// Those of the pool in this directory.
     pub(super) fn new(base: &Path) -> Self {
         Subvolumes { base: base.to_owned() }
     }
@@ -51,7 +51,7 @@ impl Subvolumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(io::Error::other(format!("its file system is not mounted on {} any more", self.base.display())))
             }
-            opened => Ok(Pool { folder: opened? }),
+            opened => Ok(Pool { directory: opened? }),
         }
     }
 }
@@ -59,17 +59,17 @@ impl Subvolumes {
 /// The file system of a pool.
 #[derive(Debug)]
 pub(super) struct Pool {
-    /// Any folder of it.
-    pub(super) folder: File,
+    /// Any directory of it.
+    pub(super) directory: File,
 }
 
 /// A subvolume in another one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Nested {
     pub(super) id: u64,
-    /// The subvolume, and the folder in it, that holds this one under this name.
+    /// The subvolume, and the directory in it, that holds this one under this name.
     pub(super) parent: u64,
-    pub(super) folder: u64,
+    pub(super) directory: u64,
     pub(super) name: OsString,
 }
 
@@ -78,7 +78,7 @@ impl Pool {
     pub(super) fn below(&self, top: u64) -> io::Result<Vec<Nested>> {
         let (mut found, mut next, mut parent) = (Vec::new(), 0, top);
         loop {
-            let items = call::items(&self.folder, SUBVOLUMES, parent, NAMED_IN, 0..=u64::MAX)?;
+            let items = call::items(&self.directory, SUBVOLUMES, parent, NAMED_IN, 0..=u64::MAX)?;
             found.extend(items.iter().filter_map(|item| read_reference(parent, item)));
             match found.get(next).map(|nested| nested.id) {
                 Some(id) => (parent, next) = (id, next + 1),
@@ -87,14 +87,14 @@ impl Pool {
         }
     }
 
-    /// The top folder of a subvolume.
+    /// The top directory of a subvolume.
     pub(super) fn top(&self, id: u64) -> io::Result<OwnedFd> {
-        call::open(&self.folder, id, TOP)
+        call::open(&self.directory, id, TOP)
     }
 
-    /// The folder that holds a subvolume.
+    /// The directory that holds a subvolume.
     pub(super) fn holder(&self, nested: &Nested) -> io::Result<OwnedFd> {
-        call::open(&self.folder, nested.parent, nested.folder)
+        call::open(&self.directory, nested.parent, nested.directory)
     }
 
     /// Makes a copy in the place that this subvolume has in the copy of its parent. Returns the id of the new one, and
@@ -144,11 +144,11 @@ impl Pool {
 
     fn destroy(&self, holder: impl AsFd, name: &OsStr, id: u64) -> io::Result<()> {
         // Fails if nothing is counted, and where the kernel does it by itself.
-        let _ = call::forget_space(&self.folder, id);
+        let _ = call::forget_space(&self.directory, id);
         call::destroy(holder, name)
     }
 
-    /// Removes the subvolumes in a folder of ours, or this subvolume.
+    /// Removes the subvolumes in a directory of ours, or this subvolume.
     fn remove_below(&self, path: &Path, levels: usize) -> io::Result<()> {
         let found = match std::fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -229,21 +229,21 @@ impl Trees for Subvolumes {
     }
 
     fn space(&self, base: &Path) -> io::Result<Space> {
-        // Without its file system, the folder is on another one.
+        // Without its file system, the directory is on another one.
         self.pool()?;
         filesystem::space(base)
     }
 }
 
-/// Reads an item that names a subvolume: the folder that holds it, a number, and its name after the length.
+/// Reads an item that names a subvolume: the directory that holds it, a number, and its name after the length.
 fn read_reference(parent: u64, item: &call::Item) -> Option<Nested> {
-    let (folder, content) = (call::number(&item.content, 0)?, &item.content);
+    let (directory, content) = (call::number(&item.content, 0)?, &item.content);
     let length = u16::from_le_bytes(*content.get(16..)?.first_chunk()?);
     let name = content.get(18..18 + usize::from(length))?.to_vec();
-    Some(Nested { id: item.offset, parent, folder, name: OsString::from_vec(name) })
+    Some(Nested { id: item.offset, parent, directory, name: OsString::from_vec(name) })
 }
 
-/// The folder that holds a path of ours, and the name in it.
+/// The directory that holds a path of ours, and the name in it.
 fn parts(path: &Path) -> io::Result<(File, &OsStr)> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => Ok((File::open(parent)?, name)),
@@ -251,7 +251,7 @@ fn parts(path: &Path) -> io::Result<(File, &OsStr)> {
     }
 }
 
-/// Whether a subvolume or folder cannot be opened because it does not exist any more.
+/// Whether a subvolume or directory cannot be opened because it does not exist any more.
 fn is_gone(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::NOENT | Errno::STALE))
 }
@@ -264,7 +264,7 @@ mod tests {
     fn references() {
         let content = [&7u64.to_le_bytes()[..], &2u64.to_le_bytes(), &4u16.to_le_bytes(), b"home"].concat();
         let item = |content: &[u8]| call::Item { offset: 300, content: content.to_vec() };
-        let expect = Nested { id: 300, parent: 256, folder: 7, name: "home".into() };
+        let expect = Nested { id: 300, parent: 256, directory: 7, name: "home".into() };
         assert_eq!(read_reference(256, &item(&content)), Some(expect));
         assert_eq!(read_reference(256, &item(&content[..21])), None);
     }

@@ -5,7 +5,7 @@
 //!         snapshots/<id>/     the snapshots, as they will be
 //! ```
 //!
-//! They are moved into place in two steps: first the snapshots, to a folder that no stamp names yet, then the volume,
+//! They are moved into place in two steps: first the snapshots, to a directory that no stamp names yet, then the volume,
 //! whose stamp names it. An older volume that is replaced or refreshed stays until then.
 
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use basalt_model::SnapshotId;
 use uuid::Uuid;
 
 use super::cancellation::Cancellation;
-use super::make_folder;
+use super::make_directory;
 use super::stamp::{SnapshotStamp, VolumeStamp};
 use super::store::{DirStore, Inner, make_empty};
-use super::temp::TempFolder;
+use super::temp::TempDirectory;
 use crate::{Attached, Build, Error, Guid, NewVolume, ROOTFS, disk, filesystem, shift};
 
 /// Names the origin of a volume that is made from other content, in errors.
@@ -36,8 +36,8 @@ pub(super) struct DirBuild {
 /// A volume under construction, with its snapshots.
 #[derive(Debug, Clone)]
 pub(super) struct StagedVolume {
-    folder: Arc<TempFolder>,
-    /// The folder of the present state, unless that is `volume`.
+    directory: Arc<TempDirectory>,
+    /// The directory of the present state, unless that is `volume`.
     present: Option<PathBuf>,
     /// Number of the newest snapshot.
     number: u64,
@@ -49,11 +49,11 @@ pub(super) struct StagedVolume {
 
 impl StagedVolume {
     pub(super) fn volume(&self) -> PathBuf {
-        self.folder.path.join("volume")
+        self.directory.path.join("volume")
     }
 
     fn snapshots(&self) -> PathBuf {
-        self.folder.path.join("snapshots")
+        self.directory.path.join("snapshots")
     }
 
     pub(super) fn snapshot(&self, snapshot: SnapshotId) -> PathBuf {
@@ -91,7 +91,7 @@ impl Build for DirBuild {
             disk::attach(&staged.volume(), inner.idmap_mounts).map_err(|error| inner.failed("attach state", error))
         };
         let attached = self.change("begin state", begin).await?;
-        if let Attached::Folder(root) = &attached {
+        if let Attached::Directory(root) = &attached {
             shift::unshift(&root.path).await?;
         }
         Ok(attached)
@@ -123,11 +123,11 @@ impl Inner {
         Ok(staged)
     }
 
-    /// Folders for a new volume.
+    /// Directories for a new volume.
     pub(super) fn stage(&self) -> Result<StagedVolume, Error> {
-        let folder = Arc::new(self.temp_folder()?);
-        let staged = StagedVolume { folder, present: None, number: 0, refreshes: None, written: false };
-        make_folder(&staged.snapshots(), 0o700).map_err(|error| self.failed("make folder", error))?;
+        let directory = Arc::new(self.temp_directory()?);
+        let staged = StagedVolume { directory, present: None, number: 0, refreshes: None, written: false };
+        make_directory(&staged.snapshots(), 0o700).map_err(|error| self.failed("make directory", error))?;
         Ok(staged)
     }
 
@@ -165,7 +165,7 @@ impl Inner {
         made.map_err(|error| self.failed("make empty state", error))
     }
 
-    /// Gives the present state a folder of its own.
+    /// Gives the present state a directory of its own.
     fn separate(&self, staged: &mut StagedVolume) -> Result<(), Error> {
         let Some(present) = staged.present.take() else { return Ok(()) };
         self.duplicate(&present, &staged.volume(), &mut |_| {})
@@ -193,10 +193,10 @@ impl Inner {
         Ok(())
     }
 
-    pub(super) fn stamp_snapshot(&self, folder: &Path, stamp: SnapshotStamp) -> Result<(), Error> {
+    pub(super) fn stamp_snapshot(&self, directory: &Path, stamp: SnapshotStamp) -> Result<(), Error> {
         let guid = stamp.guid.filter(|guid| *guid != Guid::from(stamp.snapshot));
         let stamp = SnapshotStamp { guid, ..stamp };
-        stamp.write(folder).map_err(|error| self.failed("stamp snapshot", error))
+        stamp.write(directory).map_err(|error| self.failed("stamp snapshot", error))
     }
 
     /// Puts a staged volume with its snapshots into place.
@@ -221,8 +221,8 @@ impl Inner {
         };
         stamp.write(&staged.volume()).map_err(failed)?;
         let synced = match staged.written {
-            true => filesystem::sync(&staged.folder.path),
-            false => self.abilities.trees.sync_copies(&staged.folder.path),
+            true => filesystem::sync(&staged.directory.path),
+            false => self.abilities.trees.sync_copies(&staged.directory.path),
         };
         synced.map_err(failed)?;
         // Only what is on disk is counted, and the content may leave no room for another file.

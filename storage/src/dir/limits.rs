@@ -9,63 +9,63 @@ use basalt_model::VolumeId;
 use super::store::Inner;
 use crate::{Content, Error, NewVolume, filesystem};
 
-/// The limits of a file system, each for all files in one folder. Everything here blocks.
+/// The limits of a file system, each for all files in one directory. Everything here blocks.
 pub(crate) trait Limits: Debug + Send + Sync {
-    /// Bytes that count towards the limit of a folder. Some file systems only count what is on disk.
-    fn used(&self, folder: &Path) -> io::Result<u64>;
+    /// Bytes that count towards the limit of a directory. Some file systems only count what is on disk.
+    fn used(&self, directory: &Path) -> io::Result<u64>;
 
-    /// The limit of a folder, in bytes.
-    fn limit(&self, folder: &Path) -> io::Result<Option<u64>>;
+    /// The limit of a directory, in bytes.
+    fn limit(&self, directory: &Path) -> io::Result<Option<u64>>;
 
-    /// Sets or removes the limit of a folder.
-    fn set_limit(&self, folder: &Path, bytes: Option<u64>) -> io::Result<()>;
+    /// Sets or removes the limit of a directory.
+    fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()>;
 }
 
 impl Inner {
     /// Limits the files of a volume that is being made to its size.
-    pub(super) fn fit_files(&self, folder: &Path, volume: &NewVolume) -> Result<(), Error> {
+    pub(super) fn fit_files(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {
         match volume.content {
-            Content::Files => self.limit(folder, volume.size),
+            Content::Files => self.limit(directory, volume.size),
             Content::Block | Content::Iso => Ok(()),
         }
     }
 
     /// Changes the limit for the files of a volume that may be in use.
     pub(super) fn resize_files(&self, id: VolumeId, size: Option<u64>) -> Result<(), Error> {
-        let folder = self.volume(id);
+        let directory = self.volume(id);
         if size.is_some() && self.abilities.limits.is_some() {
-            filesystem::sync(&folder).map_err(|error| self.failed("limit files", error))?;
+            filesystem::sync(&directory).map_err(|error| self.failed("limit files", error))?;
         }
-        self.limit(&folder, size)
+        self.limit(&directory, size)
     }
 
-    /// Limits the files in the folder of a volume, or removes their limit.
-    fn limit(&self, folder: &Path, size: Option<u64>) -> Result<(), Error> {
+    /// Limits the files in the directory of a volume, or removes their limit.
+    fn limit(&self, directory: &Path, size: Option<u64>) -> Result<(), Error> {
         let failed = |error| self.failed("limit files", error);
         let (limits, size) = match (&self.abilities.limits, size) {
             (None, None) => return Ok(()),
             (None, Some(_)) => return Err(self.no_quota()),
-            (Some(limits), None) => return limits.set_limit(folder, None).map_err(failed),
+            (Some(limits), None) => return limits.set_limit(directory, None).map_err(failed),
             (Some(limits), Some(size)) => (limits, size),
         };
-        let used = limits.used(folder).map_err(failed)?;
+        let used = limits.used(directory).map_err(failed)?;
         if used > size {
             return Err(Error::invalid("size", format!("must be at least {used} bytes, which the content takes")));
         }
-        limits.set_limit(folder, Some(size)).map_err(failed)
+        limits.set_limit(directory, Some(size)).map_err(failed)
     }
 
     /// Bytes of a volume that count towards its limit, if it has one.
     pub(super) fn counted(&self, id: VolumeId) -> Result<Option<u64>, Error> {
-        let (Some(limits), folder) = (&self.abilities.limits, self.volume(id)) else { return Ok(None) };
-        let counted = || match limits.limit(&folder)? {
+        let (Some(limits), directory) = (&self.abilities.limits, self.volume(id)) else { return Ok(None) };
+        let counted = || match limits.limit(&directory)? {
             None => Ok(None),
-            Some(_) => limits.used(&folder).map(Some),
+            Some(_) => limits.used(&directory).map(Some),
         };
         counted().map_err(|error| self.failed("measure volume", error))
     }
 
-    /// Gives the files in folder `to` the limit of those in `from`, even if they take more.
+    /// Gives the files in directory `to` the limit of those in `from`, even if they take more.
     pub(super) fn keep_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
         let Some(limits) = &self.abilities.limits else { return Ok(()) };
         let keep = || match limits.limit(from)? {
@@ -75,11 +75,11 @@ impl Inner {
         keep().map_err(|error| self.failed("limit files", error))
     }
 
-    /// Removes the limit of the files in a folder.
-    pub(super) fn remove_limit(&self, folder: &Path) -> io::Result<()> {
+    /// Removes the limit of the files in a directory.
+    pub(super) fn remove_limit(&self, directory: &Path) -> io::Result<()> {
         match &self.abilities.limits {
             None => Ok(()),
-            Some(limits) => limits.set_limit(folder, None),
+            Some(limits) => limits.set_limit(directory, None),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Puts complete volumes into place, and removes what calls that failed or were killed have left.
 //!
 //! A volume that replaces another is exchanged with it in one step, and so are their snapshots, because the stamp of a
-//! volume names the folder of its snapshots. Some file systems cannot exchange two folders. There the old volume is
+//! volume names the directory of its snapshots. Some file systems cannot exchange two directories. There the old volume is
 //! moved aside first, and back when the pool is opened, unless the new one has followed.
 
 use std::fs::File;
@@ -48,7 +48,7 @@ impl Inner {
         Ok(VolumeStamp { volume: volume.id, epoch: volume.epoch, replaced, custom, refresh: None })
     }
 
-    /// Moves a complete volume into place. If there is another one, that is in the folder `new` afterwards.
+    /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.
     pub(super) fn put(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
         match self.exists(id)? {
             true => self.exchange(new, id),
@@ -56,7 +56,7 @@ impl Inner {
         }
     }
 
-    /// Exchanges the folder of a volume with another one.
+    /// Exchanges the directory of a volume with another one.
     pub(super) fn exchange(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
         let place = self.volume(id);
         let exchanged = match renameat_with(CWD, new, CWD, &place, RenameFlags::EXCHANGE) {
@@ -86,7 +86,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes folders of snapshots that no volume names, of one volume or of all. A crash has left them, or a volume
+    /// Removes directories of snapshots that no volume names, of one volume or of all. A crash has left them, or a volume
     /// that was replaced.
     pub(super) fn sweep_snapshots(&self, of: Option<VolumeId>) -> Result<(), Error> {
         for name in self.names("snapshots")? {
@@ -108,7 +108,7 @@ impl Inner {
     }
 }
 
-/// Exchanges two folders on a file system that has no single step for it.
+/// Exchanges two directories on a file system that has no single step for it.
 fn exchange_in_steps(new: &Path, place: &Path) -> io::Result<()> {
     let aside = place.with_extension(ASIDE);
     std::fs::rename(place, &aside)?;
@@ -123,10 +123,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_are_exchanged_in_steps_too() {
+    fn directories_are_exchanged_in_steps_too() {
         let dir = tempfile::tempdir().unwrap();
         let [new, place, missing] = ["new", "place", "missing"].map(|name| dir.path().join(name));
-        let make = |folder: &Path| std::fs::create_dir(folder).and_then(|()| std::fs::write(folder.join("f"), "x"));
+        let make =
+            |directory: &Path| std::fs::create_dir(directory).and_then(|()| std::fs::write(directory.join("f"), "x"));
         make(&new).unwrap();
         std::fs::create_dir(&place).unwrap();
         exchange_in_steps(&new, &place).unwrap();

@@ -2,7 +2,7 @@
 //! `prjquota`.
 //!
 //! The files of a limited volume belong to a project of their own. Each of them has its number, and what is made in a
-//! folder inherits that. Which project a volume has, and its limit, is read from the file system: nothing else records
+//! directory inherits that. Which project a volume has, and its limit, is read from the file system: nothing else records
 //! it.
 
 mod call;
@@ -15,26 +15,26 @@ use std::path::Path;
 use rustix::fs::{major, minor};
 
 use super::limits::Limits;
-use crate::beneath::{NodeKind, Tree, Visit};
+use crate::confined::{NodeKind, Tree, Visit};
 
 /// The projects of a file system.
 #[derive(Debug)]
 pub(super) struct Projects {
-    /// Any folder on it.
-    folder: File,
+    /// Any directory on it.
+    directory: File,
 }
 
 impl Projects {
     /// Those of the file system that holds `base`, if they have quotas there. None if `base` itself is in a project:
-    /// nothing of another one can be moved to a folder that hands on its own.
+    /// nothing of another one can be moved to a directory that hands on its own.
     pub(super) fn find(base: &Path) -> io::Result<Option<Self>> {
-        let (folder, device) = (File::open(base)?, std::fs::metadata(base)?.dev());
+        let (directory, device) = (File::open(base)?, std::fs::metadata(base)?.dev());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-        if !is_limited(&mounts, (major(device), minor(device))) || call::project(&folder)? != 0 {
+        if !is_limited(&mounts, (major(device), minor(device))) || call::project(&directory)? != 0 {
             return Ok(None);
         }
-        match call::quota(&folder, 1) {
-            Ok(_) => Ok(Some(Projects { folder })),
+        match call::quota(&directory, 1) {
+            Ok(_) => Ok(Some(Projects { directory })),
             Err(error) => {
                 tracing::warn!(path = %base.display(), %error, "the quotas of this file system cannot be used");
                 Ok(None)
@@ -42,9 +42,9 @@ impl Projects {
         }
     }
 
-    /// The project that everything in a folder belongs to. It gets one of its own if it has none.
-    fn of(&self, folder: &Path) -> io::Result<u32> {
-        let tree = Tree::open(folder)?;
+    /// The project that everything in a directory belongs to. It gets one of its own if it has none.
+    fn of(&self, directory: &Path) -> io::Result<u32> {
+        let tree = Tree::open(directory)?;
         let top = tree.reopen()?;
         let found = call::project(&top)?;
         if found != 0 {
@@ -55,7 +55,9 @@ impl Projects {
             let joined = match node.attributes().kind {
                 _ if visit == Visit::Leave || path.as_os_str().is_empty() => Ok(()),
                 // Before its entries are listed: what is made there meanwhile inherits the project.
-                NodeKind::Dir => tree.subtree(path).and_then(|folder| call::join(folder.reopen()?, project, true)),
+                NodeKind::Dir => {
+                    tree.subtree(path).and_then(|directory| call::join(directory.reopen()?, project, true))
+                }
                 NodeKind::File => node.reopen(true, false, false).and_then(|file| call::join(file, project, false)),
                 // They take no space of their own.
                 NodeKind::Symlink
@@ -79,7 +81,7 @@ impl Projects {
     fn unused(&self) -> io::Result<u32> {
         loop {
             let project = (uuid::Uuid::new_v4().as_fields().0 >> 2) | (1 << 30);
-            if call::quota(&self.folder, project)? == call::Quota::default() {
+            if call::quota(&self.directory, project)? == call::Quota::default() {
                 return Ok(project);
             }
         }
@@ -97,27 +99,27 @@ fn is_limited(mounts: &str, (major, minor): (u32, u32)) -> bool {
 }
 
 impl Limits for Projects {
-    fn used(&self, folder: &Path) -> io::Result<u64> {
-        Ok(call::quota(&self.folder, self.of(folder)?)?.used)
+    fn used(&self, directory: &Path) -> io::Result<u64> {
+        Ok(call::quota(&self.directory, self.of(directory)?)?.used)
     }
 
-    fn limit(&self, folder: &Path) -> io::Result<Option<u64>> {
-        match call::project(File::open(folder)?)? {
+    fn limit(&self, directory: &Path) -> io::Result<Option<u64>> {
+        match call::project(File::open(directory)?)? {
             0 => Ok(None),
-            project => Ok(Some(call::quota(&self.folder, project)?.limit).filter(|limit| *limit > 0)),
+            project => Ok(Some(call::quota(&self.directory, project)?.limit).filter(|limit| *limit > 0)),
         }
     }
 
-    fn set_limit(&self, folder: &Path, bytes: Option<u64>) -> io::Result<()> {
+    fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()> {
         let project = match bytes {
-            Some(_) => self.of(folder)?,
-            None => call::project(File::open(folder)?)?,
+            Some(_) => self.of(directory)?,
+            None => call::project(File::open(directory)?)?,
         };
         match (project, bytes) {
             // It has none.
             (0, _) => Ok(()),
             // The project without a limit is free again once the files are gone.
-            (project, bytes) => call::set_limit(&self.folder, project, bytes.unwrap_or(0)),
+            (project, bytes) => call::set_limit(&self.directory, project, bytes.unwrap_or(0)),
         }
     }
 }

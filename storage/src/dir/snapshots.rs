@@ -1,4 +1,4 @@
-//! Snapshots of a dir pool: copies of whole volume folders.
+//! Snapshots of a dir pool: copies of whole volume directories.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
 use super::cancellation::Cancellation;
-use super::make_folder;
+use super::make_directory;
 use super::stamp::{STAMPS, SnapshotStamp};
 use super::store::{DirStore, Inner};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem, shift};
@@ -36,10 +36,10 @@ impl Snapshots for DirStore {
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         self.blocking("remove snapshot", move |inner| {
-            let folder = inner.snapshots(id)?;
-            inner.discard(&folder.join(snapshot.to_string()), "remove snapshot")?;
-            // Fails if other snapshots remain, or if the folder is gone already.
-            let _ = std::fs::remove_dir(folder);
+            let directory = inner.snapshots(id)?;
+            inner.discard(&directory.join(snapshot.to_string()), "remove snapshot")?;
+            // Fails if other snapshots remain, or if the directory is gone already.
+            let _ = std::fs::remove_dir(directory);
             Ok(())
         })
         .await
@@ -58,17 +58,17 @@ impl Snapshots for DirStore {
 }
 
 impl Inner {
-    /// Folder of a volume's snapshots.
+    /// Directory of a volume's snapshots.
     fn snapshots(&self, id: VolumeId) -> Result<PathBuf, Error> {
         let (stamp, all) = (self.stamp(id)?, self.base.join("snapshots"));
-        let folder = all.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots()));
+        let directory = all.join(stamp.map_or_else(|| id.to_string(), |stamp| stamp.snapshots()));
         if let Some(arrived) = stamp.and_then(|stamp| stamp.arrived()) {
-            gather(&all.join(arrived), &folder).map_err(|error| self.failed("gather snapshots", error))?;
+            gather(&all.join(arrived), &directory).map_err(|error| self.failed("gather snapshots", error))?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
-    /// The folder of a complete snapshot of a complete volume.
+    /// The directory of a complete snapshot of a complete volume.
     pub(super) fn taken(&self, id: VolumeId, snapshot: SnapshotId) -> Result<PathBuf, Error> {
         self.require(id)?;
         let path = self.snapshots(id)?.join(snapshot.to_string());
@@ -80,8 +80,8 @@ impl Inner {
 
     /// Stamps of complete snapshots, oldest first.
     pub(super) fn snapshots_of(&self, id: VolumeId) -> Result<Vec<SnapshotStamp>, Error> {
-        let folder = self.snapshots(id)?;
-        let names = match std::fs::read_dir(&folder) {
+        let directory = self.snapshots(id)?;
+        let names = match std::fs::read_dir(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             found => {
                 found.and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>())
@@ -89,7 +89,8 @@ impl Inner {
         };
         let mut stamps = Vec::new();
         for name in names.map_err(|error| self.failed("list snapshots", error))? {
-            let stamp = SnapshotStamp::read(&folder.join(&name)).map_err(|error| self.failed("read stamp", error))?;
+            let stamp =
+                SnapshotStamp::read(&directory.join(&name)).map_err(|error| self.failed("read stamp", error))?;
             stamps
                 .extend(stamp.filter(|stamp| stamp.volume == id && name.to_str() == Some(&stamp.snapshot.to_string())));
         }
@@ -104,15 +105,15 @@ impl Inner {
             return Ok(());
         }
         shift::recover(&self.volume(id).join(ROOTFS))?;
-        let folder = self.snapshots(id)?;
-        let target = folder.join(snapshot.to_string());
+        let directory = self.snapshots(id)?;
+        let target = directory.join(snapshot.to_string());
         self.discard(&target, "remove incomplete snapshot")?;
         let number = all.last().map_or(1, |stamp| stamp.number + 1);
         let (temp, begun) = (self.temp_path(), Some(filesystem::now()));
         let taken = self.duplicate(&self.volume(id), &temp, &mut |_| {}).and_then(|()| {
             let stamp = SnapshotStamp { volume: id, snapshot, number, guid: None, begun };
             self.stamp_copy(&temp, || stamp.write(&temp))?;
-            make_folder(&folder, 0o700).map_err(|error| self.failed("make folder", error))?;
+            make_directory(&directory, 0o700).map_err(|error| self.failed("make directory", error))?;
             cancellation.commit(|| self.rename(&temp, &target))
         });
         taken.inspect_err(|_| self.remove_temp(&temp))
@@ -133,7 +134,7 @@ impl Inner {
         restored.and_then(|()| self.attach(id))
     }
 
-    /// Copies a volume's folder, as a volume or as a snapshot, without its stamp.
+    /// Copies a volume's directory, as a volume or as a snapshot, without its stamp.
     pub(super) fn duplicate(&self, from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), Error> {
         self.abilities.trees.copy(from, to, &STAMPS, copied).map_err(|error| self.failed("copy volume", error))
     }
@@ -144,20 +145,20 @@ impl Inner {
     }
 
     pub(super) fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        let folder = self.folder_at(id, point)?;
-        let map = shift::recover(&folder.join(ROOTFS))?;
+        let directory = self.directory_at(id, point)?;
+        let map = shift::recover(&directory.join(ROOTFS))?;
         let begun = match point {
             Point::Now => None,
             Point::Snapshot(_) => {
-                let stamp = SnapshotStamp::read(&folder).map_err(|error| self.failed("read stamp", error))?;
+                let stamp = SnapshotStamp::read(&directory).map_err(|error| self.failed("read stamp", error))?;
                 stamp.and_then(|stamp| stamp.begun)
             }
         };
-        Ok(TreeView::new(folder, map, None).begun_at(begun))
+        Ok(TreeView::new(directory, map, None).begun_at(begun))
     }
 
-    /// The folder with the volume's tree at that point.
-    pub(super) fn folder_at(&self, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
+    /// The directory with the volume's tree at that point.
+    pub(super) fn directory_at(&self, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
         match point {
             Point::Now => self.require(id).map(|()| self.volume(id)),
             Point::Snapshot(snapshot) => self.taken(id, snapshot),
@@ -166,19 +167,19 @@ impl Inner {
 }
 
 /// Moves the snapshots that a refresh has brought to the others. Several calls may do so at once.
-fn gather(arrived: &Path, folder: &Path) -> io::Result<()> {
+fn gather(arrived: &Path, directory: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(arrived) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found?,
     };
-    make_folder(folder, 0o700)?;
+    make_directory(directory, 0o700)?;
     let done = |moved: io::Result<()>| match moved {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     };
     for entry in entries {
         let entry = entry?;
-        done(std::fs::rename(entry.path(), folder.join(entry.file_name())))?;
+        done(std::fs::rename(entry.path(), directory.join(entry.file_name())))?;
     }
     done(std::fs::remove_dir(arrived))
 }

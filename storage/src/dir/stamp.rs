@@ -19,10 +19,10 @@ const NEW_POOL: &str = ".pool.json.new";
 const VOLUME: &str = "volume.json";
 const SNAPSHOT: &str = "snapshot.json";
 
-/// Stamps of volumes and snapshots, which copies of a whole folder leave out.
+/// Stamps of volumes and snapshots, which copies of a whole directory leave out.
 pub(super) const STAMPS: [&str; 2] = [VOLUME, SNAPSHOT];
 
-/// Identifies a pool folder and its owner.
+/// Identifies a pool directory and its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PoolStamp {
     pub(super) pool: PoolName,
@@ -35,13 +35,13 @@ pub(super) struct VolumeStamp {
     #[serde(rename = "instance")]
     pub(super) volume: VolumeId,
     pub(super) epoch: Epoch,
-    /// Whether it has replaced another volume, whose snapshots had the usual folder.
+    /// Whether it has replaced another volume, whose snapshots had the usual directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) replaced: bool,
     /// Whether a user has made it, and it is not the root of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) custom: bool,
-    /// The last refresh that has brought snapshots. They are in a folder of their own at first.
+    /// The last refresh that has brought snapshots. They are in a directory of their own at first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) refresh: Option<Uuid>,
 }
@@ -67,13 +67,13 @@ impl SnapshotStamp {
         self.guid.unwrap_or(self.snapshot.into())
     }
 
-    pub(super) fn read(folder: &Path) -> io::Result<Option<Self>> {
-        ignore_unreadable(read(&folder.join(SNAPSHOT)))
+    pub(super) fn read(directory: &Path) -> io::Result<Option<Self>> {
+        ignore_unreadable(read(&directory.join(SNAPSHOT)))
     }
 
     /// Writes and syncs it.
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        write(&folder.join(SNAPSHOT), self)
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+        write(&directory.join(SNAPSHOT), self)
     }
 }
 
@@ -132,13 +132,13 @@ pub(super) fn is_locked(file: &Path) -> io::Result<bool> {
     }
 }
 
-/// The volume whose snapshots are in a folder of this name.
+/// The volume whose snapshots are in a directory of this name.
 pub(super) fn owner(snapshots: &str) -> Option<VolumeId> {
     snapshots.split('.').next()?.parse().ok()
 }
 
 impl VolumeStamp {
-    /// Name of the folder with the volume's snapshots.
+    /// Name of the directory with the volume's snapshots.
     pub(super) fn snapshots(&self) -> String {
         match self.replaced {
             true => format!("{}.{}", self.volume, self.epoch),
@@ -146,14 +146,14 @@ impl VolumeStamp {
         }
     }
 
-    /// Name of the folder in which the last refresh has brought its snapshots.
+    /// Name of the directory in which the last refresh has brought its snapshots.
     pub(super) fn arrived(&self) -> Option<String> {
         self.refresh.map(|refresh| format!("{}.{refresh}", self.volume))
     }
 
-    /// Whether snapshots in a folder of this name are the volume's.
-    pub(super) fn names(&self, folder: &str) -> bool {
-        self.snapshots() == folder || self.arrived().as_deref() == Some(folder)
+    /// Whether snapshots in a directory of this name are the volume's.
+    pub(super) fn names(&self, directory: &str) -> bool {
+        self.snapshots() == directory || self.arrived().as_deref() == Some(directory)
     }
 
     /// `None` for a missing or unreadable stamp: the volume is incomplete.

@@ -14,18 +14,18 @@ use basalt_runtime::{CommandRunner, spawn_blocking};
 use super::Base;
 use super::cancellation::Cancellation;
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
-use super::temp::UnusedFolders;
+use super::temp::UnusedDirectories;
 use super::trees::{Abilities, allocated};
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
     filesystem,
 };
 
-/// A pool in a folder. See the module's head for the layout.
+/// A pool in a directory. See the module's head for the layout.
 #[derive(Debug, Clone)]
 pub(crate) struct DirStore {
     pub(super) inner: Arc<Inner>,
-    /// Keeps other state folders from taking over the pool. Some network file systems have no locks.
+    /// Keeps other state directories from taking over the pool. Some network file systems have no locks.
     _lock: Option<Arc<File>>,
 }
 
@@ -35,14 +35,14 @@ pub(super) struct Inner {
     pub(super) base: PathBuf,
     pub(super) idmap_mounts: bool,
     pub(super) runner: Arc<dyn CommandRunner>,
-    /// Number of the next folder in `tmp`.
+    /// Number of the next directory in `tmp`.
     pub(super) temps: AtomicU64,
-    pub(super) unused: UnusedFolders,
+    pub(super) unused: UnusedDirectories,
     pub(super) abilities: Abilities,
 }
 
 impl DirStore {
-    /// Opens a prepared folder and removes incomplete objects of an earlier run. Blocks.
+    /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.
     pub(super) fn open(pool: PoolName, base: &Base, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let failed = |error| Error::io(format!("pool {pool}"), "open", error);
         let abilities = (base.find)(&base.path).map_err(failed)?;
@@ -122,7 +122,7 @@ impl Volumes for DirStore {
         self.blocking("resize volume", move |inner| {
             inner.require(id)?;
             match (inner.attach(id)?, size) {
-                (Attached::Folder(_), size) => inner.resize_files(id, size),
+                (Attached::Directory(_), size) => inner.resize_files(id, size),
                 (Attached::Device { .. }, Some(size)) => disk::grow(&inner.volume(id), size),
                 (Attached::Device { .. }, None) => Ok(()),
             }
@@ -172,7 +172,7 @@ impl Inner {
     }
 
     pub(super) fn no_quota(&self) -> Error {
-        let why = "plain folders limit the size of files only on ext4 and xfs that are mounted with prjquota";
+        let why = "plain directories limit the size of files only on ext4 and xfs that are mounted with prjquota";
         Error::unsupported(self.place(), why)
     }
 
@@ -209,9 +209,9 @@ impl Inner {
         self.stamp(id)?.map(|_| ()).ok_or_else(|| Error::not_found(format!("volume {id}")))
     }
 
-    pub(super) fn names(&self, folder: &str) -> Result<Vec<String>, Error> {
+    pub(super) fn names(&self, directory: &str) -> Result<Vec<String>, Error> {
         let read = || -> io::Result<Vec<String>> {
-            let entries = std::fs::read_dir(self.base.join(folder))?;
+            let entries = std::fs::read_dir(self.base.join(directory))?;
             entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
         };
         read().map_err(|error| self.failed("list", error))
@@ -294,15 +294,15 @@ impl Inner {
 
     /// Bytes that a volume takes, also those that it shares with others if nobody counts them.
     fn measure_volume(&self, id: VolumeId) -> Result<u64, Error> {
-        let folder = self.volume(id);
-        let own = self.abilities.trees.used(&folder);
-        let used = own.and_then(|own| own.map_or_else(|| allocated(&folder), Ok));
+        let directory = self.volume(id);
+        let own = self.abilities.trees.used(&directory);
+        let used = own.and_then(|own| own.map_or_else(|| allocated(&directory), Ok));
         used.map_err(|error| self.failed("measure volume", error))
     }
 
     /// Bytes that a tree takes beyond those it shares with others. `what` names it in errors.
-    pub(super) fn measure(&self, folder: &Path, what: &str) -> Result<u64, Error> {
-        let used = self.abilities.trees.used(folder).map_err(|error| self.failed("measure volume", error))?;
+    pub(super) fn measure(&self, directory: &Path, what: &str) -> Result<u64, Error> {
+        let used = self.abilities.trees.used(directory).map_err(|error| self.failed("measure volume", error))?;
         used.ok_or_else(|| {
             Error::unsupported(what, "its space is not counted: no volume in the pool has had a size yet")
         })
@@ -319,11 +319,11 @@ fn found(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
 }
 
 /// Creates the content of an empty volume.
-pub(crate) fn make_empty(folder: &Path, volume: &NewVolume) -> io::Result<()> {
+pub(crate) fn make_empty(directory: &Path, volume: &NewVolume) -> io::Result<()> {
     if volume.content != Content::Files {
-        return disk::create(folder, volume.content);
+        return disk::create(directory, volume.content);
     }
-    let (root, Initial { uid, gid, mode }) = (folder.join(ROOTFS), volume.initial);
+    let (root, Initial { uid, gid, mode }) = (directory.join(ROOTFS), volume.initial);
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&root)?;
     std::os::unix::fs::chown(&root, Some(uid), Some(gid))?;
     // The last: a change of the owner can clear bits.

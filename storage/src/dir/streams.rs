@@ -94,7 +94,7 @@ impl Inner {
         let mut copied = |bytes| progress.add(bytes);
         let mut fill = || {
             for (number, (old, new)) in (1..).zip(&selection.snapshots) {
-                let (source, target) = (self.folder_at(from, Point::Snapshot(*old))?, staged.snapshot(*new));
+                let (source, target) = (self.directory_at(from, Point::Snapshot(*old))?, staged.snapshot(*new));
                 self.duplicate(&source, &target, &mut copied)?;
                 let found = SnapshotStamp::read(&source).map_err(|error| self.failed("read stamp", error))?;
                 let guid = Some(found.map_or((*old).into(), |stamp| stamp.guid()));
@@ -102,7 +102,7 @@ impl Inner {
                 let stamp = SnapshotStamp { volume: to.id, snapshot: *new, number, guid, begun };
                 self.stamp_snapshot(&target, stamp)?;
             }
-            self.duplicate(&self.folder_at(from, selection.point)?, &staged.volume(), &mut copied)
+            self.duplicate(&self.directory_at(from, selection.point)?, &staged.volume(), &mut copied)
         };
         let done = fill().and_then(|()| self.install(&staged, to, cancellation));
         drop(staged);

@@ -1,4 +1,4 @@
-//! The folder `tmp`: everything is created there, and moved back before it is removed.
+//! The directory `tmp`: everything is created there, and moved back before it is removed.
 
 use std::fs::File;
 use std::io;
@@ -6,43 +6,43 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::make_folder;
+use super::make_directory;
 use super::store::{DirStore, Inner};
 use crate::Error;
 
-/// A folder in `tmp` that outlives calls. Once nobody uses it, the next call that measures the pool or needs space
+/// A directory in `tmp` that outlives calls. Once nobody uses it, the next call that measures the pool or needs space
 /// removes it.
 #[derive(Debug)]
-pub(crate) struct TempFolder {
+pub(crate) struct TempDirectory {
     pub(crate) path: PathBuf,
-    unused: UnusedFolders,
+    unused: UnusedDirectories,
 }
 
-/// Folders in `tmp` that nobody uses any more.
+/// Directories in `tmp` that nobody uses any more.
 #[derive(Debug, Clone, Default)]
-pub(super) struct UnusedFolders(Arc<Mutex<Vec<PathBuf>>>);
+pub(super) struct UnusedDirectories(Arc<Mutex<Vec<PathBuf>>>);
 
-impl UnusedFolders {
+impl UnusedDirectories {
     fn lock(&self) -> MutexGuard<'_, Vec<PathBuf>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for TempFolder {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         self.unused.lock().push(std::mem::take(&mut self.path));
     }
 }
 
 impl DirStore {
-    /// A new folder in `tmp`.
-    pub(crate) async fn temp_folder(&self) -> Result<TempFolder, Error> {
-        self.blocking("make temporary folder", Inner::temp_folder).await
+    /// A new directory in `tmp`.
+    pub(crate) async fn temp_directory(&self) -> Result<TempDirectory, Error> {
+        self.blocking("make temporary directory", Inner::temp_directory).await
     }
 
-    /// Removes the folders that nobody uses any more.
+    /// Removes the directories that nobody uses any more.
     pub(crate) async fn remove_unused(&self) -> Result<(), Error> {
-        self.blocking("remove temporary folders", |inner| {
+        self.blocking("remove temporary directories", |inner| {
             inner.remove_unused();
             Ok(())
         })
@@ -57,14 +57,14 @@ impl Inner {
         self.base.join("tmp").join(self.temps.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
-    /// A new folder in `tmp`, which outlives this call.
-    pub(super) fn temp_folder(&self) -> Result<TempFolder, Error> {
-        let folder = TempFolder { path: self.temp_path(), unused: self.unused.clone() };
-        make_folder(&folder.path, 0o700).map_err(|error| self.failed("make temporary folder", error))?;
-        Ok(folder)
+    /// A new directory in `tmp`, which outlives this call.
+    pub(super) fn temp_directory(&self) -> Result<TempDirectory, Error> {
+        let directory = TempDirectory { path: self.temp_path(), unused: self.unused.clone() };
+        make_directory(&directory.path, 0o700).map_err(|error| self.failed("make temporary directory", error))?;
+        Ok(directory)
     }
 
-    /// Removes the folders that nobody uses any more.
+    /// Removes the directories that nobody uses any more.
     pub(super) fn remove_unused(&self) {
         let unused = std::mem::take(&mut *self.unused.lock());
         unused.iter().for_each(|temp| self.remove_temp(temp));
@@ -91,7 +91,7 @@ impl Inner {
     /// Best effort after an error that is being returned: leftovers are removed when the pool is opened next.
     pub(super) fn remove_temp(&self, temp: &Path) {
         if let Err(error) = self.abilities.trees.remove(temp) {
-            tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary folder not removed");
+            tracing::warn!(pool = %self.pool, path = %temp.display(), %error, "temporary directory not removed");
         }
     }
 }

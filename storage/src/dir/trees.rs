@@ -1,4 +1,4 @@
-//! How the pool keeps whole trees: volumes, snapshots and images, each in a folder of its own. In plain folders they are
+//! How the pool keeps whole trees: volumes, snapshots and images, each in a directory of its own. In plain directories they are
 //! copied and removed file by file; some file systems can do that at once.
 
 use std::collections::HashSet;
@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::limits::Limits;
-use super::make_folder;
+use super::make_directory;
 use super::project::Projects;
-use crate::beneath::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::{Space, copy, filesystem};
 
 /// Abilities of the file system that holds a pool.
@@ -26,14 +26,14 @@ pub(crate) trait Trees: Debug + Send + Sync {
     /// Makes an empty tree, closed to all but root.
     fn make(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a copy of a tree, without the files that `exclude` names in its top folder. `copied` is called with the size
+    /// Makes a copy of a tree, without the files that `exclude` names in its top directory. `copied` is called with the size
     /// of each file whose data is copied.
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()>;
 
-    /// Has the copies in a folder on disk, if they are not there already.
-    fn sync_copies(&self, folder: &Path) -> io::Result<()>;
+    /// Has the copies in a directory on disk, if they are not there already.
+    fn sync_copies(&self, directory: &Path) -> io::Result<()>;
 
-    /// Removes a tree, or a folder of ours with all trees in it. A missing one is a success.
+    /// Removes a tree, or a directory of ours with all trees in it. A missing one is a success.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Bytes that a tree takes beyond those it shares with others, if that is known.
@@ -43,7 +43,7 @@ pub(crate) trait Trees: Debug + Send + Sync {
     fn space(&self, base: &Path) -> io::Result<Space>;
 }
 
-/// Bytes that the files and folders of a tree take, with what they share with others.
+/// Bytes that the files and directories of a tree take, with what they share with others.
 pub(super) fn allocated(path: &Path) -> io::Result<u64> {
     let (mut bytes, mut seen) = (0u64, HashSet::new());
     let mut add = |_: &Path, node: &Node, visit: Visit| {
@@ -58,31 +58,31 @@ pub(super) fn allocated(path: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Trees in plain folders, on any file system.
+/// Trees in plain directories, on any file system.
 #[derive(Debug)]
-pub(super) struct PlainFolders;
+pub(super) struct PlainDirectories;
 
-impl PlainFolders {
+impl PlainDirectories {
     pub(super) fn find(base: &Path) -> io::Result<Abilities> {
         let limits = Projects::find(base)?.map(|projects| Arc::new(projects) as Arc<dyn Limits>);
-        Ok(Abilities { trees: Arc::new(PlainFolders), limits })
+        Ok(Abilities { trees: Arc::new(PlainDirectories), limits })
     }
 }
 
-impl Trees for PlainFolders {
+impl Trees for PlainDirectories {
     fn make(&self, path: &Path) -> io::Result<()> {
-        make_folder(path, 0o700)
+        make_directory(path, 0o700)
     }
 
     fn copy(&self, from: &Path, to: &Path, exclude: &[&str], copied: &mut dyn FnMut(u64)) -> io::Result<()> {
         // Nothing is made if there is nothing to copy.
         std::fs::symlink_metadata(from)?;
-        make_folder(to, 0o700)?;
+        make_directory(to, 0o700)?;
         copy::volume(from, to, exclude, copied)
     }
 
-    fn sync_copies(&self, folder: &Path) -> io::Result<()> {
-        filesystem::sync(folder)
+    fn sync_copies(&self, directory: &Path) -> io::Result<()> {
+        filesystem::sync(directory)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -19,24 +19,24 @@ pub(super) struct FakeBuild {
     to: NewVolume,
     /// Whether the volume exists, and keeps its snapshots.
     refreshes: bool,
-    folder: PathBuf,
+    directory: PathBuf,
     snapshots: Vec<(SnapshotId, Guid)>,
 }
 
 impl FakeBuild {
     /// A volume with a present state to be made.
     pub(super) fn new(store: &FakeStore, to: &NewVolume, refreshes: bool) -> Self {
-        let folder = store.base.join("builds").join(Uuid::new_v4().to_string());
-        FakeBuild { store: store.clone(), to: *to, refreshes, folder, snapshots: Vec::new() }
+        let directory = store.base.join("builds").join(Uuid::new_v4().to_string());
+        FakeBuild { store: store.clone(), to: *to, refreshes, directory, snapshots: Vec::new() }
     }
 
-    /// Folder of the present state.
+    /// Directory of the present state.
     pub(super) fn present(&self) -> PathBuf {
-        self.folder.join("volume")
+        self.directory.join("volume")
     }
 
-    fn snapshot_folder(&self, id: SnapshotId) -> PathBuf {
-        self.folder.join("snapshots").join(id.to_string())
+    fn snapshot_directory(&self, id: SnapshotId) -> PathBuf {
+        self.directory.join("snapshots").join(id.to_string())
     }
 
     pub(super) fn empty(&self) -> Result<(), Error> {
@@ -45,9 +45,9 @@ impl FakeBuild {
         std::fs::create_dir_all(&present).and_then(|()| make_empty(&present, &self.to)).map_err(host)
     }
 
-    /// Adds a snapshot with the content of a folder.
+    /// Adds a snapshot with the content of a directory.
     pub(super) fn add(&mut self, content: &Path, (id, guid): (SnapshotId, Guid)) -> Result<(), Error> {
-        duplicate(content, &self.snapshot_folder(id))?;
+        duplicate(content, &self.snapshot_directory(id))?;
         self.snapshots.push((id, guid));
         Ok(())
     }
@@ -60,10 +60,10 @@ impl FakeBuild {
         if self.refreshes {
             volume.snapshots = complete(state, id)?.snapshots.clone();
         } else {
-            clear(&store.snapshots_folder(id))?;
+            clear(&store.snapshots_directory(id))?;
         }
         for (snapshot, _) in &self.snapshots {
-            put(&self.snapshot_folder(*snapshot), &store.snapshot_folder(id, *snapshot))?;
+            put(&self.snapshot_directory(*snapshot), &store.snapshot_directory(id, *snapshot))?;
         }
         clear(&store.path(id))?;
         put(&self.present(), &store.path(id))?;
@@ -75,7 +75,7 @@ impl FakeBuild {
 
 impl Drop for FakeBuild {
     fn drop(&mut self) {
-        if let Err(error) = clear(&self.folder) {
+        if let Err(error) = clear(&self.directory) {
             tracing::warn!(%error, "cannot remove an incomplete volume");
         }
     }

@@ -9,12 +9,12 @@ use super::{FakeStore, State, clear, complete, host};
 use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy};
 
 impl FakeStore {
-    pub(super) fn snapshots_folder(&self, id: VolumeId) -> PathBuf {
+    pub(super) fn snapshots_directory(&self, id: VolumeId) -> PathBuf {
         self.base.join("snapshots").join(id.to_string())
     }
 
-    pub(super) fn snapshot_folder(&self, id: VolumeId, snapshot: SnapshotId) -> PathBuf {
-        self.snapshots_folder(id).join(snapshot.to_string())
+    pub(super) fn snapshot_directory(&self, id: VolumeId, snapshot: SnapshotId) -> PathBuf {
+        self.snapshots_directory(id).join(snapshot.to_string())
     }
 
     pub(super) fn guid(&self, state: &State, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
@@ -22,10 +22,10 @@ impl FakeStore {
         found.map(|(_, guid)| *guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
 
-    pub(super) fn folder_at(&self, state: &State, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
+    pub(super) fn directory_at(&self, state: &State, id: VolumeId, point: Point) -> Result<PathBuf, Error> {
         match point {
             Point::Now => complete(state, id).map(|_| self.path(id)),
-            Point::Snapshot(snapshot) => self.guid(state, id, snapshot).map(|_| self.snapshot_folder(id, snapshot)),
+            Point::Snapshot(snapshot) => self.guid(state, id, snapshot).map(|_| self.snapshot_directory(id, snapshot)),
         }
     }
 }
@@ -44,7 +44,7 @@ impl Snapshots for FakeStore {
         if self.guid(&state, id, snapshot).is_ok() {
             return Ok(());
         }
-        duplicate(&self.path(id), &self.snapshot_folder(id, snapshot))?;
+        duplicate(&self.path(id), &self.snapshot_directory(id, snapshot))?;
         state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, snapshot.into())));
         Ok(())
     }
@@ -62,25 +62,25 @@ impl Snapshots for FakeStore {
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
         let state = self.enter("restore")?;
-        let (source, folder) = (self.folder_at(&state, id, Point::Snapshot(snapshot))?, self.path(id));
-        duplicate(&source, &folder)?;
+        let (source, directory) = (self.directory_at(&state, id, Point::Snapshot(snapshot))?, self.path(id));
+        duplicate(&source, &directory)?;
         self.attach(id)
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
         let mut state = self.enter("remove")?;
-        clear(&self.snapshot_folder(id, snapshot))?;
+        clear(&self.snapshot_directory(id, snapshot))?;
         state.volumes.entry(id).and_modify(|volume| volume.snapshots.retain(|(taken, _)| *taken != snapshot));
         Ok(())
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         let state = self.enter("usage_snapshot")?;
-        self.folder_at(&state, id, Point::Snapshot(snapshot)).map(|_| 4096)
+        self.directory_at(&state, id, Point::Snapshot(snapshot)).map(|_| 4096)
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let state = self.enter("view")?;
-        Ok(TreeView::new(self.folder_at(&state, id, point)?, None, None))
+        Ok(TreeView::new(self.directory_at(&state, id, point)?, None, None))
     }
 }

@@ -25,10 +25,11 @@ impl Streams for FakeStore {
         }
         let mut build = FakeBuild::new(self, to, false);
         for (old, new) in &selection.snapshots {
-            let (folder, guid) = (self.folder_at(&state, from, Point::Snapshot(*old))?, self.guid(&state, from, *old)?);
-            build.add(&folder, (*new, guid))?;
+            let (directory, guid) =
+                (self.directory_at(&state, from, Point::Snapshot(*old))?, self.guid(&state, from, *old)?);
+            build.add(&directory, (*new, guid))?;
         }
-        duplicate(&self.folder_at(&state, from, selection.point)?, &build.present())?;
+        duplicate(&self.directory_at(&state, from, selection.point)?, &build.present())?;
         build.install(&mut state)
     }
 
@@ -42,7 +43,7 @@ impl Streams for FakeStore {
         let sources = {
             let state = self.enter("send")?;
             let source = |label, point| {
-                let view = TreeView::new(self.folder_at(&state, from, point)?, None, None);
+                let view = TreeView::new(self.directory_at(&state, from, point)?, None, None);
                 Ok(Source { label, view, live: point == Point::Now })
             };
             let snapshots = selection.snapshots.iter();
@@ -59,7 +60,7 @@ impl Streams for FakeStore {
         match (base, found) {
             (None, Some(attached)) => return Ok(Built::Already(attached)),
             (None, None) => build.empty()?,
-            (Some(base), _) => duplicate(&self.folder_at(&state, to.id, Point::Snapshot(base))?, &build.present())?,
+            (Some(base), _) => duplicate(&self.directory_at(&state, to.id, Point::Snapshot(base))?, &build.present())?,
         }
         Ok(Built::New(Box::new(build)))
     }

@@ -212,7 +212,7 @@ mod tests {
         const PIECE: usize = 1024;
         // The last piece is not a whole one.
         let length = |pieces: &str| pieces.len() * PIECE - 24;
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let files = [
             ("dense", "xx"),
             ("beginning", "   x"),
@@ -229,10 +229,10 @@ mod tests {
             let data = vec![b'x'; usize::try_from(layout.stored()).unwrap()];
             archive.file(&Entry::new(name.into(), Kind::File), &layout, &mut |out| out.write_all(&data)).unwrap();
         }
-        std::fs::write(folder.path().join("archive"), archive.finish().unwrap()).unwrap();
-        HostRunner.run(Invocation::new("tar").args(["-xf", "archive"]).folder(folder.path())).await.unwrap();
+        std::fs::write(directory.path().join("archive"), archive.finish().unwrap()).unwrap();
+        HostRunner.run(Invocation::new("tar").args(["-xf", "archive"]).directory(directory.path())).await.unwrap();
         for (name, pieces) in files {
-            let found = std::fs::read(folder.path().join(name)).unwrap();
+            let found = std::fs::read(directory.path().join(name)).unwrap();
             let wanted = pieces.bytes().flat_map(|piece| [if piece == b'x' { piece } else { 0 }; PIECE]);
             let wanted: Vec<u8> = wanted.take(length(pieces)).collect();
             assert!(found == wanted, "{name} has {} bytes, not {}", found.len(), wanted.len());

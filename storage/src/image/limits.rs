@@ -12,7 +12,7 @@ pub struct Limits {
     pub ratio_floor: u64,
     /// Number of entries.
     pub entries: u64,
-    /// Depth of nested folders.
+    /// Depth of nested directories.
     pub depth: usize,
     /// Length of a path in bytes.
     pub path: usize,

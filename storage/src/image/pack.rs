@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::archive::{Archive, Entry, Kind, Layout};
 use super::unpack::is_guest_xattr;
 use crate::Progress;
-use crate::beneath::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
 
@@ -49,7 +49,7 @@ impl<'a, W: Write> Packer<'a, W> {
         Packer { archive, progress, fidelity, ids, linked: HashMap::new() }
     }
 
-    /// Writes the folder `top` of a volume, as `name` in the archive.
+    /// Writes the directory `top` of a volume, as `name` in the archive.
     pub fn tree(&mut self, volume: &Tree, top: &str, name: &str) -> io::Result<()> {
         volume.subtree(top)?.walk(&mut |path, node, visit| match visit {
             Visit::Enter => self.entry(&Path::new(name).join(path), node),

@@ -24,7 +24,7 @@ use super::pack::{Fidelity, Packer, dense};
 use super::rules::{DISK, METADATA, ROOTFS, TEMPLATES};
 use super::store::TemporaryFile;
 use super::{ImageInfo, ImageStore, qcow2};
-use crate::beneath::Tree;
+use crate::confined::Tree;
 use crate::shift::Unshift;
 use crate::{Error, Progress, TreeView, disk_of};
 

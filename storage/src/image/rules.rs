@@ -1,15 +1,15 @@
 //! Rules for the content of image archives: pure decisions on one member after the other, the same for scanning and
 //! unpacking.
 //!
-//! Refused: `..`, names below anything but a folder (so nothing goes through a link), a root that is not a folder, hard
+//! Refused: `..`, names below anything but a directory (so nothing goes through a link), a root that is not a directory, hard
 //! links to anything but an earlier file of the same tree, too many or too large members. Left out: device nodes, and
 //! members next to the known ones.
 //!
 //! As with `tar`, a leading slash means nothing, and of two members with one path the last one counts: `tar -r` appends
-//! newer files. Only a folder with content is never replaced.
+//! newer files. Only a directory with content is never replaced.
 //!
-//! The unpacker creates the admitted members through [`crate::beneath`], so a gap in the rules cannot reach beyond the
-//! new folder.
+//! The unpacker creates the admitted members through [`crate::confined`], so a gap in the rules cannot reach beyond the
+//! new directory.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -95,7 +95,7 @@ fn shown(path: &[u8]) -> String {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
-    /// A folder that may have content.
+    /// A directory that may have content.
     Dir,
     EmptyDir,
     File,
@@ -169,7 +169,7 @@ impl Rules {
                     self.tree(inner, part, member).map_err(refuse)
                 }
                 MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => {
-                    Err(refuse("is neither a file nor a folder, and templates must be"))
+                    Err(refuse("is neither a file nor a directory, and templates must be"))
                 }
             };
         }
@@ -187,8 +187,8 @@ impl Rules {
     /// A member of a tree that is unpacked.
     fn tree(&mut self, path: &Path, part: Part, member: &Member) -> Result<Action, &'static str> {
         if path.components().count() == 1 && member.kind != MemberKind::Dir {
-            // As a link, the root would be a folder of the host.
-            return Err("is not a folder");
+            // As a link, the root would be a directory of the host.
+            return Err("is not a directory");
         }
         if member.kind == MemberKind::Device {
             // Other names of the node are hard links to it.
@@ -230,12 +230,12 @@ impl Rules {
                 self.claim_path(&path, Class::File).map(|()| Action::HardLink { path, existing })
             }
             Some(Class::Device) => self.claim_path(&path, Class::Device).map(|()| Action::Skip),
-            Some(Class::Dir | Class::EmptyDir) => Err("is a hard link to a folder"),
+            Some(Class::Dir | Class::EmptyDir) => Err("is a hard link to a directory"),
             None => Err("is a hard link to a file that does not precede it"),
         }
     }
 
-    /// Checks that all parents are folders; those that the image left out are created.
+    /// Checks that all parents are directories; those that the image left out are created.
     fn parents(&mut self, path: &Path) -> Result<(), &'static str> {
         for parent in path.ancestors().skip(1).take_while(|parent| !parent.as_os_str().is_empty()) {
             match self.known.entry(self.key(parent)) {
@@ -247,7 +247,7 @@ impl Rules {
                         return Ok(());
                     }
                     Class::File | Class::Other | Class::Device => {
-                        return Err("is below something that is not a folder");
+                        return Err("is below something that is not a directory");
                     }
                 },
             }
@@ -259,7 +259,7 @@ impl Rules {
         let known = self.known.entry(self.key(path)).or_insert(class);
         match (*known, class) {
             (Class::Dir, Class::Dir | Class::EmptyDir) => Ok(()),
-            (Class::Dir, Class::File | Class::Other | Class::Device) => Err("replaces a folder that has content"),
+            (Class::Dir, Class::File | Class::Other | Class::Device) => Err("replaces a directory that has content"),
             (Class::EmptyDir | Class::File | Class::Other | Class::Device, _) => {
                 *known = class;
                 Ok(())

@@ -2,7 +2,7 @@
 //!
 //! The files are counted before anything is written. Their sizes say little, because holes take no space: instead the
 //! free space is watched, and the program is ended before it has used all of it. `unsquashfs` itself refuses names with
-//! slashes and duplicate entries, and works in a folder that nobody else knows. It creates device nodes, which are removed
+//! slashes and duplicate entries, and works in a directory that nobody else knows. It creates device nodes, which are removed
 //! afterwards.
 
 use std::fs::File;
@@ -16,7 +16,7 @@ use super::rules::{ROOTFS, Refusal, Rules};
 use super::scan::refused;
 use super::unpack::Job;
 use crate::Error;
-use crate::beneath::{NodeKind, Tree, Visit};
+use crate::confined::{NodeKind, Tree, Visit};
 
 const PROGRAM: &str = "unsquashfs";
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
@@ -27,8 +27,8 @@ const KILL_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether this host can unpack squashfs.
 pub fn readable() -> bool {
-    let folders = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/bin", "/sbin"];
-    folders.iter().any(|folder| Path::new(folder).join(PROGRAM).exists())
+    let directories = ["/usr/bin", "/usr/sbin", "/usr/local/bin", "/bin", "/sbin"];
+    directories.iter().any(|directory| Path::new(directory).join(PROGRAM).exists())
 }
 
 /// Checks the superblock: enough to tell a complete file from one that was cut off.
@@ -85,8 +85,8 @@ enum Attributes {
 }
 
 impl Attributes {
-    fn probe(folder: &Path) -> io::Result<Self> {
-        let tree = Tree::open(folder)?;
+    fn probe(directory: &Path) -> io::Result<Self> {
+        let tree = Tree::open(directory)?;
         drop(tree.create(".probe", 0o600)?);
         let node = tree.node(".probe")?;
         // cap_net_raw+ep, as `setcap` writes it.
@@ -126,12 +126,12 @@ fn check_listing(listing: &[u8], rules: &mut Rules) -> Result<(), Refusal> {
 }
 
 /// Returns when most of the free space has been used.
-async fn nearly_full(folder: &Path) -> Result<(), Error> {
+async fn nearly_full(directory: &Path) -> Result<(), Error> {
     let free = || {
-        let folder = folder.to_owned();
-        spawn_blocking("measure pool", move || free_space(&folder))
+        let directory = directory.to_owned();
+        spawn_blocking("measure pool", move || free_space(&directory))
     };
-    let failed = |error| Error::io(folder.display().to_string(), "measure", error);
+    let failed = |error| Error::io(directory.display().to_string(), "measure", error);
     let least = free().await?.map_err(failed)? / 16;
     while free().await?.map_err(failed)? >= least {
         tokio::time::sleep(WATCH_INTERVAL).await;
@@ -139,9 +139,9 @@ async fn nearly_full(folder: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Bytes that can still be written to the file system of a folder.
-fn free_space(folder: &Path) -> io::Result<u64> {
-    let found = rustix::fs::statvfs(folder)?;
+/// Bytes that can still be written to the file system of a directory.
+fn free_space(directory: &Path) -> io::Result<u64> {
+    let found = rustix::fs::statvfs(directory)?;
     Ok(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
@@ -149,7 +149,7 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
     let failed = |error| Error::io(root.display().to_string(), "remove devices", error);
     let tree = Tree::open(root).map_err(failed)?;
     let mut devices: Vec<PathBuf> = Vec::new();
-    let mut look = |path: &Path, node: &crate::beneath::Node, visit: Visit| {
+    let mut look = |path: &Path, node: &crate::confined::Node, visit: Visit| {
         if visit == Visit::Enter && matches!(node.attributes().kind, NodeKind::CharDevice | NodeKind::BlockDevice) {
             devices.push(path.to_owned());
         }

@@ -276,7 +276,7 @@ fn names(dir: &Path) -> Result<Vec<String>, Error> {
 fn sweep(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
-    made.map_err(|error| failed(dir, "create folder", error))?;
+    made.map_err(|error| failed(dir, "create directory", error))?;
     let all = names(dir)?;
     let orphan = |name: &str| name.strip_suffix(".rootfs").is_some_and(|fp| !all.iter().any(|other| other == fp));
     for name in all.iter().filter(|name| name.starts_with(IMPORT) || orphan(name)) {

@@ -14,12 +14,12 @@ mod sparse;
 use pax::Records;
 use sparse::Segment;
 
-use crate::beneath::NodeKind;
+use crate::confined::NodeKind;
 
 const BLOCK: usize = 512;
 /// Extension records and sparse maps above this are refused.
 const MAX_EXTENSION: u64 = 1 << 20;
-/// Type of a folder in an incremental backup by GNU tar.
+/// Type of a directory in an incremental backup by GNU tar.
 const INCREMENTAL: u8 = b'D';
 
 /// Type of a member.
@@ -204,9 +204,9 @@ impl<R: Read> TarReader<R> {
         let stored = match kind {
             MemberKind::HardLink if pax.get("size").is_none() => 0,
             MemberKind::File | MemberKind::HardLink => pax.number("size")?.map_or_else(|| size(header), Ok)?,
-            // Its data are the names in the folder.
+            // Its data are the names in the directory.
             MemberKind::Dir if header.entry_type().as_byte() == INCREMENTAL => size(header)?,
-            // Old writers set a size on links and folders, but no data follows.
+            // Old writers set a size on links and directories, but no data follows.
             MemberKind::Dir | MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => 0,
         };
         self.pending = padded(stored)?;
@@ -303,7 +303,7 @@ fn device(header: &Header) -> Option<(NodeKind, u64)> {
     Some((kind, rustix::fs::makedev(major, minor)))
 }
 
-/// Before POSIX, a folder was a file whose name ends with a slash.
+/// Before POSIX, a directory was a file whose name ends with a slash.
 fn old_style_dir(header: &Header) -> bool {
     header.as_ustar().is_none() && header.as_gnu().is_none() && header.path_bytes().ends_with(b"/")
 }

@@ -1,8 +1,8 @@
-//! Unpacks an image into a new, empty folder: `metadata.yaml`, `templates/`, and `rootfs/` or `root.img`.
+//! Unpacks an image into a new, empty directory: `metadata.yaml`, `templates/`, and `rootfs/` or `root.img`.
 //!
 //! Owners, modes with set-uid bits, times, hard links, holes, ACLs, `user.*` attributes and file capabilities are
 //! preserved. Other attributes (`trusted.*`, labels of the host's own security modules) are left out: they would affect
-//! the host, not the guest. Everything is created through [`crate::beneath`]. The caller owns the folder and removes it
+//! the host, not the guest. Everything is created through [`crate::confined`]. The caller owns the directory and removes it
 //! after an error, when it holds part of the image.
 
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
 use super::scan::{self, Data, IMAGE, broken};
 use super::tarball::Member;
 use super::{ImageFiles, Limits, metadata, qcow2, squashfs};
-use crate::beneath::{NodeKind, Tree};
+use crate::confined::{NodeKind, Tree};
 use crate::{Error, Progress, disk};
 
 /// An image to unpack, and its target.
@@ -31,7 +31,7 @@ pub(crate) struct Job<'a> {
     /// The pool, for errors.
     pub(crate) place: &'a str,
     pub(crate) files: &'a ImageFiles,
-    /// An empty folder that nobody else knows.
+    /// An empty directory that nobody else knows.
     pub(crate) into: &'a Path,
     pub(crate) limits: Limits,
     pub(crate) progress: &'a Progress,
@@ -58,7 +58,7 @@ async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Er
         Remaining::Disk(source, rules) => {
             qcow2::unpack(runner, (&source, &job.into.join(disk::DISK)), rules).await?;
             let into = job.into.to_owned();
-            // The packed disk of a unified image was unpacked into this folder.
+            // The packed disk of a unified image was unpacked into this directory.
             let removed = spawn_blocking("remove packed disk", move || match std::fs::remove_file(into.join(DISK)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 Ok(()) | Err(_) => Ok(()),
@@ -87,7 +87,7 @@ struct Tarballs {
 impl Tarballs {
     /// Unpacks the parts that are tarballs.
     fn unpack(mut self) -> Result<Remaining, Error> {
-        let tree = Tree::open(&self.into).map_err(|error| Error::io(&self.place, "open folder", error))?;
+        let tree = Tree::open(&self.into).map_err(|error| Error::io(&self.place, "open directory", error))?;
         let mut unpacker = Unpacker::new(&tree, (IMAGE, &self.place), Fidelity::IMAGE);
         let root =
             self.files.rootfs.clone().map(|path| scan::format(&path).map(|format| (path, format))).transpose()?;
@@ -146,7 +146,7 @@ fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
     }
 }
 
-/// Creates the members of an archive in a folder.
+/// Creates the members of an archive in a directory.
 #[derive(Debug)]
 pub struct Unpacker<'a> {
     tree: &'a Tree,
@@ -155,8 +155,8 @@ pub struct Unpacker<'a> {
     /// The pool.
     place: &'a str,
     fidelity: Fidelity,
-    /// Folders and their times, which are set last: each new entry changes them.
-    folders: HashMap<PathBuf, (i64, u32)>,
+    /// Directories and their times, which are set last: each new entry changes them.
+    directories: HashMap<PathBuf, (i64, u32)>,
     /// Number of device nodes that were left out.
     devices: u64,
     /// Whether the file system has refused an attribute, which is logged once.
@@ -166,7 +166,7 @@ pub struct Unpacker<'a> {
 impl<'a> Unpacker<'a> {
     /// `what` names the archive in errors, and `place` the pool.
     pub fn new(tree: &'a Tree, (what, place): (&'static str, &'a str), fidelity: Fidelity) -> Self {
-        Unpacker { tree, what, place, fidelity, folders: HashMap::new(), devices: 0, xattr_refused: false }
+        Unpacker { tree, what, place, fidelity, directories: HashMap::new(), devices: 0, xattr_refused: false }
     }
 
     /// Creates one member as the rules have decided.
@@ -244,25 +244,25 @@ impl<'a> Unpacker<'a> {
         self.context(path, node.chown(member.uid, member.gid))?;
         self.context(path, node.chmod(member.mode))?;
         self.attributes(path, member, &mut |name, value| node.set_xattr(name, value))?;
-        self.folders.insert(path.to_owned(), member.modified);
+        self.directories.insert(path.to_owned(), member.modified);
         Ok(())
     }
 
-    /// Creates an entry, with the parent folders that the image left out, in place of an older one.
+    /// Creates an entry, with the parent directories that the image left out, in place of an older one.
     fn make<T>(&mut self, path: &Path, make: impl Fn(&Tree) -> io::Result<T>) -> Result<T, Error> {
         match make(self.tree) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 self.context(path, self.tree.remove(path))?;
-                self.folders.remove(path);
+                self.directories.remove(path);
             }
             made => return self.context(path, made),
         }
-        let above: Vec<_> = path.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()).collect();
-        for folder in above.into_iter().rev() {
-            match self.tree.mkdir(folder, 0o755) {
+        let above: Vec<_> = path.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty()).collect();
+        for directory in above.into_iter().rev() {
+            match self.tree.mkdir(directory, 0o755) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                other => self.context(folder, other)?,
+                other => self.context(directory, other)?,
             }
         }
         self.context(path, make(self.tree))
@@ -297,21 +297,22 @@ impl<'a> Unpacker<'a> {
         self.devices > 0
     }
 
-    /// Sets the times of the folders that `next` is not in. An archive in the order of a walk never comes back to them,
+    /// Sets the times of the directories that `next` is not in. An archive in the order of a walk never comes back to them,
     /// so only a few have to be remembered.
     pub fn leave(&mut self, next: &Path) -> Result<(), Error> {
-        let left: Vec<PathBuf> = self.folders.keys().filter(|folder| !next.starts_with(folder)).cloned().collect();
-        for folder in left {
-            if let Some(modified) = self.folders.remove(&folder) {
-                self.context(&folder, self.tree.node(&folder).and_then(|node| node.set_modified(modified)))?;
+        let left: Vec<PathBuf> =
+            self.directories.keys().filter(|directory| !next.starts_with(directory)).cloned().collect();
+        for directory in left {
+            if let Some(modified) = self.directories.remove(&directory) {
+                self.context(&directory, self.tree.node(&directory).and_then(|node| node.set_modified(modified)))?;
             }
         }
         Ok(())
     }
 
-    /// Sets the times of the folders.
+    /// Sets the times of the directories.
     pub fn finish(self) -> Result<(), Error> {
-        for (path, modified) in &self.folders {
+        for (path, modified) in &self.directories {
             self.context(path, self.tree.node(path).and_then(|node| node.set_modified(*modified)))?;
         }
         if self.devices > 0 {

@@ -7,7 +7,7 @@ use basalt_runtime::spawn_blocking;
 
 use super::{capability, failed};
 use crate::Error;
-use crate::beneath::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit};
 
 /// Ids that files have on disk, and those that the guest sees: `count` of them, from these two on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,13 +92,13 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return basalt_facility::skip(module_path!(), "owners can only be set by root");
         }
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("su");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("su");
         std::fs::write(&file, "x").unwrap();
         chown(&file, Some(100_005), Some(100_000)).unwrap();
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o4755)).unwrap();
         let range = IdRange { disk: 100_000, guest: 0, count: 65_536 };
-        translate(folder.path(), &Ids { users: vec![range], groups: vec![range] }).await.unwrap();
+        translate(directory.path(), &Ids { users: vec![range], groups: vec![range] }).await.unwrap();
         let found = std::fs::metadata(&file).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777), (5, 0, 0o4755));
     }

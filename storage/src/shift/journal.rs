@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{Move, capability};
-use crate::beneath::{NodeKind, Tree, Visit};
+use crate::confined::{NodeKind, Tree, Visit};
 
 /// Name of the journal, next to the root.
 pub(super) const FILE: &str = "idmap.journal";

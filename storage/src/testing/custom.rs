@@ -1,4 +1,4 @@
-//! Conformance of volumes that users make: their owner, their top folder, and ISO images.
+//! Conformance of volumes that users make: their owner, their top directory, and ISO images.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -7,23 +7,23 @@ use basalt_model::Epoch;
 
 use super::build::begin;
 use super::snapshots::{new_snapshot, noise};
-use super::{Subject, folder, id, kind, ok};
+use super::{Subject, directory, id, kind, ok};
 use crate::{
     Accounting, Attached, Content, Error, ErrorKind, Initial, NewVolume, Origin, Owner, Point, Progress, Selection,
     Store,
 };
 
 pub(super) async fn suite(subject: &Subject) {
-    top_folders(&subject.store).await;
+    top_directories(&subject.store).await;
     iso_images(&subject.store).await;
 }
 
-async fn top_folders(store: &Store) {
+async fn top_directories(store: &Store) {
     let given = Initial { uid: 7, gid: 8, mode: 0o2750 };
     for (initial, expect) in [(Initial::default(), (0, 0, 0o711)), (given, (7, 8, 0o2750))] {
         let volume = NewVolume { initial, ..NewVolume::custom(id(), Epoch(2), Content::Files, None) };
         let top = |attached: Result<Attached, Error>| {
-            let found = std::fs::metadata(folder(ok(attached)).path).expect("the top folder exists");
+            let found = std::fs::metadata(directory(ok(attached)).path).expect("the top directory exists");
             (found.uid(), found.gid(), found.mode() & 0o7777)
         };
         assert_eq!(top(store.volumes.ensure(&volume, Origin::Empty).await), expect);
@@ -51,7 +51,7 @@ fn read(attached: Result<Attached, Error>) -> Vec<u8> {
             content.truncate(usize::try_from(size).expect("it is small"));
             content
         }
-        Attached::Folder(root) => panic!("{root:?} instead of an ISO image"),
+        Attached::Directory(root) => panic!("{root:?} instead of an ISO image"),
     }
 }
 
@@ -70,7 +70,7 @@ async fn iso_images(store: &Store) {
             assert_eq!(size, LENGTH as u64);
             fill(&disk, &content);
         }
-        Attached::Folder(root) => panic!("{root:?} instead of an ISO image"),
+        Attached::Directory(root) => panic!("{root:?} instead of an ISO image"),
     }
     assert!(read(build.finish().await) == content, "it keeps its exact length");
     ok(store.volumes.resize(volume.id, Some(LENGTH as u64), Accounting::default()).await);

@@ -28,7 +28,7 @@ impl Disk {
     fn of(attached: Result<Attached, Error>) -> Self {
         match ok(attached) {
             Attached::Device { disk, state, size } => Disk { disk, state, size },
-            Attached::Folder(root) => panic!("{root:?} instead of a disk"),
+            Attached::Directory(root) => panic!("{root:?} instead of a disk"),
         }
     }
 

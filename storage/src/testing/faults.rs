@@ -72,7 +72,7 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     assert!(failed, "a pool cannot receive more than it has space for");
     is_gone_if(failed, store, received.id).await;
     match store.streams.build(&new_files(from, Epoch(1), None), Some(taken)).await {
-        Ok(Built::New(mut build)) => match build.state(true, None).await.map(super::folder) {
+        Ok(Built::New(mut build)) => match build.state(true, None).await.map(super::directory) {
             Err(error) => assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}"),
             Ok(root) => {
                 let written = std::fs::write(root.path.join("more"), noise(LARGE))

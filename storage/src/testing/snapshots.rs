@@ -14,9 +14,9 @@ pub(super) fn new_snapshot() -> SnapshotId {
 
 /// Marks the current state of a volume, so that [`read`] can tell it from others.
 pub(super) fn write(root: &Root, text: &str) {
-    let folder = root.path.join("d");
-    std::fs::create_dir_all(&folder).expect("a root can be written");
-    std::fs::write(folder.join("moment"), text).expect("a root can be written");
+    let directory = root.path.join("d");
+    std::fs::create_dir_all(&directory).expect("a root can be written");
+    std::fs::write(directory.join("moment"), text).expect("a root can be written");
     std::fs::write(root.path.join(format!("only-{text}")), b"x").expect("a root can be written");
 }
 

@@ -189,6 +189,6 @@ async fn broken_streams(subject: &Subject) {
     ok(store.volumes.destroy(from).await);
 }
 
-pub(super) fn is_empty(folder: &Path) -> bool {
-    std::fs::read_dir(folder).expect("a root can be listed").next().is_none()
+pub(super) fn is_empty(directory: &Path) -> bool {
+    std::fs::read_dir(directory).expect("a root can be listed").next().is_none()
 }

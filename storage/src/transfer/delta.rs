@@ -134,8 +134,8 @@ pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -
 /// present one. If this fails, all is read.
 pub async fn remember(state: State) -> Result<(), Error> {
     let (volume, place) = (state.view.volume().to_owned(), state.view.volume().display().to_string());
-    let folder = volume.clone();
-    let next = spawn_blocking("open checksums", move || Next::begin(&folder)).await?;
+    let directory = volume.clone();
+    let next = spawn_blocking("open checksums", move || Next::begin(&directory)).await?;
     let Next { kept, settled, file } = next.map_err(|error| Error::io(&place, "open checksums", error))?;
     let mut file = tokio::fs::File::from_std(file);
     let done = describe_with(state, Some((kept, settled)), &mut file).await;

@@ -11,7 +11,7 @@ use std::path::Path;
 use super::block::Writer;
 use super::record::{self, Meta, Record, Run};
 use super::{STAMPS, Source};
-use crate::beneath::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::disk;
 use crate::shift::Unshift;
@@ -82,7 +82,7 @@ impl Packer<'_> {
         }
     }
 
-    /// A disk that is a device is sent as the file that it would be in the volume's folder.
+    /// A disk that is a device is sent as the file that it would be in the volume's directory.
     fn device(&mut self, device: &Path) -> io::Result<()> {
         self.entries += 1;
         let size = disk::length(device)?;

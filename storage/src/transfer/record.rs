@@ -3,7 +3,7 @@
 //! ```text
 //! stream  (tree)* Z          snapshots, oldest first, then the point itself
 //! tree    T label, entries, E count
-//! entry   D attributes ... U                 a folder, what is in it, and up again
+//! entry   D attributes ... U                 a directory, what is in it, and up again
 //!         F attributes size (offset length data)* 0 0      what no run covers is a hole
 //!         L attributes target | S attributes kind device | H name path-of-an-earlier-entry
 //! attributes  name mode uid gid seconds nanos (xattr-name value)*
@@ -16,7 +16,7 @@
 //! run     offset length data                 marked offsets come without data: see `Part`
 //! ```
 //!
-//! An entry carries only its own name: a path results from descending into folders. Everything that is read is limited
+//! An entry carries only its own name: a path results from descending into directories. Everything that is read is limited
 //! and validated here, so that the other modules can rely on it: names are valid, modes and ids are in range.
 
 use std::io;
@@ -26,7 +26,7 @@ use basalt_model::SnapshotId;
 
 use super::Label;
 use super::block::{Reader, Writer, bad};
-use crate::beneath::NodeKind;
+use crate::confined::NodeKind;
 
 const NAME: usize = 255;
 const PATH: usize = 1 << 16;

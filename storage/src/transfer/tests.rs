@@ -9,37 +9,37 @@ use proptest::prelude::*;
 use super::block::{Reader, Writer, channel};
 use super::record::{Meta, Record, Run};
 use super::*;
-use crate::beneath::{NodeKind, Tree};
+use crate::confined::{NodeKind, Tree};
 use crate::shift::IdMap;
 use crate::{ErrorKind, Guid, Root};
 
-/// Puts the trees of a stream into numbered folders.
+/// Puts the trees of a stream into numbered directories.
 #[derive(Debug)]
-struct NumberedFolders {
+struct NumberedDirectories {
     base: PathBuf,
     made: u32,
     labels: Arc<Mutex<Vec<Label>>>,
 }
 
-impl NumberedFolders {
+impl NumberedDirectories {
     fn keep(&self, label: Label) {
         self.labels.lock().unwrap().push(label);
     }
 
-    fn folder(&self) -> Attached {
+    fn directory(&self) -> Attached {
         let path = self.base.join((self.made - 1).to_string()).join("rootfs");
-        Attached::Folder(Root { path, idmap_mounts: false })
+        Attached::Directory(Root { path, idmap_mounts: false })
     }
 }
 
 #[async_trait]
-impl Build for NumberedFolders {
+impl Build for NumberedDirectories {
     async fn state(&mut self, keep: bool, _size: Option<u64>) -> Result<Attached, Error> {
         assert!(!keep, "a stream holds whole trees");
         self.made += 1;
-        let folder = self.folder();
-        std::fs::create_dir(folder.volume()).unwrap();
-        Ok(folder)
+        let directory = self.directory();
+        std::fs::create_dir(directory.volume()).unwrap();
+        Ok(directory)
     }
 
     async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
@@ -50,7 +50,7 @@ impl Build for NumberedFolders {
 
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {
         self.keep(Label::Point);
-        Ok(self.folder())
+        Ok(self.directory())
     }
 }
 
@@ -75,9 +75,9 @@ async fn packed(sources: Vec<Source>) -> Vec<u8> {
 async fn unpacked(stream: &[u8], base: &Path) -> Result<Vec<Label>, Error> {
     std::fs::create_dir(base).unwrap();
     let labels = Arc::<Mutex<Vec<Label>>>::default();
-    let folders = NumberedFolders { base: base.to_owned(), made: 0, labels: labels.clone() };
+    let directories = NumberedDirectories { base: base.to_owned(), made: 0, labels: labels.clone() };
     let mut input = stream;
-    receive("test", Built::New(Box::new(folders)), &mut input, &Progress::new()).await?;
+    receive("test", Built::New(Box::new(directories)), &mut input, &Progress::new()).await?;
     assert!(input.is_empty(), "a stream is read to its end");
     let labels = std::mem::take(&mut *labels.lock().unwrap());
     Ok(labels)
@@ -134,7 +134,7 @@ pub(super) fn shown(base: &Path) -> Vec<String> {
     let tree = Tree::open(base).unwrap();
     tree.walk::<io::Error>(&mut |path, node, visit| {
         let found = node.attributes();
-        if visit == crate::beneath::Visit::Leave || path.as_os_str().is_empty() || path == Path::new("volume.json") {
+        if visit == crate::confined::Visit::Leave || path.as_os_str().is_empty() || path == Path::new("volume.json") {
             return Ok(());
         }
         let content = match found.kind {
@@ -290,8 +290,10 @@ fn hostile_names() -> Vec<Attack> {
             Record::HardLink { name: b"x".to_vec(), existing: b"up/outside".to_vec() }.write(out)
         }),
         ("hard link to nothing", |out| Record::HardLink { name: b"x".to_vec(), existing: b"none".to_vec() }.write(out)),
-        ("hard link to a folder", |out| Record::HardLink { name: b"x".to_vec(), existing: b"dir".to_vec() }.write(out)),
-        ("a folder that is a link", |out| {
+        ("hard link to a directory", |out| {
+            Record::HardLink { name: b"x".to_vec(), existing: b"dir".to_vec() }.write(out)
+        }),
+        ("a directory that is a link", |out| {
             Record::Symlink(meta(b"down"), b"..".to_vec()).write(out)?;
             Record::Dir(meta(b"down")).write(out)
         }),
@@ -309,7 +311,7 @@ fn hostile_names() -> Vec<Attack> {
 fn hostile_contents() -> Vec<Attack> {
     vec![
         ("up and out", |out| Record::Up.write(out)),
-        ("an open folder", |out| Record::Dir(meta(b"open")).write(out)),
+        ("an open directory", |out| Record::Dir(meta(b"open")).write(out)),
         ("data beyond the file", |out| {
             Record::File(meta(b"f"), 4).write(out)?;
             Run { offset: 2, length: 3 }.write(out)?;
@@ -350,7 +352,7 @@ fn hostile_contents() -> Vec<Attack> {
             Record::Dir(Meta { xattrs, ..meta(b"d") }).write(out)?;
             Record::Up.write(out)
         }),
-        ("deep folders", |out| (0..600).try_for_each(|_| Record::Dir(meta(b"d")).write(out))),
+        ("deep directories", |out| (0..600).try_for_each(|_| Record::Dir(meta(b"d")).write(out))),
         ("a second tree inside", |out| Record::Tree(Label::Point).write(out)),
         ("the end inside", |out| Record::Last.write(out)),
     ]

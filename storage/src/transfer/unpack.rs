@@ -1,6 +1,6 @@
 //! Makes a tree what the records of a stream say. Blocks.
 //!
-//! Folders stay open on the way down and get their attributes on the way up: each new entry changes their times, and
+//! Directories stay open on the way down and get their attributes on the way up: each new entry changes their times, and
 //! would inherit a default ACL or a set-gid bit.
 
 mod content;
@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use super::block::{Reader, bad};
 use super::record::{Meta, Record};
 use super::{Label, STAMPS, broken};
-use crate::beneath::{NodeKind, Tree};
+use crate::confined::{NodeKind, Tree};
 use crate::disk::IMAGES;
 use crate::{Attached, Error, Progress};
 use content::Target;
@@ -43,10 +43,10 @@ pub(super) fn end(mut input: Reader) -> io::Result<()> {
     }
 }
 
-/// Reads one tree into the folder `into`, in place of its content.
+/// Reads one tree into the directory `into`, in place of its content.
 pub(super) fn tree(place: &str, into: &Path, mut input: Reader) -> Result<Reader, Error> {
     let opened = Tree::open(into).and_then(|root| root.clear().map(|()| root));
-    let root = opened.map_err(|error| Error::io(place, "open folder", error))?;
+    let root = opened.map_err(|error| Error::io(place, "open directory", error))?;
     let unseen = Progress::new();
     Unpacker::new((place, &root), BTreeSet::new(), None, &unseen).all(&mut input)?;
     Ok(input)
@@ -54,12 +54,12 @@ pub(super) fn tree(place: &str, into: &Path, mut input: Reader) -> Result<Reader
 
 /// Makes a state what the changes in the stream say. Everything that these do not name is removed.
 pub(super) fn changes(place: &str, into: &Attached, mut input: Reader, progress: &Progress) -> Result<(), Error> {
-    let failed = |error| Error::io(place, "open folder", error);
+    let failed = |error| Error::io(place, "open directory", error);
     let root = Tree::open(into.volume()).map_err(failed)?;
     let mut left = names(&root).map_err(failed)?;
     left.retain(|name| !STAMPS.iter().chain(&IMAGES).any(|apart| name == apart));
     let disk = match into {
-        Attached::Folder(_) => None,
+        Attached::Directory(_) => None,
         Attached::Device { disk, size, .. } => Some((disk.as_path(), *size)),
     };
     Unpacker::new((place, &root), left, disk, progress).all(&mut input)?;
@@ -70,11 +70,11 @@ fn names(tree: &Tree) -> io::Result<BTreeSet<OsString>> {
     Ok(tree.read_dir("")?.into_iter().map(|entry| entry.name).collect())
 }
 
-/// A folder that is being filled.
+/// A directory that is being filled.
 struct Open {
     tree: Tree,
     meta: Meta,
-    /// Entries of the state before that no record has named yet. They go when the folder is complete.
+    /// Entries of the state before that no record has named yet. They go when the directory is complete.
     left: BTreeSet<OsString>,
 }
 
@@ -83,7 +83,7 @@ struct Unpacker<'a> {
     root: &'a Tree,
     /// As in [`Open`].
     left: BTreeSet<OsString>,
-    /// The folders from the root to the current one.
+    /// The directories from the root to the current one.
     open: Vec<Open>,
     entries: u64,
     /// Whether the file system has refused an attribute, which is logged once.
@@ -168,30 +168,30 @@ impl<'a> Unpacker<'a> {
         self.remove_rest(self.root, &self.left)
     }
 
-    /// Removes what the new state of a folder does not have.
-    fn remove_rest(&self, folder: &Tree, left: &BTreeSet<OsString>) -> Result<(), Error> {
-        left.iter().try_for_each(|name| self.entry_context(name.as_bytes(), folder.remove_all(name)))
+    /// Removes what the new state of a directory does not have.
+    fn remove_rest(&self, directory: &Tree, left: &BTreeSet<OsString>) -> Result<(), Error> {
+        left.iter().try_for_each(|name| self.entry_context(name.as_bytes(), directory.remove_all(name)))
     }
 
     fn enter(&mut self, meta: Meta) -> Result<(), Error> {
         if self.open.len() >= MAX_DEPTH {
-            return self.stream_context(Err(bad("contains folders that are nested too deeply")));
+            return self.stream_context(Err(bad("contains directories that are nested too deeply")));
         }
         self.check(&meta.name)?;
         let had = self.had(&meta.name);
-        let (folder, name) = (self.current(), OsStr::from_bytes(&meta.name));
+        let (directory, name) = (self.current(), OsStr::from_bytes(&meta.name));
         let enter = || -> io::Result<(Tree, BTreeSet<OsString>)> {
-            if had && folder.stat(name)?.kind == NodeKind::Dir {
-                soften(&folder.node(name)?)?;
-                let tree = folder.subtree(name)?;
+            if had && directory.stat(name)?.kind == NodeKind::Dir {
+                soften(&directory.node(name)?)?;
+                let tree = directory.subtree(name)?;
                 let left = names(&tree)?;
                 return Ok((tree, left));
             }
             if had {
-                folder.remove(name)?;
+                directory.remove(name)?;
             }
-            folder.mkdir(name, 0o700)?;
-            Ok((folder.subtree(name)?, BTreeSet::new()))
+            directory.mkdir(name, 0o700)?;
+            Ok((directory.subtree(name)?, BTreeSet::new()))
         };
         let (tree, left) = self.entry_context(&meta.name, enter())?;
         self.open.push(Open { tree, meta, left });
@@ -228,9 +228,9 @@ impl<'a> Unpacker<'a> {
     fn make<T>(&mut self, name: &[u8], make: impl FnOnce(&Tree, &OsStr) -> io::Result<T>) -> Result<T, Error> {
         self.check(name)?;
         let had = self.had(name);
-        let (folder, new) = (self.current(), OsStr::from_bytes(name));
-        let removed = if had { folder.remove_all(new) } else { Ok(()) };
-        self.entry_context(name, removed.and_then(|()| make(folder, new)))
+        let (directory, new) = (self.current(), OsStr::from_bytes(name));
+        let removed = if had { directory.remove_all(new) } else { Ok(()) };
+        self.entry_context(name, removed.and_then(|()| make(directory, new)))
     }
 
     /// A stream must not bring stamps of its own.

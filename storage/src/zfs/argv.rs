@@ -62,9 +62,9 @@ pub(super) fn create_pool(flavour: Flavour, pool: &str, vdev: &Path, stamps: &[P
     command.arg(pool).arg(text(vdev))
 }
 
-/// `folder` holds the pool's file or device, or links to it.
-pub(super) fn import_pool(flavour: Flavour, pool: &str, folder: &Path) -> Invocation {
-    let command = zpool("import").args(["-o", "cachefile=none", "-d"]).arg(text(folder));
+/// `directory` holds the pool's file or device, or links to it.
+pub(super) fn import_pool(flavour: Flavour, pool: &str, directory: &Path) -> Invocation {
+    let command = zpool("import").args(["-o", "cachefile=none", "-d"]).arg(text(directory));
     match flavour {
         Flavour::Kernel => command.args(["-N", pool]),
         // It has no -N, but mounts none of our datasets by itself, because all are `noauto`.
@@ -108,7 +108,7 @@ pub(super) fn get(dataset: &str, scope: Scope, properties: &[&str]) -> Invocatio
 }
 
 /// A dataset that only contains others.
-pub(super) fn create_folder(dataset: &str) -> Invocation {
+pub(super) fn create_directory(dataset: &str) -> Invocation {
     zfs("create").args(["-o", "canmount=off", "-o", "mountpoint=none", dataset])
 }
 
@@ -251,7 +251,7 @@ mod tests {
             get("p/instances/i", Scope::One, &["mounted", "basalt:epoch"]),
             get("p/instances", Scope::Children, &["used"]),
             get("p", Scope::All, &["used"]),
-            create_folder("p/images"),
+            create_directory("p/images"),
             create(&volume, &[("refquota", "1024")]),
             clone("p/images/f@readonly", &volume, &[("basalt:epoch", "3")]),
             clone_unmounted("p/instances/i@snap-s", "p/branches/i.next", &[("basalt:epoch", "3")]),

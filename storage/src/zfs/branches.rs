@@ -121,9 +121,10 @@ impl ZfsStore {
 
     /// Volume and number of each branch, newest first: one that is about to become the volume has no number.
     async fn all_branches(&self) -> Result<Vec<(VolumeId, Option<u64>)>, Error> {
-        let folder = self.names.folder("branches");
-        let all = self.zfs.get_children(&folder, &["used"]).await?;
-        let mut all: Vec<_> = parse::children(&all, &folder).filter_map(|found| names::parse_branch(found.0)).collect();
+        let directory = self.names.directory("branches");
+        let all = self.zfs.get_children(&directory, &["used"]).await?;
+        let mut all: Vec<_> =
+            parse::children(&all, &directory).filter_map(|found| names::parse_branch(found.0)).collect();
         all.sort_by_key(|(_, number)| std::cmp::Reverse(number.unwrap_or(u64::MAX)));
         Ok(all)
     }
@@ -151,8 +152,8 @@ impl ZfsStore {
         let mut all = self.zfs.get_all(&volume, &PROPERTIES).await?;
         let at = |found: &Properties| found.bytes("createtxg").unwrap_or(0);
         let last = all.iter().filter(|(name, _)| name.contains('@')).map(|(_, found)| at(found)).max();
-        all.extend(self.zfs.get_all(&self.names.folder("branches"), &PROPERTIES).await?);
-        let branch = format!("{}/{id}.", self.names.folder("branches"));
+        all.extend(self.zfs.get_all(&self.names.directory("branches"), &PROPERTIES).await?);
+        let branch = format!("{}/{id}.", self.names.directory("branches"));
         let epoch = |dataset: &str| all.get(dataset).and_then(|found| found.local(EPOCH));
         let mut taken: Vec<_> = all
             .iter()

@@ -14,7 +14,7 @@ use super::place::Place;
 use super::quotas::Quotas;
 use super::snapshots::Lease;
 use super::store::ZfsStore;
-use crate::beneath::Tree;
+use crate::confined::Tree;
 use crate::dir::make_empty;
 use crate::{Accounting, Attached, Build, Built, Content, Error, Guid, NewVolume, disk, shift};
 
@@ -127,14 +127,14 @@ impl ZfsBuild {
     /// Completes the present state, so that it can be kept.
     async fn settle(&self) -> Result<(), Error> {
         self.store.zfs.mount(&self.dataset).await?;
-        let folder = self.dataset.mount.clone();
-        spawn_blocking("check state", move || disk::refuse_links(&folder, ORIGIN)).await??;
+        let directory = self.dataset.mount.clone();
+        spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN)).await??;
         if self.makes_zvol {
             self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?;
         }
         if !self.store.has_zvol(&self.dataset).await? {
-            let (content, folder) = (self.to.content, self.dataset.mount.clone());
-            return spawn_blocking("check state", move || disk::check(&folder, content, ORIGIN)).await?.map(drop);
+            let (content, directory) = (self.to.content, self.dataset.mount.clone());
+            return spawn_blocking("check state", move || disk::check(&directory, content, ORIGIN)).await?.map(drop);
         }
         disk::same(Content::Block, self.to.content, ORIGIN)
     }
@@ -173,15 +173,16 @@ impl Build for ZfsBuild {
     async fn state(&mut self, keep: bool, size: Option<u64>) -> Result<Attached, Error> {
         self.begin().await?;
         self.store.zfs.mount(&self.dataset).await?;
-        let (to, folder, place) = (self.to, self.dataset.mount.clone(), self.store.zfs.place.clone());
+        let (to, directory, place) = (self.to, self.dataset.mount.clone(), self.store.zfs.place.clone());
         let begin = move || -> Result<(), Error> {
             if keep {
-                disk::refuse_links(&folder, ORIGIN)?;
+                disk::refuse_links(&directory, ORIGIN)?;
             } else {
-                let emptied = Tree::open(&folder).and_then(|tree| tree.clear()).and_then(|()| make_empty(&folder, &to));
+                let emptied =
+                    Tree::open(&directory).and_then(|tree| tree.clear()).and_then(|()| make_empty(&directory, &to));
                 emptied.map_err(|error| Error::io(place, "make empty state", error))?;
             }
-            disk::set_size(&folder, size)
+            disk::set_size(&directory, size)
         };
         spawn_blocking("begin state", begin).await??;
         if let Some(size) = size.filter(|_| self.makes_zvol) {
@@ -192,7 +193,7 @@ impl Build for ZfsBuild {
             }
         }
         let attached = self.store.attach(&self.dataset).await?;
-        if let Attached::Folder(root) = &attached {
+        if let Attached::Directory(root) = &attached {
             shift::unshift(&root.path).await?;
         }
         Ok(attached)

@@ -128,8 +128,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "the runner does not tell the id of a process that still runs")]
     fn pid_files_of_dead_daemons_are_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("pid");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("pid");
         remove_stale(&file).unwrap();
         // Ids of processes stay below 2^22.
         for stale in ["4194304\n".to_owned(), std::process::id().to_string(), String::new()] {
@@ -137,7 +137,7 @@ mod tests {
             remove_stale(&file).unwrap();
             assert!(!file.exists(), "{stale:?}");
         }
-        let program = folder.path().join(DAEMON);
+        let program = directory.path().join(DAEMON);
         std::fs::copy("/bin/sleep", &program).unwrap();
         let mut daemon = std::process::Command::new(&program).arg("60").spawn().unwrap();
         std::fs::write(&file, daemon.id().to_string()).unwrap();

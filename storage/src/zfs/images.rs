@@ -55,10 +55,10 @@ impl Images for ZfsStore {
     }
 
     async fn list(&self) -> Result<Vec<Fingerprint>, Error> {
-        let folder = self.names.folder("images");
-        let all = self.zfs.get_all(&folder, &["used"]).await?;
-        let whole = parse::children(&all, &folder)
-            .filter(|(name, _)| all.contains_key(&names::snapshot(&format!("{folder}/{name}"))));
+        let directory = self.names.directory("images");
+        let all = self.zfs.get_all(&directory, &["used"]).await?;
+        let whole = parse::children(&all, &directory)
+            .filter(|(name, _)| all.contains_key(&names::snapshot(&format!("{directory}/{name}"))));
         Ok(whole.filter_map(|(name, _)| Fingerprint::new(name).ok()).collect())
     }
 }
@@ -103,11 +103,11 @@ impl ZfsStore {
 
     /// Removes images that a crash left incomplete. Only call this while no image is being unpacked.
     pub(super) async fn sweep_images(&self) -> Result<(), Error> {
-        let folder = self.names.folder("images");
-        let all = self.zfs.get_all(&folder, &["used"]).await?;
-        for (name, _) in parse::children(&all, &folder) {
+        let directory = self.names.directory("images");
+        let all = self.zfs.get_all(&directory, &["used"]).await?;
+        for (name, _) in parse::children(&all, &directory) {
             let dataset =
-                Dataset { name: format!("{folder}/{name}"), mount: self.names.mounts.join("images").join(name) };
+                Dataset { name: format!("{directory}/{name}"), mount: self.names.mounts.join("images").join(name) };
             if !all.contains_key(&dataset.snapshot()) {
                 tracing::info!(dataset = dataset.name, "removing an incomplete image");
                 self.remove(&dataset).await?;

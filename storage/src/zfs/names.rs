@@ -22,7 +22,7 @@ pub(super) const GUID: &str = "basalt:guid";
 /// The snapshot that marks an image as complete.
 pub(super) const SNAPSHOT: &str = "readonly";
 /// In the order in which they can be destroyed once there are no views.
-pub(super) const FOLDERS: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
+pub(super) const DIRECTORIES: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
 
 /// Last part of the name of a disk, which is a child of its volume.
 const DISK: &str = "disk";
@@ -39,7 +39,7 @@ const COMING: &str = "coming";
 pub(super) struct Names {
     /// The dataset that contains all of ours.
     pub(super) root: String,
-    /// The folder that volumes and images are mounted below.
+    /// The directory that volumes and images are mounted below.
     pub(super) mounts: PathBuf,
 }
 
@@ -51,8 +51,8 @@ pub(super) struct Dataset {
 }
 
 impl Names {
-    pub(super) fn folder(&self, folder: &str) -> String {
-        format!("{}/{folder}", self.root)
+    pub(super) fn directory(&self, directory: &str) -> String {
+        format!("{}/{directory}", self.root)
     }
 
     pub(super) fn volume(&self, id: VolumeId) -> Dataset {
@@ -64,7 +64,7 @@ impl Names {
     }
 
     pub(super) fn deleted(&self, fp: &Fingerprint) -> String {
-        format!("{}/{fp}", self.folder("deleted"))
+        format!("{}/{fp}", self.directory("deleted"))
     }
 
     /// Former content of the volume. It has the volume's mount point, but is never mounted there.
@@ -79,7 +79,7 @@ impl Names {
     }
 
     fn branch_named(&self, id: VolumeId, name: &str) -> Dataset {
-        Dataset { name: format!("{}/{id}.{name}", self.folder("branches")), mount: self.volume(id).mount }
+        Dataset { name: format!("{}/{id}.{name}", self.directory("branches")), mount: self.volume(id).mount }
     }
 
     /// A clone of a snapshot, for reading.
@@ -89,16 +89,16 @@ impl Names {
 
     /// A new name for a removed dataset that still has clones.
     pub(super) fn new_deleted(&self) -> String {
-        format!("{}/{}", self.folder("deleted"), uuid::Uuid::new_v4())
+        format!("{}/{}", self.directory("deleted"), uuid::Uuid::new_v4())
     }
 
-    /// A child of a folder, with its mount point; `name` is the last part of its name.
-    pub(super) fn child(&self, folder: &str, name: &str) -> Dataset {
-        self.dataset(folder, name)
+    /// A child of a directory, with its mount point; `name` is the last part of its name.
+    pub(super) fn child(&self, directory: &str, name: &str) -> Dataset {
+        self.dataset(directory, name)
     }
 
-    fn dataset(&self, folder: &str, name: &str) -> Dataset {
-        Dataset { name: format!("{}/{name}", self.folder(folder)), mount: self.mounts.join(folder).join(name) }
+    fn dataset(&self, directory: &str, name: &str) -> Dataset {
+        Dataset { name: format!("{}/{name}", self.directory(directory)), mount: self.mounts.join(directory).join(name) }
     }
 }
 
@@ -107,7 +107,7 @@ impl Dataset {
         snapshot(&self.name)
     }
 
-    /// The folder inside that becomes `/`.
+    /// The directory inside that becomes `/`.
     pub(super) fn rootfs(&self) -> PathBuf {
         self.mount.join("rootfs")
     }

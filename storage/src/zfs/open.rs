@@ -1,4 +1,4 @@
-//! Sets up a pool: find, import or create it, then check that it is ours, and create its folders.
+//! Sets up a pool: find, import or create it, then check that it is ours, and create its directories.
 
 pub(super) mod grow;
 pub(super) mod take;
@@ -8,12 +8,12 @@ use std::path::Path;
 
 use basalt_model::{MemberName, PoolName, keys};
 
-use super::names::{FOLDERS, MEMBER, Names, POOL, STATE_DIR, text};
+use super::names::{DIRECTORIES, MEMBER, Names, POOL, STATE_DIR, text};
 use super::run::{Zfs, is_missing};
 use super::store::ZfsStore;
 use super::vdev::{PoolStorage, Source, read_storage};
 use super::{Flavour, argv, daemon, parse};
-use crate::dir::make_folder;
+use crate::dir::make_directory;
 use crate::memory::Memory;
 use crate::{Error, StorageHost, state_id};
 
@@ -31,7 +31,7 @@ struct Owner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ownership {
     Ours,
-    /// Ours, but stamped with a former path or name of the state folder.
+    /// Ours, but stamped with a former path or name of the state directory.
     Moved,
     Theirs,
     Unstamped,
@@ -62,15 +62,15 @@ pub(super) async fn open(
         setup.make().await?;
     }
     setup.take_ownership().await?;
-    setup.create_folders().await?;
+    setup.create_directories().await?;
     let mounts = host.pool_dir(name);
-    // Guests without idmapped mounts walk to their root with their own ids: these folders must let them pass.
+    // Guests without idmapped mounts walk to their root with their own ids: these directories must let them pass.
     let above = mounts.parent().unwrap_or(&mounts).to_owned();
-    let below = |folder: &str| mounts.join(folder);
+    let below = |directory: &str| mounts.join(directory);
     let own = [(below("instances"), 0o711), (below("images"), 0o700), (below("views"), 0o700)];
     let modes = [(above, 0o711), (mounts.clone(), 0o711)].into_iter().chain(own);
-    for (folder, mode) in modes {
-        make_folder(&folder, mode).map_err(|error| setup.io("make folders", error))?;
+    for (directory, mode) in modes {
+        make_directory(&directory, mode).map_err(|error| setup.io("make directories", error))?;
     }
     let store = ZfsStore::new(setup.zfs, keys::pool::VOLUME_ZFS_BLOCKSIZE.of(config));
     store.update_mount_points().await?;
@@ -93,8 +93,8 @@ pub(crate) async fn remove(
     }
     setup.memory.forget()?;
     setup.storage.remove().map_err(|error| setup.io("remove files", error))?;
-    for folder in ["instances", "images", "views", ""] {
-        setup.zfs.remove_folder(&host.pool_dir(name).join(folder)).await?;
+    for directory in ["instances", "images", "views", ""] {
+        setup.zfs.remove_directory(&host.pool_dir(name).join(directory)).await?;
     }
     Ok(())
 }
@@ -204,7 +204,7 @@ impl PoolSetup {
             return Ok(if owner.stamps().iter().any(differs) { Ownership::Theirs } else { Ownership::Unstamped });
         };
         let (member, state_dir) = (found.local(MEMBER), found.local(STATE_DIR).unwrap_or_default());
-        // A file in the state folder belongs to it, whatever the folder was called.
+        // A file in the state directory belongs to it, whatever the directory was called.
         let known = member == Some(&owner.member) || self.storage.is_own();
         if pool != owner.pool || !known {
             return Ok(Ownership::Theirs);
@@ -214,11 +214,11 @@ impl PoolSetup {
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
         let copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
-        let copy = copy.transpose().map_err(|error| self.io("look for the pool's former folder", error))?;
+        let copy = copy.transpose().map_err(|error| self.io("look for the pool's former directory", error))?;
         Ok(if copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 
-    /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state folder was moved.
+    /// Refuses a pool of another owner; stamps an existing dataset that is empty, and one whose state directory was moved.
     async fn take_ownership(&self) -> Result<(), Error> {
         let found = self.stamps().await?;
         match self.ownership(&found)? {
@@ -258,12 +258,12 @@ impl PoolSetup {
         )
     }
 
-    async fn create_folders(&self) -> Result<(), Error> {
+    async fn create_directories(&self) -> Result<(), Error> {
         let root = self.storage.root();
         let all = self.zfs.get_children(root, &["used"]).await?;
-        for folder in FOLDERS.map(|folder| format!("{root}/{folder}")) {
-            if !all.contains_key(&folder) {
-                self.zfs.run("lay out", argv::create_folder(&folder)).await?;
+        for directory in DIRECTORIES.map(|directory| format!("{root}/{directory}")) {
+            if !all.contains_key(&directory) {
+                self.zfs.run("lay out", argv::create_directory(&directory)).await?;
             }
         }
         Ok(())
@@ -277,7 +277,7 @@ impl PoolSetup {
             return Err(Error::Busy { what: self.zfs.place.clone(), why: "it holds volumes".into() });
         }
         // A zpool of ours goes as a whole. In one of the operator, only our datasets do.
-        let strange = parse::children(&all, root).find(|(name, _)| !FOLDERS.contains(name));
+        let strange = parse::children(&all, root).find(|(name, _)| !DIRECTORIES.contains(name));
         if let (Some((name, _)), Some(_)) = (strange, self.storage.vdev()) {
             let why = format!("dataset {root}/{name} is not part of it: move that elsewhere first");
             return Err(Error::Busy { what: self.zfs.place.clone(), why });
@@ -288,14 +288,14 @@ impl PoolSetup {
                 self.zfs.run("destroy zpool", argv::destroy_pool(&self.storage.zpool)).await
             }
             Source::Existing(_) => {
-                // Views keep the rest in use, but their folder is needed until the end: zfs-fuse is woken by a new
+                // Views keep the rest in use, but their directory is needed until the end: zfs-fuse is woken by a new
                 // view.
                 let views = format!("{root}/views");
                 for (view, _) in parse::children(&all, &views) {
                     self.zfs.destroy("destroy", &format!("{views}/{view}")).await?;
                 }
-                for folder in FOLDERS {
-                    self.zfs.destroy("destroy", &format!("{root}/{folder}")).await?;
+                for directory in DIRECTORIES {
+                    self.zfs.destroy("destroy", &format!("{root}/{directory}")).await?;
                 }
                 // Until the last stamp is removed, a repeated call still recognises the dataset as ours.
                 for (name, _) in self.owner.stamps() {

@@ -94,7 +94,7 @@ impl ZfsStore {
         (size, accounting): (Option<u64>, Accounting),
     ) -> Result<(), Error> {
         let wanted = match self.attach(dataset).await? {
-            Attached::Folder(_) => Quotas::of_files(size, accounting),
+            Attached::Directory(_) => Quotas::of_files(size, accounting),
             Attached::Device { disk, size, .. } if disk.starts_with(&dataset.mount) => {
                 Quotas::of_disk(size, accounting)
             }

@@ -240,10 +240,10 @@ impl Zfs {
         Err(Error::unsupported(&self.place, why))
     }
 
-    /// Unmounts a dataset if it is mounted, and removes the folder that it was mounted on.
+    /// Unmounts a dataset if it is mounted, and removes the directory that it was mounted on.
     pub(super) async fn unmount(&self, dataset: &Dataset) -> Result<(), Error> {
         self.unmount_only(&dataset.name).await?;
-        self.remove_folder(&dataset.mount).await
+        self.remove_directory(&dataset.mount).await
     }
 
     /// Unmounts a dataset if it is mounted.
@@ -256,12 +256,12 @@ impl Zfs {
         }
     }
 
-    /// Removes an empty folder that was a mount point.
-    pub(super) async fn remove_folder(&self, folder: &Path) -> Result<(), Error> {
-        let removed = folder.to_owned();
+    /// Removes an empty directory that was a mount point.
+    pub(super) async fn remove_directory(&self, directory: &Path) -> Result<(), Error> {
+        let removed = directory.to_owned();
         match spawn_blocking("remove mount point", move || std::fs::remove_dir(removed)).await? {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Error::io(&self.place, format!("remove {}", names::text(folder)), error))
+                Err(Error::io(&self.place, format!("remove {}", names::text(directory)), error))
             }
             Ok(()) | Err(_) => Ok(()),
         }
@@ -333,7 +333,7 @@ mod tests {
         runner.on_prefix(&["zfs", "create"], Answer::fail(1, "cannot create 'p/instances/i': no such pool 'p'"));
         let zfs = zfs(runner);
         let listed = zfs.get_children("p/instances", &["used"]).await.unwrap_err();
-        let made = zfs.run("create volume", argv::create_folder("p/instances/i")).await.unwrap_err();
+        let made = zfs.run("create volume", argv::create_directory("p/instances/i")).await.unwrap_err();
         for error in [listed, made] {
             assert_eq!(error.to_string(), "pool p: p is gone");
         }

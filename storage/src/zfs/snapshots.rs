@@ -257,8 +257,8 @@ impl ZfsStore {
             self.clone_zvol(snapshot, &dataset.name).await?;
         }
         drop(reading);
-        let folder: PathBuf = dataset.mount.clone();
-        let map = spawn_blocking("read id map", move || shift::recover(&folder.join(ROOTFS))).await??;
+        let directory: PathBuf = dataset.mount.clone();
+        let map = spawn_blocking("read id map", move || shift::recover(&directory.join(ROOTFS))).await??;
         self.view_disk(TreeView::new(dataset.mount.clone(), map, Some(Box::new(lease))), &dataset).await
     }
 
@@ -285,9 +285,9 @@ impl ZfsStore {
 
     /// Destroys the views of an earlier run.
     pub(super) async fn sweep_views(&self) -> Result<(), Error> {
-        let folder = self.names.folder("views");
-        let all = self.zfs.get_children(&folder, &["used"]).await?;
-        for (name, _) in parse::children(&all, &folder) {
+        let directory = self.names.directory("views");
+        let all = self.zfs.get_children(&directory, &["used"]).await?;
+        for (name, _) in parse::children(&all, &directory) {
             self.remove(&self.names.child("views", name)).await?;
         }
         Ok(())

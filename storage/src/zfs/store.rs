@@ -96,13 +96,13 @@ impl ZfsStore {
         if self.has_zvol(dataset).await? {
             return self.attach_zvol(dataset).await;
         }
-        let (flavour, folder) = (self.zfs.flavour, dataset.mount.clone());
+        let (flavour, directory) = (self.zfs.flavour, dataset.mount.clone());
         let attach = move || {
             let idmap_mounts = match flavour {
                 Flavour::Fuse => false,
-                Flavour::Kernel => filesystem::idmap_mounts(&folder)?,
+                Flavour::Kernel => filesystem::idmap_mounts(&directory)?,
             };
-            disk::attach(&folder, idmap_mounts)
+            disk::attach(&directory, idmap_mounts)
         };
         spawn_blocking("attach volume", attach).await?.map_err(|error| self.io("attach volume", error))
     }
@@ -122,14 +122,14 @@ impl ZfsStore {
             let found = found.map_err(|error| self.io("measure disk", error))?;
             return self.grow_zvol(dataset, found, disk::new_size(found, volume.size, least, origin)?).await;
         }
-        let (volume, folder, origin) = (*volume, dataset.mount.clone(), origin.to_owned());
-        spawn_blocking("fit disk", move || disk::fit(&folder, volume.content, volume.size, least, &origin)).await?
+        let (volume, directory, origin) = (*volume, dataset.mount.clone(), origin.to_owned());
+        spawn_blocking("fit disk", move || disk::fit(&directory, volume.content, volume.size, least, &origin)).await?
     }
 
     /// Grows the disk of a mounted volume.
     pub(super) async fn grow(&self, id: VolumeId, size: u64) -> Result<(), Error> {
-        let folder = self.names.volume(id).mount;
-        spawn_blocking("grow disk", move || disk::grow(&folder, size)).await?
+        let directory = self.names.volume(id).mount;
+        spawn_blocking("grow disk", move || disk::grow(&directory, size)).await?
     }
 
     pub(super) fn io(&self, step: &str, error: std::io::Error) -> Error {
@@ -141,8 +141,8 @@ impl ZfsStore {
         let stamps = self.stamps(volume);
         self.zfs.run("create volume", argv::create(dataset, &stamps.properties())).await?;
         self.zfs.mount(dataset).await?;
-        let (folder, volume) = (dataset.mount.clone(), *volume);
-        let fill = move || make_private(&folder).and_then(|()| make_empty(&folder, &volume));
+        let (directory, volume) = (dataset.mount.clone(), *volume);
+        let fill = move || make_private(&directory).and_then(|()| make_empty(&directory, &volume));
         spawn_blocking("fill volume", fill).await?.map_err(|error| self.io("fill volume", error))
     }
 
@@ -171,12 +171,12 @@ impl ZfsStore {
         if whole { Ok(()) } else { self.complete(volume, dataset).await }
     }
 
-    /// Moves the mount points of volumes to the current path of the state folder: each dataset keeps the path with
+    /// Moves the mount points of volumes to the current path of the state directory: each dataset keeps the path with
     /// which it was created. Only call this while nobody opens a volume.
     pub(super) async fn update_mount_points(&self) -> Result<(), Error> {
-        let folder = self.names.folder("instances");
-        let all = self.zfs.get_children(&folder, &["mountpoint"]).await?;
-        for (name, found) in parse::children(&all, &folder) {
+        let directory = self.names.directory("instances");
+        let all = self.zfs.get_children(&directory, &["mountpoint"]).await?;
+        for (name, found) in parse::children(&all, &directory) {
             let (dataset, placed) = (self.names.child("instances", name), found.local("mountpoint"));
             let mount = names::text(&dataset.mount);
             if placed.is_none_or(|placed| placed == mount) {
@@ -197,9 +197,9 @@ impl ZfsStore {
     }
 }
 
-/// Closes the volume's own folder to everybody but the agent.
-pub(super) fn make_private(folder: &Path) -> std::io::Result<()> {
-    std::fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+/// Closes the volume's own directory to everybody but the agent.
+pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
+    std::fs::set_permissions(directory, std::os::unix::fs::PermissionsExt::from_mode(0o700))
 }
 
 fn found(id: VolumeId, stamp: Stamp) -> FoundVolume {
@@ -211,9 +211,9 @@ fn found(id: VolumeId, stamp: Stamp) -> FoundVolume {
 #[async_trait]
 impl Volumes for ZfsStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        let folder = self.names.folder("instances");
-        let all = self.zfs.get_children(&folder, &STAMPS).await?;
-        let volumes = parse::children(&all, &folder).filter_map(|(name, properties)| {
+        let directory = self.names.directory("instances");
+        let all = self.zfs.get_children(&directory, &STAMPS).await?;
+        let volumes = parse::children(&all, &directory).filter_map(|(name, properties)| {
             let id = name.parse().ok()?;
             Some(found(id, Self::stamp(id, properties)))
         });
@@ -267,7 +267,7 @@ impl Volumes for ZfsStore {
                 }
             },
             (Attached::Device { .. }, None) => true,
-            (Attached::Folder(_), _) => found.size() == size,
+            (Attached::Directory(_), _) => found.size() == size,
         };
         match self.account(&dataset, found, (size, accounting)).await {
             // An instance follows the defaults of its pool. Where these have changed and do not fit, it must still start.
@@ -285,7 +285,7 @@ impl Volumes for ZfsStore {
         let found = self.zfs.get(&dataset.name, &["origin"]).await?;
         let left = self.remove_datasets(id).await?;
         self.unfinished().remove(&id);
-        let image = format!("{}/", self.names.folder("images"));
+        let image = format!("{}/", self.names.directory("images"));
         let origin = found.as_ref().and_then(|found| found.get("origin"));
         // Images are removed on request. Any other origin may have been kept only for this clone.
         if left || origin.is_some_and(|origin| !origin.starts_with(&image)) {
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_size_that_is_in_force_is_not_set_again() {
+    async fn a_size_that_is_applied_is_not_set_again() {
         let text = "11111111-1111-4111-8111-111111111111";
         let id: VolumeId = text.parse().unwrap();
         for (limit, size) in [("1024", Some(1024)), ("0", None)] {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use basalt_model::{PoolName, keys};
 
 use super::names;
-use crate::dir::make_folder;
+use crate::dir::make_directory;
 use crate::zpool::{self, default_name};
 use crate::{Error, StorageHost, loop_file};
 
@@ -29,7 +29,7 @@ pub(super) struct PoolStorage {
     pub(super) source: Source,
     /// The zpool; for an existing dataset the one that contains it.
     pub(super) zpool: String,
-    /// Folder with a link to the vdev for the import; for our own file the folder that contains it.
+    /// Directory with a link to the vdev for the import; for our own file the directory that contains it.
     pub(super) import: PathBuf,
 }
 
@@ -86,7 +86,7 @@ impl PoolStorage {
         }
     }
 
-    /// Whether the pool's data is in the state folder.
+    /// Whether the pool's data is in the state directory.
     pub(super) fn is_own(&self) -> bool {
         matches!(self.source, Source::File { own: true, .. })
     }
@@ -101,7 +101,7 @@ impl PoolStorage {
 
     /// Marks the vdev, durably, as being created: nothing on it is in use yet.
     pub(super) fn begin(&self) -> io::Result<()> {
-        make_folder(&self.import, 0o700)?;
+        make_directory(&self.import, 0o700)?;
         File::create(self.mark())?.sync_all()?;
         File::open(&self.import)?.sync_all()
     }
@@ -124,7 +124,7 @@ impl PoolStorage {
     pub(super) fn make_file(&self) -> io::Result<()> {
         let Source::File { path, size, own } = &self.source else { return Ok(()) };
         if *own {
-            make_folder(path.parent().unwrap_or(path), 0o700)?;
+            make_directory(path.parent().unwrap_or(path), 0o700)?;
         }
         match std::fs::metadata(path) {
             Ok(found) if !own && found.len() > 0 => Ok(()),
@@ -132,9 +132,9 @@ impl PoolStorage {
         }
     }
 
-    /// Prepares the folder from which the pool is imported: searching `/dev` or a folder of others would be slow.
+    /// Prepares the directory from which the pool is imported: searching `/dev` or a directory of others would be slow.
     pub(super) fn link(&self) -> io::Result<()> {
-        make_folder(&self.import, 0o700)?;
+        make_directory(&self.import, 0o700)?;
         let (Source::File { path, own: false, .. } | Source::Device(path)) = &self.source else { return Ok(()) };
         let link = self.import.join("vdev");
         gone(std::fs::remove_file(&link))?;

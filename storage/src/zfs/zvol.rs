@@ -39,8 +39,8 @@ impl ZfsStore {
         if self.zfs.flavour == Flavour::Fuse {
             return Ok(false);
         }
-        let folder = dataset.mount.clone();
-        let look = spawn_blocking("look for disk", move || disk::is_elsewhere(&folder));
+        let directory = dataset.mount.clone();
+        let look = spawn_blocking("look for disk", move || disk::is_elsewhere(&directory));
         look.await?.map_err(|error| self.io("look for disk", error))
     }
 
@@ -68,8 +68,8 @@ impl ZfsStore {
 
     /// Describes a mounted volume with a zvol.
     pub(super) async fn attach_zvol(&self, dataset: &Dataset) -> Result<Attached, Error> {
-        let (folder, device) = (dataset.mount.clone(), self.device(dataset).await?);
-        let attach = spawn_blocking("attach disk", move || disk::attach_device(&folder, device));
+        let (directory, device) = (dataset.mount.clone(), self.device(dataset).await?);
+        let attach = spawn_blocking("attach disk", move || disk::attach_device(&directory, device));
         attach.await?.map_err(|error| self.io("attach disk", error))
     }
 
@@ -129,11 +129,11 @@ impl ZfsStore {
                 self.zfs.run("create disk", command).await?;
             }
         }
-        let (device, folder) = (self.device(dataset).await?, dataset.mount.clone());
+        let (device, directory) = (self.device(dataset).await?, dataset.mount.clone());
         let copy = move || -> io::Result<()> {
             let (from, to) = (File::open(&file)?, File::options().write(true).open(device)?);
             // A device without space only reports an I/O error.
-            if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free(&folder)? {
+            if std::os::unix::fs::MetadataExt::blocks(&from.metadata()?) * 512 > filesystem::free(&directory)? {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             disk::copy_data(&from, &to, length)?;

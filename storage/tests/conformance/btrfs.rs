@@ -80,7 +80,7 @@ async fn suite(host: &StorageHost, name: &PoolName, dir: &Path) -> Result<(), Er
     testing::transfer_between(&store, &plain).await;
     testing::transfer_between(&plain, &store).await;
     remove_pool(host, &pool("plain"), PoolKind::Dir, &BTreeMap::new()).await?;
-    folder_of_the_operator(host, &mount).await?;
+    directory_of_the_operator(host, &mount).await?;
 
     // The suite has used size limits: from then on, space is counted.
     let (volume, other) = (id(), id());
@@ -138,18 +138,18 @@ async fn full_volume(store: &Store) -> Result<(), Error> {
     store.volumes.destroy(volume).await
 }
 
-/// A pool in a folder that is on btrfs already.
-async fn folder_of_the_operator(host: &StorageHost, mount: &Path) -> Result<(), Error> {
-    let (name, folder, volume) = (pool("given"), mount.join("given"), id());
-    let source = config(&[("source", folder.to_str().unwrap())]);
+/// A pool in a directory that is on btrfs already.
+async fn directory_of_the_operator(host: &StorageHost, mount: &Path) -> Result<(), Error> {
+    let (name, directory, volume) = (pool("given"), mount.join("given"), id());
+    let source = config(&[("source", directory.to_str().unwrap())]);
     let store = open_pool(host, &name, PoolKind::Btrfs, &source).await?;
     make_files(&store, volume, Epoch(1), Origin::Empty, None).await?;
     let refused = open_pool(host, &pool("other"), PoolKind::Btrfs, &source).await.unwrap_err();
     assert!(refused.to_string().contains("belongs to pool given"), "{refused}");
     store.volumes.destroy(volume).await?;
     remove_pool(host, &name, PoolKind::Btrfs, &source).await?;
-    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
-    std::fs::remove_dir(folder).unwrap();
+    assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 0);
+    std::fs::remove_dir(directory).unwrap();
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Plain folders on a file system with quotas for projects.
+//! Plain directories on a file system with quotas for projects.
 
 use std::collections::BTreeMap;
 

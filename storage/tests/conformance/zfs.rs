@@ -131,7 +131,7 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
         space_is_reserved(&store, content).await?;
     }
     changes_by_others(host).await?;
-    moved_folder(dir).await?;
+    moved_directory(dir).await?;
     taken_over(dir).await?;
     shifted_volumes(&store).await;
     let plain = open_pool(host, &pool("plain"), PoolKind::Dir, &BTreeMap::new()).await?;
@@ -142,9 +142,10 @@ async fn survive(host: &StorageHost, name: &PoolName, config: &Config, dir: &Pat
     testing::interrupted_builds(async || open_pool(host, name, PoolKind::Zfs, config).await).await;
     full_pool(host, dir).await?;
     a_sent_volume_is_consistent(&store).await?;
-    for folder in ["views", "branches", "deleted", "instances"] {
-        let left = run(&["zfs", "list", "-H", "-r", "-o", "name", &format!("{zpool}/{folder}")]).await.unwrap().text();
-        assert_eq!(left.trim(), format!("{zpool}/{folder}"), "everything that the tests created is gone");
+    for directory in ["views", "branches", "deleted", "instances"] {
+        let left =
+            run(&["zfs", "list", "-H", "-r", "-o", "name", &format!("{zpool}/{directory}")]).await.unwrap().text();
+        assert_eq!(left.trim(), format!("{zpool}/{directory}"), "everything that the tests created is gone");
     }
 
     // A volume without stamps is incomplete.
@@ -215,8 +216,8 @@ async fn full_pool(host: &StorageHost, dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// The state folder is moved while its pool is exported, and while it is imported; a copy of the folder gets no access.
-async fn moved_folder(dir: &Path) -> Result<(), Error> {
+/// The state directory is moved while its pool is exported, and while it is imported; a copy of the directory gets no access.
+async fn moved_directory(dir: &Path) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let [first, second, third, copy] = ["first", "second", "third", "copy"].map(|name| dir.join(name));
     let (name, volume) = (pool("tank"), id());
@@ -251,7 +252,7 @@ async fn moved_folder(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// The state folder is lost, but not its pool, which is elsewhere: another one takes it over, with what is in it.
+/// The state directory is lost, but not its pool, which is elsewhere: another one takes it over, with what is in it.
 async fn taken_over(dir: &Path) -> Result<(), Error> {
     let (name, volume, file) = (pool("far"), id(), dir.join("far.img"));
     let source = file.to_str().unwrap().to_owned();

@@ -9,8 +9,8 @@ use super::Sample;
 
 /// Median time to append 512 bytes and sync them, in milliseconds.
 pub(super) fn sync_time() -> Result<f64> {
-    let folder = tempfile::tempdir_in("/var/lib").context("a folder in /var/lib")?;
-    let mut file = std::fs::File::create(folder.path().join("f")).context("a file to sync")?;
+    let directory = tempfile::tempdir_in("/var/lib").context("a directory in /var/lib")?;
+    let mut file = std::fs::File::create(directory.path().join("f")).context("a file to sync")?;
     let mut sample = Sample::default();
     for _ in 0..300 {
         let begun = Instant::now();

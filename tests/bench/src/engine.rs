@@ -74,7 +74,7 @@ fn start_by_api(api: &Api) -> Result<std::time::Duration> {
 
 fn start_by_lxc(node: &Node, dir: &Path, config: &Path) -> Result<std::time::Duration> {
     let lxc = dir.join("bare-lxc");
-    std::fs::create_dir_all(&lxc).context("LXC's folder")?;
+    std::fs::create_dir_all(&lxc).context("LXC's directory")?;
     let run = |program: &str, arguments: &[&str]| -> Result<()> {
         let mut command = node.inside(Path::new(program));
         // As the agent does: without newuidmap in its PATH, LXC maps ids itself.

@@ -66,7 +66,7 @@ impl Etcd {
         let mut members = Vec::new();
         for n in 0..3 {
             let dir = bed.dir().join(format!("etcd{n}"));
-            std::fs::create_dir_all(&dir).context("etcd's folder")?;
+            std::fs::create_dir_all(&dir).context("etcd's directory")?;
             let log = std::fs::File::create(dir.join("log")).context("etcd's log")?;
             let process = Command::new("nsenter")
                 .arg(format!("--net=/run/netns/{}", bed.nodes[n].netns))

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   start    from the request to the first instruction, less what bare QEMU takes with the same command line
-//!   many     the state of 20 idle machines, and the agent's memory for each
+//!   many     the state of 20 idle VMs, and the agent's memory for each
 //!   writes   how fast a guest writes to a file, and how fast it does in bare QEMU
 //! ```
 

@@ -120,8 +120,8 @@ fn overhead(pid: u32) -> Result<f64> {
 
 /// The same of QEMU's smallest machine, which has no devices but a serial port.
 fn overhead_of_qemu() -> Result<f64> {
-    let folder = tempfile::tempdir()?;
-    let socket = folder.path().join("qmp");
+    let directory = tempfile::tempdir()?;
+    let socket = directory.path().join("qmp");
     let mut qemu = Command::new("qemu-system-x86_64");
     qemu.args("-machine microvm -accel kvm -m 128 -nodefaults -display none -serial null -S -qmp".split(' '));
     let mut qemu = qemu.arg(format!("unix:{},server=on,wait=off", socket.display())).spawn()?;
@@ -134,18 +134,18 @@ fn overhead_of_qemu() -> Result<f64> {
 
 /// The longest time for which no monitor of the cluster runs a guest during the `work`.
 fn blackout(bed: &Testbed, work: impl FnOnce() -> Result<()> + Send) -> Result<Duration> {
-    let folders = || -> Vec<PathBuf> {
+    let directories = || -> Vec<PathBuf> {
         let entries = bed.nodes.iter().filter_map(|node| std::fs::read_dir(node.dir.join("micro")).ok());
         entries.flatten().flatten().map(|entry| entry.path()).collect()
     };
-    let runs = |folder: &Path| {
-        monitor::ask::<Status>(folder, &Request::Status, None).is_ok_and(|it| it.stage == Stage::Running)
+    let runs = |directory: &Path| {
+        monitor::ask::<Status>(directory, &Request::Status, None).is_ok_and(|it| it.stage == Stage::Running)
     };
     std::thread::scope(|scope| {
         let (work, mut seen, mut longest) = (scope.spawn(work), Instant::now(), Duration::ZERO);
         while !work.is_finished() {
             std::thread::sleep(LOOK);
-            let is_running = folders().iter().any(|folder| runs(folder));
+            let is_running = directories().iter().any(|directory| runs(directory));
             longest = longest.max(seen.elapsed());
             if is_running {
                 seen = Instant::now();

@@ -44,7 +44,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Copies a file of that size within one folder, and syncs the copy.
+/// Copies a file of that size within one directory, and syncs the copy.
 fn plain_copy(dir: &Path) -> Result<Vec<f64>> {
     let (from, to) = (dir.join("copy-from"), dir.join("copy-to"));
     if !from.exists() {

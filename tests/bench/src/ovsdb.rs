@@ -195,7 +195,7 @@ fn ports() -> Vec<Operation> {
     (0..PORTS).map(port).chain([Operation::insert("Logical_Switch", switch)]).collect()
 }
 
-/// An ovsdb-server with its own folder.
+/// An ovsdb-server with its own directory.
 struct Server {
     dir: TempDir,
     child: Child,
@@ -205,7 +205,7 @@ impl Server {
     /// Creates the database with that command of `ovsdb-tool`.
     fn start(how: &[&str]) -> Result<Self> {
         // On the same disk as the other parts.
-        let dir = tempfile::tempdir_in("/var/lib").context("a folder in /var/lib")?;
+        let dir = tempfile::tempdir_in("/var/lib").context("a directory in /var/lib")?;
         let db = dir.path().join("db").display().to_string();
         let mut make = [&["ovsdb-tool"], how, &[db.as_str(), SCHEMA]].concat();
         let address = format!("tcp:127.0.0.1:{}", free_port()?);

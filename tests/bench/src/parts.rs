@@ -112,11 +112,11 @@ fn command(only: &str, parts: &[Part]) -> Result<String> {
 }
 
 fn why_no_page() -> Option<&'static str> {
-    // Cargo puts the programs of one profile into one folder; of programs elsewhere, nothing is known.
+    // Cargo puts the programs of one profile into one directory; of programs elsewhere, nothing is known.
     let ours = std::env::current_exe().ok();
     let together = testbed::programs().canonicalize().ok().as_deref() == ours.as_deref().and_then(Path::parent);
     if cfg!(debug_assertions) || !together {
-        return Some("that takes a release build of the bench, with basaltd in the same folder");
+        return Some("that takes a release build of the bench, with basaltd in the same directory");
     }
     (!Path::new(page::PATH).is_file()).then_some("the working directory is not the top of the repository")
 }

@@ -1,4 +1,4 @@
-//! Hot-plug: the time from the request until a running container has a new interface or folder.
+//! Hot-plug: the time from the request until a running container has a new interface or directory.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     let guest = census::of(node)?.guests.into_values().next().context("a running guest")?;
     let inside = Path::new("/proc").join(guest.pid.to_string());
     let shared = bed.dir().join("shared");
-    std::fs::create_dir_all(&shared).context("a folder to share")?;
+    std::fs::create_dir_all(&shared).context("a directory to share")?;
     std::fs::write(shared.join("note"), "here").context("a file to share")?;
 
     let nic = json!({"type": "nic", "network": "basaltbr0", "name": "eth1"});

@@ -72,30 +72,30 @@ fn between(report: &mut Report, kind: Kind, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// A script that fills a folder with random data.
-fn fill(folder: &str) -> String {
+/// A script that fills a directory with random data.
+fn fill(directory: &str) -> String {
     format!(
-        "mkdir {folder} && for i in $(seq {FILES}); do dd if=/dev/urandom of={folder}/$i bs=1M count=16 || exit 1; done \
+        "mkdir {directory} && for i in $(seq {FILES}); do dd if=/dev/urandom of={directory}/$i bs=1M count=16 || exit 1; done \
          && sync"
     )
 }
 
-/// The same data in two folders of this host, `from/state` and `to`. On Btrfs, each is a file system of its own, as those
+/// The same data in two directories of this host, `from/state` and `to`. On Btrfs, each is a file system of its own, as those
 /// of two members are.
 #[derive(Debug)]
 struct Pipe {
     kind: Kind,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Pipe {
-    fn new(kind: Kind, folder: PathBuf) -> Result<Self> {
-        std::fs::create_dir(&folder).context("a folder for the pipe")?;
-        let pipe = Pipe { kind, folder };
+    fn new(kind: Kind, directory: PathBuf) -> Result<Self> {
+        std::fs::create_dir(&directory).context("a directory for the pipe")?;
+        let pipe = Pipe { kind, directory };
         let fill = fill("from/data");
         pipe.shell(&match kind {
             Kind::Dir => format!("mkdir from to && {fill} && mv from/data from/state"),
-            // The testbed unmounts what is in its folder.
+            // The testbed unmounts what is in its directory.
             Kind::Btrfs => format!(
                 "for side in from to; do truncate -s 4G $side.img && mkfs.btrfs -q $side.img && mkdir $side && \
                  mount -o loop $side.img $side || exit 1; done && {fill} && btrfs subvolume snapshot -r from from/state"
@@ -116,7 +116,7 @@ impl Pipe {
     }
 
     fn shell(&self, script: &str) -> Result<()> {
-        let folder = self.folder.to_str().context("a plain path")?;
-        host::run(&["sh", "-c", &format!("cd {folder} && {script}")]).map(drop)
+        let directory = self.directory.to_str().context("a plain path")?;
+        host::run(&["sh", "-c", &format!("cd {directory} && {script}")]).map(drop)
     }
 }

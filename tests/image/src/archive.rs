@@ -42,7 +42,7 @@ impl Archive {
 
     /// # Errors
     /// When it cannot be written.
-    pub fn folder(&mut self, path: &str, mode: u32) -> Result<()> {
+    pub fn directory(&mut self, path: &str, mode: u32) -> Result<()> {
         let mut header = Self::header(EntryType::Directory, mode, 0);
         self.builder.append_data(&mut header, path, std::io::empty()).with_context(|| path.to_owned())
     }

@@ -74,7 +74,7 @@ pub fn busybox(file: &Path) -> Result<()> {
 pub fn templated(file: &Path, rules: &str, templates: &[(&str, &str)]) -> Result<()> {
     let mut archive = Archive::create(file)?;
     archive.file("metadata.yaml", 0o644, metadata_with("Busybox with templates", rules).as_bytes())?;
-    archive.folder("templates", 0o755)?;
+    archive.directory("templates", 0o755)?;
     for (name, content) in templates {
         archive.file(&format!("templates/{name}"), 0o644, content.as_bytes())?;
     }
@@ -84,7 +84,7 @@ pub fn templated(file: &Path, rules: &str, templates: &[(&str, &str)]) -> Result
 
 fn busybox_into(archive: &mut Archive) -> Result<()> {
     let program = std::fs::read(BUSYBOX).with_context(|| format!("{BUSYBOX} (package busybox-static)"))?;
-    for folder in [
+    for directory in [
         "rootfs",
         "rootfs/bin",
         "rootfs/sbin",
@@ -100,10 +100,10 @@ fn busybox_into(archive: &mut Archive) -> Result<()> {
         "rootfs/run",
         "rootfs/mnt",
     ] {
-        archive.folder(folder, 0o755)?;
+        archive.directory(directory, 0o755)?;
     }
-    archive.folder("rootfs/root", 0o700)?;
-    archive.folder("rootfs/tmp", 0o1777)?;
+    archive.directory("rootfs/root", 0o700)?;
+    archive.directory("rootfs/tmp", 0o1777)?;
     archive.file("rootfs/bin/busybox", 0o755, &program)?;
     for applet in APPLETS {
         archive.symlink(&format!("rootfs/bin/{applet}"), "busybox")?;
@@ -124,15 +124,15 @@ fn busybox_into(archive: &mut Archive) -> Result<()> {
     archive.file("rootfs/etc/os-release", 0o644, b"NAME=Busybox\nID=busybox\nPRETTY_NAME=\"Busybox\"\n")
 }
 
-/// Unpacks the busybox root file system into a folder, for engines that run without Basalt (`make bench`).
+/// Unpacks the busybox root file system into a directory, for engines that run without Basalt (`make bench`).
 ///
 /// # Errors
 /// When it cannot be written.
-pub fn busybox_root(folder: &Path) -> Result<()> {
-    let packed = folder.with_extension("tar.gz");
+pub fn busybox_root(directory: &Path) -> Result<()> {
+    let packed = directory.with_extension("tar.gz");
     busybox(&packed)?;
     let file = File::open(&packed).context("open the image")?;
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(file));
-    archive.unpack(folder).context("unpack the image")?;
+    archive.unpack(directory).context("unpack the image")?;
     std::fs::remove_file(&packed).context("remove the packed image")
 }

@@ -23,7 +23,7 @@ const CACHE: &str = "/var/cache/basalt-image";
 /// Packs the disk; runs on the host.
 const MAKE: &str = include_str!("machine/make.sh");
 
-/// The script and the files that it reads from its own folder: name, content.
+/// The script and the files that it reads from its own directory: name, content.
 const PARTS: &[(&str, &str)] =
     &[("make.sh", MAKE), ("grub.cfg", include_str!("machine/grub.cfg")), ("initrd", include_str!("machine/initrd"))];
 
@@ -57,7 +57,7 @@ pub fn machine(file: &Path) -> Result<()> {
     flock(&lock, FlockOperation::LockExclusive).context("lock the cache of images")?;
     let cached = cache.join(format!("{:08x}.tar.gz", recipe()));
     if !cached.exists() {
-        let work = tempfile::tempdir_in(cache).context("create a work folder")?;
+        let work = tempfile::tempdir_in(cache).context("create a work directory")?;
         let image = work.path().join("rootfs.img");
         pack(work.path(), &packages, &image)?;
         let unified = work.path().join("unified.tar.gz");
@@ -107,7 +107,7 @@ fn unify(image: &Path, file: &Path) -> Result<()> {
     let mut archive = Archive::create(file)?;
     let metadata = metadata_with("Busybox in a virtual machine, made on this machine", RULES);
     archive.file("metadata.yaml", 0o644, metadata.as_bytes())?;
-    archive.folder("templates", 0o755)?;
+    archive.directory("templates", 0o755)?;
     archive.file("templates/hostname.tpl", 0o644, HOSTNAME)?;
     archive.file("rootfs.img", 0o644, &std::fs::read(image).context("read the disk")?)?;
     archive.finish()

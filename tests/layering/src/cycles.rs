@@ -10,7 +10,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 use super::{root, sources, workspace_crates};
 
-/// A folder, and a module whose importers do not count. The replicated state is made of the records of all modules, and
+/// A directory, and a module whose importers do not count. The replicated state is made of the records of all modules, and
 /// each of these has the methods of the state that ask about its own records.
 const STATE: (&str, &str) = ("raft/model/src", "state");
 
@@ -18,19 +18,21 @@ const STATE: (&str, &str) = ("raft/model/src", "state");
 fn modules_of_a_crate_have_no_import_cycles() {
     let mut errors = Vec::new();
     // All parts of the simulation are methods of its one `World`.
-    for folder in
-        workspace_crates().keys().filter(|folder| *folder != "tests/sim").map(|folder| format!("{folder}/src"))
+    for directory in workspace_crates()
+        .keys()
+        .filter(|directory| *directory != "tests/sim")
+        .map(|directory| format!("{directory}/src"))
     {
-        let source = root().join(&folder);
+        let source = root().join(&directory);
         let read = |path: &Path| std::fs::read_to_string(path).expect("a source file can be read");
         let name =
-            |path: &Path| path.strip_prefix(&source).expect("it is in the folder").to_string_lossy().into_owned();
+            |path: &Path| path.strip_prefix(&source).expect("it is in the directory").to_string_lossy().into_owned();
         let files = sources(&source).iter().map(|path| (name(path), read(path))).collect();
         let mut modules = Modules::read(&files);
-        if folder == STATE.0 {
+        if directory == STATE.0 {
             modules.0.values_mut().for_each(|imports| drop(imports.remove(STATE.1)));
         }
-        errors.extend(modules.cycles().iter().map(|cycle| format!("{folder}: {cycle}")));
+        errors.extend(modules.cycles().iter().map(|cycle| format!("{directory}: {cycle}")));
     }
     assert!(errors.is_empty(), "move what both sides need into a lower module:\n{}", errors.join("\n"));
 }
@@ -39,7 +41,7 @@ fn modules_of_a_crate_have_no_import_cycles() {
 struct Modules(BTreeMap<String, BTreeMap<String, String>>);
 
 impl Modules {
-    /// Reads the files of a source folder, by their paths in it.
+    /// Reads the files of a source directory, by their paths in it.
     fn read(files: &BTreeMap<String, String>) -> Self {
         let parsed: BTreeMap<&str, Vec<TokenTree>> =
             files.iter().map(|(path, text)| (path.as_str(), tokens(path, text))).collect();
@@ -139,14 +141,14 @@ fn item_length(tokens: &[TokenTree]) -> usize {
 
 /// Paths, without `.rs`, of the modules that a file declares only for tests, each in a file of its own.
 fn test_modules(path: &str, tokens: &[TokenTree]) -> Vec<String> {
-    let folder = match path.trim_end_matches(".rs") {
+    let directory = match path.trim_end_matches(".rs") {
         "lib" | "main" => String::new(),
         module => format!("{module}/"),
     };
     let declared = |at: usize| {
         let item = &tokens[at..][..item_length(&tokens[at..])];
         let name = item.iter().position(|token| is(Some(token), "mod")).and_then(|at| item.get(at + 1))?;
-        is_punct(item.last(), ';').then(|| format!("{folder}{name}"))
+        is_punct(item.last(), ';').then(|| format!("{directory}{name}"))
     };
     (0..tokens.len()).filter(|at| is_cfg_test(&tokens[*at..])).filter_map(declared).collect()
 }

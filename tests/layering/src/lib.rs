@@ -16,7 +16,7 @@ use std::process::Command;
 use basalt_model::keys::OBJECTS;
 use serde_json::Value;
 
-/// Folder, name, and permitted imports of each workspace crate. `*` allows all.
+/// Directory, name, and permitted imports of each workspace crate. `*` allows all.
 const TABLE: &[(&str, &str, &[&str])] = &[
     ("raft/model", "basalt-model", &[]),
     // Replaces a crate of the registry, whose name it must have.
@@ -167,7 +167,7 @@ const FOR_TESTS: &str = "basalt-facility";
 /// The fixed top level, without hidden files.
 const TOP_LEVEL: &[&str] =
     &["Cargo.toml", "node", "raft", "scheduler", "ovn", "migration", "storage", "api", "ansible", "tests", "README.md"];
-/// Other names that are allowed there, as are hidden files; `target` is the build folder.
+/// Other names that are allowed there, as are hidden files; `target` is the build directory.
 const ALSO_ALLOWED: &[&str] = &["Cargo.lock", "Makefile", "LICENSE", "target"];
 
 /// Crates that would need more of a C toolchain, or duplicate what we already use.
@@ -219,13 +219,15 @@ fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value[key].as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// The workspace crates by folder, each with its name and the workspace crates that it imports.
+/// The workspace crates by directory, each with its name and the workspace crates that it imports.
 fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
     let metadata = cargo_metadata(&["--no-deps"]);
     let mut crates = BTreeMap::new();
     for package in list(&metadata, "packages") {
-        let folder = Path::new(text(package, "manifest_path")).parent().expect("a manifest is in a folder").to_owned();
-        let folder = folder.strip_prefix(root()).expect("members are in the workspace").to_string_lossy().into_owned();
+        let directory =
+            Path::new(text(package, "manifest_path")).parent().expect("a manifest is in a directory").to_owned();
+        let directory =
+            directory.strip_prefix(root()).expect("members are in the workspace").to_string_lossy().into_owned();
         let name = text(package, "name").to_owned();
         let imports = list(package, "dependencies")
             .iter()
@@ -234,7 +236,7 @@ fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
             .map(|d| text(d, "name").to_owned())
             .filter(|d| *d != name)
             .collect();
-        crates.insert(folder, (name, imports));
+        crates.insert(directory, (name, imports));
     }
     crates
 }
@@ -242,15 +244,15 @@ fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
 #[test]
 fn imports_point_down() {
     let table: BTreeMap<&str, (&str, &[&str])> =
-        TABLE.iter().map(|(folder, name, allowed)| (*folder, (*name, *allowed))).collect();
+        TABLE.iter().map(|(directory, name, allowed)| (*directory, (*name, *allowed))).collect();
     let mut errors = Vec::new();
-    for (folder, (name, imports)) in workspace_crates() {
-        let Some((expected, allowed)) = table.get(folder.as_str()) else {
-            errors.push(format!("{folder}: not a crate of the architecture"));
+    for (directory, (name, imports)) in workspace_crates() {
+        let Some((expected, allowed)) = table.get(directory.as_str()) else {
+            errors.push(format!("{directory}: not a crate of the architecture"));
             continue;
         };
         if name != *expected {
-            errors.push(format!("{folder}: is called {name}, not {expected}"));
+            errors.push(format!("{directory}: is called {name}, not {expected}"));
         }
         for import in imports.iter().filter(|i| !allowed.contains(&"*") && !allowed.contains(&i.as_str())) {
             errors.push(format!("{name} may not import {import}"));
@@ -262,20 +264,20 @@ fn imports_point_down() {
 #[test]
 fn every_crate_inherits_the_lints_and_has_a_head() {
     let mut errors = Vec::new();
-    for folder in workspace_crates().keys() {
+    for directory in workspace_crates().keys() {
         let manifest =
-            std::fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a member has a manifest");
+            std::fs::read_to_string(root().join(directory).join("Cargo.toml")).expect("a member has a manifest");
         if !manifest.contains("[lints]\nworkspace = true") {
-            errors.push(format!("{folder}: does not inherit the lint table"));
+            errors.push(format!("{directory}: does not inherit the lint table"));
         }
         let head = ["src/lib.rs", "src/main.rs"]
             .iter()
-            .find_map(|file| std::fs::read_to_string(root().join(folder).join(file)).ok())
+            .find_map(|file| std::fs::read_to_string(root().join(directory).join(file)).ok())
             .unwrap_or_default();
         let lines = head.lines().take_while(|l| l.starts_with("//!")).count();
         if lines < 5 {
             errors.push(format!(
-                "{folder}: its head has only {lines} lines; it needs purpose, picture, invariants, failure"
+                "{directory}: its head has only {lines} lines; it needs purpose, picture, invariants, failure"
             ));
         }
     }
@@ -285,9 +287,9 @@ fn every_crate_inherits_the_lints_and_has_a_head() {
 /// Clients of the API, which write configuration keys as users' programs do.
 const CLIENTS: &[&str] = &["api/cli", "api/client", "tests"];
 
-/// The source files in a folder, without tests.
-fn sources(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("a folder of the workspace can be listed").flatten();
+/// The source files in a directory, without tests.
+fn sources(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).expect("a directory of the workspace can be listed").flatten();
     let below = |path: PathBuf| match path.file_name().and_then(|name| name.to_str()).unwrap_or_default() {
         "tests" | "tests.rs" | "target" => Vec::new(),
         _ if path.is_dir() => sources(&path),
@@ -304,8 +306,8 @@ fn configuration_keys_are_literals_only_in_their_tables() {
     let names: BTreeSet<&str> =
         entries.map(|key| key.name.trim_end_matches('*')).filter(|name| name.contains('.')).collect();
     let mut errors = Vec::new();
-    for folder in TOP_LEVEL.iter().map(|name| root().join(name)).filter(|path| path.is_dir()) {
-        for path in sources(&folder) {
+    for directory in TOP_LEVEL.iter().map(|name| root().join(name)).filter(|path| path.is_dir()) {
+        for path in sources(&directory) {
             let file = path.strip_prefix(root()).expect("it is in the workspace").to_string_lossy().into_owned();
             if file.starts_with("raft/model/src/keys") || CLIENTS.iter().any(|client| file.starts_with(client)) {
                 continue;
@@ -347,9 +349,9 @@ fn test_programs_have_unique_names() {
 /// Cargo does not discover the files beside a `tests/main.rs`, so one that is not declared there would never run.
 #[test]
 fn every_test_file_is_part_of_its_program() {
-    for folder in workspace_crates().keys().map(|folder| root().join(folder).join("tests")) {
-        let Ok(main) = std::fs::read_to_string(folder.join("main.rs")) else { continue };
-        for path in std::fs::read_dir(&folder).expect("it has a file").flatten().map(|entry| entry.path()) {
+    for directory in workspace_crates().keys().map(|directory| root().join(directory).join("tests")) {
+        let Ok(main) = std::fs::read_to_string(directory.join("main.rs")) else { continue };
+        for path in std::fs::read_dir(&directory).expect("it has a file").flatten().map(|entry| entry.path()) {
             let module = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".rs")).unwrap_or("main");
             assert!(module == "main" || main.contains(&format!("mod {module};")), "{}: not in main.rs", path.display());
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use basalt_tests::compat::table::{self, Table};
-use basalt_tests::compat::{folder, records};
+use basalt_tests::compat::{directory, records};
 
 fn main() -> ExitCode {
     let done = match std::env::args().nth(1).as_deref() {
@@ -39,7 +39,7 @@ fn declared(sources: &str) -> impl Fn(&str) -> bool {
 fn load() -> Result<(String, Table, String)> {
     let page = std::fs::read_to_string(Path::new(TREE).join(PAGE)).context(PAGE)?;
     let sources = table::sources(&Path::new(TREE).join("tests/tests"))?;
-    let results = folder()?;
+    let results = directory()?;
     let found = Table::of(&records(&results)?);
     // The table could never have these: their rows would count as rows without a test.
     let undeclared = found.undeclared(declared(&sources));

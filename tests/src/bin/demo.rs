@@ -21,10 +21,12 @@ const VM_MEMORY: &str = "limits.memory=256MiB";
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        // The machines have other working folders.
-        ["up", folder] => absolute(folder).context("find the demo's folder").and_then(|folder| up(&folder)),
-        ["down", folder] => down(Path::new(folder)),
-        _ => Err(anyhow::anyhow!("usage: demo up|down FOLDER")),
+        // The machines have other working directories.
+        ["up", directory] => {
+            absolute(directory).context("find the demo's directory").and_then(|directory| up(&directory))
+        }
+        ["down", directory] => down(Path::new(directory)),
+        _ => Err(anyhow::anyhow!("usage: demo up|down DIRECTORY")),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -35,24 +37,24 @@ fn main() -> ExitCode {
     }
 }
 
-fn down(folder: &Path) -> Result<()> {
+fn down(directory: &Path) -> Result<()> {
     if let Some(record) = Slot::demo_record() {
         sweep::remove(&record)?;
         Slot::clear_demo();
         println!("Demo removed.");
     }
-    if folder.exists() {
-        std::fs::remove_dir_all(folder).context("remove the demo's folder")?;
+    if directory.exists() {
+        std::fs::remove_dir_all(directory).context("remove the demo's directory")?;
     }
     Ok(())
 }
 
-fn up(folder: &Path) -> Result<()> {
+fn up(directory: &Path) -> Result<()> {
     if let Some(missing) = facility::containers() {
         bail!("{missing}");
     }
-    down(folder)?;
-    std::fs::create_dir_all(folder).context("make the demo's folder")?;
+    down(directory)?;
+    std::fs::create_dir_all(directory).context("make the demo's directory")?;
 
     heading("Starting three machines: namespaces on one bridge, each with its own agent");
     let mut options = Options::real(3);
@@ -63,11 +65,11 @@ fn up(folder: &Path) -> Result<()> {
     let bed = Testbed::start_demo(&options)?;
     let first = &bed.nodes[0];
     form_cluster(&bed)?;
-    launch_containers(&bed, folder)?;
-    hot_plug(first, folder)?;
+    launch_containers(&bed, directory)?;
+    hot_plug(first, directory)?;
     share_volume(first)?;
-    back_up(first, folder)?;
-    let machine = machine_image(first, folder)?;
+    back_up(first, directory)?;
+    let machine = machine_image(first, directory)?;
     let mut running = 3 + usize::from(machine);
     match no_ovn {
         None => running += overlay(&bed, machine)?,
@@ -87,8 +89,8 @@ fn up(folder: &Path) -> Result<()> {
     relocate(&bed, if machine && hindrance.is_none() { &["c1", "v1"] } else { &["c1"] })?;
 
     let token = last_word(&first.basalt(&["trust", "token", "demo"])?)?;
-    std::fs::write(folder.join("env"), environment(&bed, &token)).context("write env")?;
-    print_next_steps(&bed, folder, &token);
+    std::fs::write(directory.join("env"), environment(&bed, &token)).context("write env")?;
+    print_next_steps(&bed, directory, &token);
     Ok(())
 }
 
@@ -107,12 +109,12 @@ fn form_cluster(bed: &Testbed) -> Result<()> {
     show(first, &["cluster", "list"])
 }
 
-fn launch_containers(bed: &Testbed, folder: &Path) -> Result<()> {
+fn launch_containers(bed: &Testbed, directory: &Path) -> Result<()> {
     let [first, second, _] = &bed.nodes[..] else { bail!("three nodes") };
     heading("Building an image from Debian's busybox");
-    let file = folder.join("busybox.tar.gz");
+    let file = directory.join("busybox.tar.gz");
     image::busybox(&file)?;
-    let file = file.to_str().context("the folder has a plain name")?;
+    let file = file.to_str().context("the directory has a plain name")?;
     show(first, &["image", "import", file, "--alias", "busybox"])?;
 
     heading("Launching a container on each machine, all through the first");
@@ -123,11 +125,11 @@ fn launch_containers(bed: &Testbed, folder: &Path) -> Result<()> {
     show(second, &["exec", "c1", "--", "sh", "-c", "echo hello from $(hostname); ip -4 addr show eth0"])
 }
 
-/// Plugs a network interface and a folder of the host into a running container, and takes them out again.
-fn hot_plug(node: &Node, folder: &Path) -> Result<()> {
-    heading("Plugging an interface and a host folder into the running c1, and taking them out again");
-    let shared = folder.join("shared");
-    std::fs::create_dir_all(&shared).context("make a folder to share")?;
+/// Plugs a network interface and a directory of the host into a running container, and takes them out again.
+fn hot_plug(node: &Node, directory: &Path) -> Result<()> {
+    heading("Plugging an interface and a host directory into the running c1, and taking them out again");
+    let shared = directory.join("shared");
+    std::fs::create_dir_all(&shared).context("make a directory to share")?;
     std::fs::write(shared.join("note"), "a file of the host\n").context("write a file to share")?;
     let source = format!("source={}", shared.display());
     let seen = ["exec", "c1", "--", "sh", "-c", "ls /sys/class/net | xargs; cat /data/note || true"];
@@ -173,12 +175,12 @@ fn share_volume(node: &Node) -> Result<()> {
 }
 
 /// Saves a running container as a file, and makes it again of that.
-fn back_up(node: &Node, folder: &Path) -> Result<()> {
+fn back_up(node: &Node, directory: &Path) -> Result<()> {
     heading("Exporting the running c1 as a backup file, and importing that beside it");
     let shell = |name: &str, script: &str| show(node, &["exec", name, "--", "sh", "-c", script]);
     shell("c1", "echo worth keeping > /root/letter")?;
-    let file = folder.join("c1.tar.gz");
-    let file = file.to_str().context("the folder has a plain name")?;
+    let file = directory.join("c1.tar.gz");
+    let file = file.to_str().context("the directory has a plain name")?;
     show(node, &["export", "c1", file])?;
     show(node, &["import", file, "c1-again"])?;
     show(node, &["start", "c1-again"])?;
@@ -221,8 +223,8 @@ fn relocate(bed: &Testbed, instances: &[&str]) -> Result<()> {
 }
 
 /// Imports the image `tiny`. Returns `false`, and prints why, if virtual machines cannot run here.
-fn machine_image(node: &Node, folder: &Path) -> Result<bool> {
-    let file = folder.join("tiny.tar.gz");
+fn machine_image(node: &Node, directory: &Path) -> Result<bool> {
+    let file = directory.join("tiny.tar.gz");
     let mut missing = facility::machines();
     if missing.is_none() {
         heading("Building an image for virtual machines: the same busybox, with Debian's kernel");
@@ -232,7 +234,7 @@ fn machine_image(node: &Node, folder: &Path) -> Result<bool> {
         heading(&format!("Skipping virtual machines: {why}"));
         return Ok(false);
     }
-    show(node, &["image", "import", file.to_str().context("the folder has a plain name")?, "--alias", "tiny"])?;
+    show(node, &["image", "import", file.to_str().context("the directory has a plain name")?, "--alias", "tiny"])?;
     Ok(true)
 }
 
@@ -368,7 +370,7 @@ fn environment(bed: &Testbed, token: &str) -> String {
     text
 }
 
-fn print_next_steps(bed: &Testbed, folder: &Path, token: &str) {
+fn print_next_steps(bed: &Testbed, directory: &Path, token: &str) {
     let first = &bed.nodes[0];
     heading("The cluster keeps running. From this machine:");
     println!("  export PATH={}:$PATH BASALT_DIR={}", programs().display(), first.dir.display());
@@ -383,7 +385,7 @@ fn print_next_steps(bed: &Testbed, folder: &Path, token: &str) {
         let netns = bed.fabric.netns();
         println!("  northbound database of OVN: ip netns exec {netns} ovn-nbctl --db {} show", central.northbound());
     }
-    println!("  for scripts: . {}/env", folder.display());
+    println!("  for scripts: . {}/env", directory.display());
     println!("  make demo-down removes everything.");
     println!(
         "Each member has its own bridge basaltbr0: instances on different members need an OVN network to reach each other."

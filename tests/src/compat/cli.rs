@@ -1,4 +1,4 @@
-//! A command line client that is set up: with its own configuration folder, trusted by the cluster, run in the
+//! A command line client that is set up: with its own configuration directory, trusted by the cluster, run in the
 //! namespace of the fabric, from where it reaches the nodes over the network.
 
 use std::io::Write;
@@ -15,7 +15,7 @@ use crate::{facility, host, image};
 /// Seconds that one command may take; this covers a whole playbook or test script as well.
 const LIMIT: &str = "600";
 
-/// One of the command line clients, with its namespace and folder.
+/// One of the command line clients, with its namespace and directory.
 #[derive(Debug, Clone)]
 pub struct Cli {
     pub client: Client,
@@ -48,7 +48,7 @@ impl Cli {
     /// A client without any configuration.
     ///
     /// # Errors
-    /// If its folder cannot be created.
+    /// If its directory cannot be created.
     pub fn new(client: Client, bed: &Testbed) -> Result<Self> {
         Self::named(client, bed, client.program())
     }
@@ -56,10 +56,10 @@ impl Cli {
     /// Another such client, with its own certificate.
     ///
     /// # Errors
-    /// If its folder cannot be created.
+    /// If its directory cannot be created.
     pub fn named(client: Client, bed: &Testbed, name: &str) -> Result<Self> {
         let home = bed.dir().join(format!("home-{name}"));
-        std::fs::create_dir_all(&home).context("the client's folder")?;
+        std::fs::create_dir_all(&home).context("the client's directory")?;
         let program = match client {
             Client::Basalt => testbed::basalt().to_owned(),
             Client::Lxc | Client::Incus => PathBuf::from(client.program()),
@@ -88,7 +88,7 @@ impl Cli {
         self.try_run(&["remote", "switch", "basalt"]).map(drop)
     }
 
-    /// The client's folder, also used for scratch files.
+    /// The client's directory, also used for scratch files.
     pub fn home(&self) -> &Path {
         &self.home
     }

@@ -128,9 +128,9 @@ pub fn replace(page: &str, table: &Table) -> Result<String> {
 ///
 /// # Errors
 /// If they cannot be read.
-pub fn sources(folder: &Path) -> Result<String> {
+pub fn sources(directory: &Path) -> Result<String> {
     let mut text = String::new();
-    for entry in std::fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))? {
+    for entry in std::fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))? {
         let path = entry?.path();
         if path.is_dir() {
             text.push_str(&sources(&path)?);

@@ -42,8 +42,8 @@ impl Terminal {
                 None => on_terminal.env_remove(name),
             };
         }
-        if let Some(folder) = command.get_current_dir() {
-            on_terminal.current_dir(folder);
+        if let Some(directory) = command.get_current_dir() {
+            on_terminal.current_dir(directory);
         }
         let copy = || slave.try_clone().map(Stdio::from).context("share the terminal");
         let child = on_terminal.stdin(copy()?).stdout(copy()?).stderr(copy()?).spawn().context("start setsid")?;

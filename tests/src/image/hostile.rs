@@ -31,8 +31,8 @@ const ATTACKS: &[(&str, Attack)] = &[
         a.raw(EntryType::Regular, &format!("rootfs/../../../../../../../..{canary}"), "", b"pwned")
     }),
     ("symlink-parent", |a, canary| {
-        let (folder, name) = canary.rsplit_once('/').context("a canary has a folder")?;
-        a.raw(EntryType::Symlink, "rootfs/out", folder, b"")?;
+        let (directory, name) = canary.rsplit_once('/').context("a canary has a directory")?;
+        a.raw(EntryType::Symlink, "rootfs/out", directory, b"")?;
         a.raw(EntryType::Regular, &format!("rootfs/out/{name}"), "", b"pwned")
     }),
     ("symlink-up", |a, canary| {
@@ -40,8 +40,8 @@ const ATTACKS: &[(&str, Attack)] = &[
         a.raw(EntryType::Regular, &format!("rootfs/up{canary}"), "", b"pwned")
     }),
     ("symlink-root", |a, canary| {
-        let (folder, name) = canary.rsplit_once('/').context("a canary has a folder")?;
-        a.raw(EntryType::Symlink, "rootfs", folder, b"")?;
+        let (directory, name) = canary.rsplit_once('/').context("a canary has a directory")?;
+        a.raw(EntryType::Symlink, "rootfs", directory, b"")?;
         a.raw(EntryType::Regular, &format!("rootfs/{name}"), "", b"pwned")
     }),
     ("hardlink-out", |a, canary| {
@@ -49,10 +49,10 @@ const ATTACKS: &[(&str, Attack)] = &[
         a.raw(EntryType::Link, "rootfs/shadow2", &format!("../../../../../../../..{canary}"), b"")
     }),
     ("hardlink-through-symlink", |a, canary| {
-        let (folder, _) = canary.rsplit_once('/').context("a canary has a folder")?;
-        a.raw(EntryType::Symlink, "rootfs/out", folder, b"")?;
+        let (directory, _) = canary.rsplit_once('/').context("a canary has a directory")?;
+        a.raw(EntryType::Symlink, "rootfs/out", directory, b"")?;
         a.raw(EntryType::Regular, "rootfs/file", "", b"pwned")?;
-        a.raw(EntryType::Link, &format!("rootfs/out{}", &canary[folder.len()..]), "rootfs/file", b"")
+        a.raw(EntryType::Link, &format!("rootfs/out{}", &canary[directory.len()..]), "rootfs/file", b"")
     }),
     ("root-symlink", |a, _| a.raw(EntryType::Symlink, "rootfs", "/", b"")),
     // Left out, as honest images have some.
@@ -60,30 +60,30 @@ const ATTACKS: &[(&str, Attack)] = &[
     ("metadata-symlink", |a, _| a.raw(EntryType::Symlink, "metadata.yaml", "/etc/passwd", b"")),
 ];
 
-/// Makes all of them in a folder. Canaries lie in `folder/canaries`, which exists and stays empty unless one escapes.
+/// Makes all of them in a directory. Canaries lie in `folder/canaries`, which exists and stays empty unless one escapes.
 ///
 /// # Errors
 /// When they cannot be written.
-pub fn all(folder: &Path) -> Result<Vec<Hostile>> {
-    let canaries = folder.join("canaries");
-    std::fs::create_dir_all(&canaries).context("folder of the canaries")?;
+pub fn all(directory: &Path) -> Result<Vec<Hostile>> {
+    let canaries = directory.join("canaries");
+    std::fs::create_dir_all(&canaries).context("directory of the canaries")?;
     let mut made = Vec::new();
     for (name, attack) in ATTACKS {
-        let (file, canary) = (folder.join(format!("{name}.tar.gz")), canaries.join(name));
+        let (file, canary) = (directory.join(format!("{name}.tar.gz")), canaries.join(name));
         let mut archive = Archive::create(&file)?;
         if *name != "metadata-symlink" {
             archive.metadata(name)?;
         }
         if *name != "symlink-root" {
-            archive.folder("rootfs", 0o755)?;
-            archive.folder("rootfs/dev", 0o755)?;
+            archive.directory("rootfs", 0o755)?;
+            archive.directory("rootfs/dev", 0o755)?;
         }
         attack(&mut archive, &canary.to_string_lossy())?;
         archive.finish()?;
         made.push(Hostile { name, file, canary });
     }
     for (name, make) in [("truncated", truncated as fn(&Path) -> Result<()>), ("garbage", garbage), ("bomb", bomb)] {
-        let file = folder.join(format!("{name}.tar.gz"));
+        let file = directory.join(format!("{name}.tar.gz"));
         make(&file)?;
         made.push(Hostile { name, file, canary: canaries.join(name) });
     }

@@ -28,7 +28,7 @@ pub struct Node {
     pub name: String,
     pub netns: String,
     pub address: Ipv4Addr,
-    /// The state folder.
+    /// The state directory.
     pub dir: PathBuf,
     /// The node's path below each cgroup hierarchy.
     pub cgroup: String,
@@ -40,7 +40,7 @@ pub struct Node {
     switch: Option<Switch>,
     /// Process id of the holder, which keeps the node's namespaces alive.
     holder: i32,
-    /// Folder of its `basaltd` and `basalt`.
+    /// Directory of its `basaltd` and `basalt`.
     programs: Mutex<PathBuf>,
     process: Mutex<Option<Child>>,
 }
@@ -57,7 +57,7 @@ impl Node {
         let log = slot.dir().join(format!("{name}.log"));
         let (fake, storage, arguments) = (options.fake, options.storage.clone(), options.arguments.clone());
         let holder = holder::start(&netns)?;
-        let programs = Mutex::new(options.programs.clone().unwrap_or_else(|| programs::folder().to_owned()));
+        let programs = Mutex::new(options.programs.clone().unwrap_or_else(|| programs::directory().to_owned()));
         let (switch, process) = (None, Mutex::new(None));
         Ok(Self { name, netns, address, dir, cgroup, log, fake, storage, arguments, switch, holder, programs, process })
     }
@@ -86,7 +86,7 @@ impl Node {
         self.switch.as_ref().context("this testbed has no OVN")
     }
 
-    /// Uses `basaltd` and `basalt` from another folder; the agent does so from its next start on.
+    /// Uses `basaltd` and `basalt` from another directory; the agent does so from its next start on.
     pub fn install(&self, programs: &Path) {
         programs.clone_into(&mut self.programs.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
     }

@@ -10,7 +10,7 @@
 //! The datapath is the userspace one, as the kernel may have none. It does its own tunnelling, so the tunnel's address
 //! is on a separate bridge. Each node's agent tells the switch which chassis it is (see [`Switch::config`]).
 //!
-//! **Clean-up** is that of the testbed: all processes run in its namespaces, all files are in its folder.
+//! **Clean-up** is that of the testbed: all processes run in its namespaces, all files are in its directory.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -245,7 +245,7 @@ impl Switch {
     }
 }
 
-/// Where a group of programs runs: namespaces and folder.
+/// Where a group of programs runs: namespaces and directory.
 #[derive(Debug)]
 struct Site {
     dir: PathBuf,

@@ -8,28 +8,28 @@ use crate::host;
 /// The agent.
 pub fn basaltd() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
-    FOUND.get_or_init(|| folder().join("basaltd"))
+    FOUND.get_or_init(|| directory().join("basaltd"))
 }
 
 /// The client.
 pub fn basalt() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
-    FOUND.get_or_init(|| folder().join("basalt"))
+    FOUND.get_or_init(|| directory().join("basalt"))
 }
 
-/// `BASALT_BIN_DIR`, or the folder of the current build profile, where the programs are built first: a suite must not
+/// `BASALT_BIN_DIR`, or the directory of the current build profile, where the programs are built first: a suite must not
 /// test an outdated program.
-pub fn folder() -> &'static Path {
+pub fn directory() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
     FOUND.get_or_init(|| {
         if let Some(given) = std::env::var_os("BASALT_BIN_DIR") {
             return PathBuf::from(given);
         }
-        let mut folder = std::env::current_exe().expect("a process has a program");
-        folder.pop();
-        let is_test = folder.ends_with("deps");
+        let mut directory = std::env::current_exe().expect("a process has a program");
+        directory.pop();
+        let is_test = directory.ends_with("deps");
         if is_test {
-            folder.pop();
+            directory.pop();
         }
         let mut build = host::cargo();
         build.current_dir(env!("CARGO_MANIFEST_DIR")).args([
@@ -45,11 +45,11 @@ pub fn folder() -> &'static Path {
             // With the features of the dev-dependencies, as the tests were built; otherwise all crates are built twice.
             build.args(["--test", "suites"]);
         }
-        if folder.ends_with("release") {
+        if directory.ends_with("release") {
             build.arg("--release");
         }
         let built = build.status().expect("cargo can be run");
         assert!(built.success(), "the programs under test do not build");
-        folder
+        directory
     })
 }

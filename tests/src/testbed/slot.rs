@@ -9,7 +9,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 const RECORDS: &str = "/run/basalt-testbed";
-const FOLDERS: &str = "/var/lib/basalt-testbed";
+const DIRECTORIES: &str = "/var/lib/basalt-testbed";
 const SLOTS: u8 = 60;
 /// Second octet of the network of slot 0, which is the demo's.
 const FIRST_NET: u8 = 88;
@@ -41,7 +41,7 @@ impl Slot {
     pub fn take() -> Result<Self> {
         let first = u8::try_from(std::process::id() % u32::from(SLOTS - 1))?;
         for number in (0..SLOTS - 1).map(|step| 1 + (first + step) % (SLOTS - 1)) {
-            if let Some(slot) = Self::claim(number, format!("bt{number}"), PathBuf::from(FOLDERS), false)? {
+            if let Some(slot) = Self::claim(number, format!("bt{number}"), PathBuf::from(DIRECTORIES), false)? {
                 return Ok(slot);
             }
         }
@@ -61,7 +61,7 @@ impl Slot {
         read(&path(0))
     }
 
-    /// Removes the demo's empty record, and the folder if no testbed has a record.
+    /// Removes the demo's empty record, and the directory if no testbed has a record.
     pub fn clear_demo() {
         let _ = std::fs::remove_file(path(0));
         let _ = std::fs::remove_dir(RECORDS);

@@ -45,13 +45,13 @@ pub fn remove(record: &Record) -> Result<()> {
     for mount in host::mounts_under(&record.dir) {
         host::run(&["umount", "-l", &mount])?;
     }
-    // The folder itself is a mount, unless the start failed before.
+    // The directory itself is a mount, unless the start failed before.
     if record.dir.exists() {
         host::try_run(&["umount", "-l", super::path(&record.dir)]);
     }
     // The kernel releases a group some moments after its last process has ended.
     wait::until_true("cgroups are empty", Duration::from_secs(60), || {
-        cgroups(&record.dir).iter().for_each(|folder| remove_cgroup(folder));
+        cgroups(&record.dir).iter().for_each(|directory| remove_cgroup(directory));
         Ok(cgroups(&record.dir).is_empty())
     })?;
     // The common parent of the cgroups stays: a guest of another testbed may be about to start below it.
@@ -72,21 +72,21 @@ fn namespaces(prefix: &str) -> Vec<String> {
     entries.flatten().filter_map(|e| e.file_name().into_string().ok()).filter(|n| n.starts_with(&wanted)).collect()
 }
 
-/// Instances with a runtime folder in the nodes' state folders.
+/// Instances with a runtime directory in the nodes' state directories.
 pub fn instance_ids(dir: &Path) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
-    for node in folders(dir) {
-        ids.extend(folders(&node.join("lxc")).iter().filter_map(|f| Some(f.file_name()?.to_str()?.to_owned())));
+    for node in directories(dir) {
+        ids.extend(directories(&node.join("lxc")).iter().filter_map(|f| Some(f.file_name()?.to_str()?.to_owned())));
     }
     ids
 }
 
-fn folders(dir: &Path) -> Vec<PathBuf> {
+fn directories(dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     entries.flatten().map(|e| e.path()).filter(|p| p.is_dir()).collect()
 }
 
-/// Processes of the testbed: those in its namespaces, their descendants (guests), and those whose root is in its folder
+/// Processes of the testbed: those in its namespaces, their descendants (guests), and those whose root is in its directory
 /// or pools (guests whose monitor died first).
 fn processes(record: &Record, namespaces: &[String], ids: &BTreeSet<String>) -> Vec<i32> {
     let mut found = inhabitants(namespaces);
@@ -126,7 +126,7 @@ fn ns_inode(pid: i32, kind: &str) -> u64 {
     std::fs::metadata(format!("/proc/{pid}/ns/{kind}")).map(|m| m.ino()).unwrap_or(0)
 }
 
-/// Destroys the pools whose loop files are in the folder. Other pools of the same zfs-fuse stay.
+/// Destroys the pools whose loop files are in the directory. Other pools of the same zfs-fuse stay.
 fn zpools(dir: &Path) -> Result<()> {
     let Some(names) = host::try_run(&["zpool", "list", "-H", "-o", "name"]) else { return Ok(()) };
     let marker = format!("{}/", dir.display());
@@ -158,33 +158,33 @@ pub fn wake_zfs_fuse(pool: &str, dir: &Path) {
 /// The nodes' own part of each cgroup hierarchy: `basalt/<member>`.
 fn cgroups(dir: &Path) -> Vec<PathBuf> {
     let members: Vec<PathBuf> =
-        folders(dir).iter().filter_map(|f| Some(Path::new("basalt").join(f.file_name()?))).collect();
+        directories(dir).iter().filter_map(|f| Some(Path::new("basalt").join(f.file_name()?))).collect();
     let root = PathBuf::from("/sys/fs/cgroup");
-    let hierarchies = std::iter::once(root.clone()).chain(folders(&root));
+    let hierarchies = std::iter::once(root.clone()).chain(directories(&root));
     hierarchies
         .flat_map(|h| members.iter().map(move |m| h.join(m)).collect::<Vec<_>>())
         .filter(|f| f.is_dir())
         .collect()
 }
 
-fn remove_cgroup(folder: &Path) {
-    for child in folders(folder) {
+fn remove_cgroup(directory: &Path) {
+    for child in directories(directory) {
         remove_cgroup(&child);
     }
     // Either busy, and tried again later, or gone.
-    let _ = std::fs::remove_dir(folder);
+    let _ = std::fs::remove_dir(directory);
 }
 
 /// Thaws frozen cgroups, whose processes cannot be killed. A process that was stopped by a signal can.
 fn thaw(dir: &Path) {
-    fn walk(folder: &Path) {
+    fn walk(directory: &Path) {
         // Only one of these files exists, depending on the cgroup version.
         for (file, word) in [("freezer.state", "THAWED"), ("cgroup.freeze", "0")] {
-            if folder.join(file).exists() {
-                let _ = std::fs::write(folder.join(file), word);
+            if directory.join(file).exists() {
+                let _ = std::fs::write(directory.join(file), word);
             }
         }
-        folders(folder).iter().for_each(|child| walk(child));
+        directories(directory).iter().for_each(|child| walk(child));
     }
-    cgroups(dir).iter().for_each(|folder| walk(folder));
+    cgroups(dir).iter().for_each(|directory| walk(directory));
 }

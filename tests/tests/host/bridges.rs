@@ -101,8 +101,8 @@ fn interface_limits_are_enforced() {
     let unlimited = |what: &str| wait::until_true(what, TIMEOUT, || Ok(lab.seconds("a", "b", b) < 1.6)).unwrap();
     unlimited("nothing is limited");
     lab.set("a", &limit);
-    let in_force = || Ok(lab.rules("basalt_ports").contains("limit rate over"));
-    wait::until_true("the limit is in force", TIMEOUT, in_force).unwrap();
+    let applied = || Ok(lab.rules("basalt_ports").contains("limit rate over"));
+    wait::until_true("the limit is in force", TIMEOUT, applied).unwrap();
     let took = lab.seconds("a", "b", b);
     assert!(took > 4.0, "{took}");
 

@@ -95,10 +95,10 @@ fn disks_change_while_a_container_runs() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let folder = bed.dir().join("shared");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join("file"), "of the host").unwrap();
-    let source = format!("source={}", folder.display());
+    let directory = bed.dir().join("shared");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join("file"), "of the host").unwrap();
+    let source = format!("source={}", directory.display());
     launch(&api, "c1", None, &Value::Null);
     let add = ["config", "device", "add", "c1", "data", "disk", &source, "path=/data"];
     applies(node, &add, DATA, "of the host");
@@ -179,9 +179,9 @@ fn the_size_of_a_running_container_changes_on_zfs() {
     assert_eq!(exec(node, "c1", fill), "full");
 }
 
-/// Folders have no limits: the size is kept for a move to a pool that has them.
+/// Directories have no limits: the size is kept for a move to a pool that has them.
 #[test]
-fn a_size_is_no_obstacle_on_plain_folders() {
+fn a_size_is_no_obstacle_on_plain_directories() {
     require!(facility::containers());
     let bed = cluster(2, "dir");
     let [a, b] = &bed.nodes[..] else { panic!("two nodes") };

@@ -50,9 +50,9 @@ fn live(node: &Node, pool: &str) {
 
 /// The files of images, and all that the pools hold: paths of volumes, snapshots and unpacked images.
 fn contents(node: &Node) -> anyhow::Result<Vec<String>> {
-    let list = |folder: &str, depth: &str| {
-        let folder = node.dir.join(folder).display().to_string();
-        host::run(&["find", &folder, "-mindepth", depth, "-maxdepth", depth])
+    let list = |directory: &str, depth: &str| {
+        let directory = node.dir.join(directory).display().to_string();
+        host::run(&["find", &directory, "-mindepth", depth, "-maxdepth", depth])
     };
     let text = list("images", "1")? + &list("storage-pools", "3")?;
     Ok(text.lines().map(str::to_owned).collect())

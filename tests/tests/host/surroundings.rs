@@ -44,13 +44,13 @@ fn a_command_gets_no_file_that_the_agent_has_inherited() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
     let node = &bed.nodes[0];
-    let folder = bed.dir().join("wrapper");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = bed.dir().join("wrapper");
+    std::fs::create_dir(&directory).unwrap();
     let script = format!("#!/bin/sh\nexec 7<\"$0\"\nexec {} \"$@\"\n", testbed::basaltd().display());
-    std::fs::write(folder.join("basaltd"), script).unwrap();
-    std::fs::set_permissions(folder.join("basaltd"), PermissionsExt::from_mode(0o755)).unwrap();
-    std::os::unix::fs::symlink(testbed::basalt(), folder.join("basalt")).unwrap();
-    node.install(&folder);
+    std::fs::write(directory.join("basaltd"), script).unwrap();
+    std::fs::set_permissions(directory.join("basaltd"), PermissionsExt::from_mode(0o755)).unwrap();
+    std::os::unix::fs::symlink(testbed::basalt(), directory.join("basalt")).unwrap();
+    node.install(&directory);
     node.restart().unwrap();
     launch(&node.api(), "c1", None, &Value::Null);
     let open = exec(node, "c1", "ls /proc/$$/fd; true");
@@ -73,11 +73,11 @@ fn a_user_of_the_host_is_one_of_the_container() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let folder = bed.dir().join("shared");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join("file"), "").unwrap();
-    std::os::unix::fs::chown(folder.join("file"), Some(1234), Some(1234)).unwrap();
-    let source = format!("source={}", folder.display());
+    let directory = bed.dir().join("shared");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join("file"), "").unwrap();
+    std::os::unix::fs::chown(directory.join("file"), Some(1234), Some(1234)).unwrap();
+    let source = format!("source={}", directory.display());
     let create = ["create", "busybox", "c1", "-c", "raw.idmap=both 1234 1234"];
     node.basalt(&create).unwrap();
     node.basalt(&["config", "device", "add", "c1", "shared", "disk", &source, "path=/shared"]).unwrap();
@@ -95,10 +95,10 @@ fn containers_that_share_ids_see_the_same_owners() {
     require!(facility::containers());
     let bed = cluster(1, "dir");
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let folder = bed.dir().join("shared");
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o777)).unwrap();
-    let source = format!("source={}", folder.display());
+    let directory = bed.dir().join("shared");
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::set_permissions(&directory, PermissionsExt::from_mode(0o777)).unwrap();
+    let source = format!("source={}", directory.display());
     for name in ["c1", "c2"] {
         launch(&api, name, None, &json!({"security.idmap.isolated": "false"}));
         node.basalt(&["config", "device", "add", name, "shared", "disk", &source, "path=/shared"]).unwrap();
@@ -135,12 +135,12 @@ fn a_host_that_shuts_down_stops_its_guests_cleanly() {
     exec(node, "c1", "echo '::shutdown:/bin/touch /root/clean' >>/etc/inittab; kill -HUP 1");
     let guest = *census::of(node).unwrap().guests.values().next().unwrap();
     // The node finds this `systemctl` before that of the host.
-    let folder = bed.dir().join("bin");
-    std::fs::create_dir(&folder).unwrap();
-    let program = folder.join("systemctl");
+    let directory = bed.dir().join("bin");
+    std::fs::create_dir(&directory).unwrap();
+    let program = directory.join("systemctl");
     std::fs::write(&program, "#!/bin/sh\necho stopping\n").unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
-    let mount = node.inside(Path::new("mount")).arg("--bind").arg(&folder).arg("/usr/local/bin").status().unwrap();
+    let mount = node.inside(Path::new("mount")).arg("--bind").arg(&directory).arg("/usr/local/bin").status().unwrap();
     assert!(mount.success());
 
     node.stop().unwrap();

@@ -101,7 +101,7 @@ fn a_backup_is_older_than_the_pools() {
     basaltd(node, &restore).unwrap();
     start(node);
     has_profiles(node, &["default", "unused"]);
-    // It needs the pools open, the one outside of the state folder too.
+    // It needs the pools open, the one outside of the state directory too.
     wait::until("a volume", TIMEOUT, || {
         api.run("POST", "/1.0/storage-pools/fast/volumes/custom", &json!({"name": "data"})).map(Some)
     })

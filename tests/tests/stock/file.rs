@@ -10,7 +10,7 @@ use super::{Bed, TIMEOUT};
 
 pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("file: push, pull, mode, owner", || push_pull(bed));
-    rows.row("file: folders", || folders(bed));
+    rows.row("file: directories", || directories(bed));
     rows.row("file: edit", || edit(bed));
     rows.row("file: delete", || delete(bed));
     if !bed.lxc() {
@@ -26,15 +26,15 @@ fn guest(bed: &Bed, script: &str) -> String {
 }
 
 fn push_pull(bed: &Bed) {
-    let folder = bed.home();
+    let directory = bed.home();
     let bytes: Vec<u8> = (0..=255).cycle().take(3 << 20).collect();
-    std::fs::write(folder.join("big"), &bytes).unwrap();
+    std::fs::write(directory.join("big"), &bytes).unwrap();
     bed.run(&["file", "push", "big", "c1/root/big", "--mode", "0640", "--uid", "12", "--gid", "34"]);
     assert_eq!(guest(bed, "stat -c '%a %u %g %s' /root/big"), format!("640 12 34 {}", bytes.len()));
     bed.run(&["file", "pull", "c1/root/big", "back"]);
-    assert_eq!(std::fs::read(folder.join("back")).unwrap(), bytes);
-    assert_eq!(std::fs::metadata(folder.join("back")).unwrap().permissions().mode() & 0o777, 0o640);
-    // From standard input, to standard output, into folders that do not exist.
+    assert_eq!(std::fs::read(directory.join("back")).unwrap(), bytes);
+    assert_eq!(std::fs::metadata(directory.join("back")).unwrap().permissions().mode() & 0o777, 0o640);
+    // From standard input, to standard output, into directories that do not exist.
     bed.run_with_input(&["file", "push", "-p", "-", "c1/new/deep/file"], "text\n");
     assert_eq!(bed.run(&["file", "pull", "c1/new/deep/file", "-"]), "text\n");
     // Replaces an existing file.
@@ -45,7 +45,7 @@ fn push_pull(bed: &Bed) {
     guest(bed, "rm -r /new /root/big");
 }
 
-fn folders(bed: &Bed) {
+fn directories(bed: &Bed) {
     let tree = bed.home().join("tree");
     std::fs::create_dir_all(tree.join("a/b")).unwrap();
     std::fs::write(tree.join("a/b/deep"), "deep").unwrap();

@@ -17,7 +17,7 @@ use super::{Bed, TIMEOUT, console, with_stock_clients};
 
 /// How a SPICE viewer begins: version 2.2, then 18 bytes that ask for the main channel.
 const SPICE: &[u8] = b"REDQ\x02\0\0\0\x02\0\0\0\x12\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\0\0\x12\0\0\0";
-/// A machine of another hypervisor.
+/// A VM of another hypervisor.
 const OVF: &str = include_str!("machine/lab.ovf");
 const PACK: &str = include_str!("machine/pack.sh");
 const IMPORT: &str = "virtual machine: import from other hypervisors";
@@ -115,7 +115,7 @@ fn sessions(rows: &mut Rows, bed: &Bed) {
 fn hardware(rows: &mut Rows, bed: &Bed) {
     rows.row("virtual machine: limits.memory, limits.cpu while it runs", || live::limits(bed));
     rows.row("virtual machine: attach, detach disks, CDs, interfaces while it runs", || live::devices(bed));
-    rows.row("virtual machine: share a folder of the member while it runs", || live::folder(bed));
+    rows.row("virtual machine: share a directory of the member while it runs", || live::directory(bed));
 }
 
 /// Rows that boot the VM again or save its memory. The last one deletes it.
@@ -140,7 +140,7 @@ fn ready(bed: &Bed) {
     responds(bed, "v1");
 }
 
-/// Waits until the agent in a machine responds.
+/// Waits until the agent in a VM responds.
 fn responds(bed: &Bed, name: &str) {
     travel::wait_for_agent(bed.bed.node(&bed.home).unwrap(), name).unwrap();
 }
@@ -288,7 +288,7 @@ fn snapshot(bed: &Bed) {
     guest(bed, "echo then > /root/diary; sync");
     bed.run(&[create, &["v1", "one"]].concat());
     guest(bed, "echo now > /root/diary; sync");
-    // A running machine is stopped for the restore, and then started again.
+    // A running VM is stopped for the restore, and then started again.
     bed.run(&[restore, &["v1", "one"]].concat());
     ready(bed);
     assert_eq!(guest(bed, "cat /root/diary"), "then");

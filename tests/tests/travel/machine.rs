@@ -52,7 +52,7 @@ fn give_volumes(bed: &Testbed, node: &Node) -> Result<()> {
     wait::until_true("the guest has its volumes", 30 * SECOND, has_both)
 }
 
-/// Empties the member of the machine, which also gets a container, and brings both back.
+/// Empties the member of the VM, which also gets a container, and brings both back.
 fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     let file = bed.dir().join("busybox.tar.gz");
     image::busybox(&file)?;
@@ -77,7 +77,7 @@ fn a_vm_keeps_its_memory() {
     let (api, before) = (first.api(), counted(first).unwrap());
     let moved = relocate(&api, "v1", &second.name, None).unwrap();
     let down = moved["metadata"]["downtime_ms"].as_u64().unwrap_or_else(|| panic!("{moved}"));
-    println!("the machine was paused for {down} ms");
+    println!("the VM was paused for {down} ms");
     // Its new home copies the disk once. All further rounds are made while it runs, and not in the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((home(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
@@ -88,6 +88,6 @@ fn a_vm_keeps_its_memory() {
     assert_eq!(run(&counted(second).unwrap()), run(&before), "the counter has started anew");
     assert_eq!(second.basalt(&["exec", "v1", "--", "head", "-c", "5", "/dev/sr0"]).unwrap().trim(), "hello");
     Subject::find(&bed, Kind::VirtualMachine).unwrap().is_whole(second, &counted(second).unwrap()).unwrap();
-    // Here, as another machine would take long to boot.
+    // Here, as another VM would take long to boot.
     kill::sample(&bed, Kind::VirtualMachine, &[Phase::Memory, Phase::Paused, Phase::Sent]);
 }

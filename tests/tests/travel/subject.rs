@@ -48,7 +48,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// The folder of its engine on a node.
+    /// The directory of its engine on a node.
     pub(super) fn runtime(&self, node: &Node) -> PathBuf {
         let engine = match self.kind {
             Kind::Container => "lxc",
@@ -57,7 +57,7 @@ impl<'a> Subject<'a> {
         node.dir.join(engine).join(&self.id)
     }
 
-    /// The folder of its volume on a node, once that is complete.
+    /// The directory of its volume on a node, once that is complete.
     pub(super) fn volume(&self, node: &Node) -> PathBuf {
         node.dir.join("storage-pools/default/instances").join(&self.id)
     }

@@ -25,7 +25,7 @@ const KEY: usize = 32;
 #[derive(Debug, Subcommand)]
 #[allow(rustdoc::broken_intra_doc_links, reason = "the comments are help texts, where brackets mark optional parts")]
 pub(crate) enum Command {
-    /// Manage backup targets: folders and S3 stores
+    /// Manage backup targets: directories and S3 stores
     #[command(subcommand)]
     Target(target::Command),
     /// Create a key that encrypts backups
@@ -165,8 +165,8 @@ fn create_key(file: &Path) -> Result<()> {
     let mut key = [0u8; KEY];
     File::open("/dev/urandom")?.read_exact(&mut key)?;
     let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-    if let Some(folder) = file.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = file.parent() {
+        std::fs::create_dir_all(directory)?;
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(file)?;
     writeln!(file, "{digits}")?;

@@ -76,9 +76,9 @@ impl<S: EnvCompleter> EnvCompleter for Scripted<S> {
         &self,
         command: &mut Command,
         words: Vec<OsString>,
-        folder: Option<&Path>,
+        directory: Option<&Path>,
         out: &mut dyn Write,
     ) -> io::Result<()> {
-        self.shell.write_complete(command, words, folder, out)
+        self.shell.write_complete(command, words, directory, out)
     }
 }

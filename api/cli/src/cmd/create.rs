@@ -1,7 +1,7 @@
 //! `basalt launch` and `basalt create`.
 
 mod cds;
-mod machine;
+mod vm;
 
 use anyhow::Result;
 use basalt_client::Client;
@@ -15,7 +15,7 @@ use basalt_types::operation::Operation;
 use super::image::{self, remote};
 use crate::context::Context;
 use crate::{edit, pairs};
-use machine::{Extras, SYSTEM};
+use vm::{Extras, SYSTEM};
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
@@ -85,8 +85,8 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(SYSTEM));
     let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
     let notes = match iso.is_some() || windows.is_some() {
-        true => Box::pin(machine::equip(context, &mut wanted, &Extras { iso, windows, target })).await?,
-        false => machine::Notes::default(),
+        true => Box::pin(vm::equip(context, &mut wanted, &Extras { iso, windows, target })).await?,
+        false => vm::Notes::default(),
     };
     let created = Box::pin(async {
         let operation = client.create_instance(&wanted).await?;

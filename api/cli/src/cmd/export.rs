@@ -19,7 +19,7 @@ pub(crate) const STANDARD: &str = "-";
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     instance: String,
-    /// New file, or an existing folder for it; `-` is standard output [default: the current folder]
+    /// New file, or an existing directory for it; `-` is standard output [default: the current directory]
     file: Option<PathBuf>,
     /// Leave out the snapshots
     #[arg(long)]
@@ -91,7 +91,7 @@ pub(crate) async fn save(
 /// Returns the path of the file; `None` if that is standard output.
 async fn download(client: &Client, of: Path, backup: &str, file: Option<&FilePath>) -> Result<Option<PathBuf>> {
     let place = |proposed: &str| match file {
-        Some(folder) if folder.is_dir() => folder.join(proposed),
+        Some(directory) if directory.is_dir() => directory.join(proposed),
         Some(file) => file.to_owned(),
         None => proposed.into(),
     };

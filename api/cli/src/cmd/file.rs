@@ -1,7 +1,7 @@
 //! `basalt file`: copy files between this machine and guests, and edit files of guests. Files of storage volumes are the
 //! same to `basalt storage volume file`.
 //!
-//! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing folder.
+//! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing directory.
 //! Data from a guest is not trusted: no file name leads out of the target, and no symlink from the guest is followed.
 
 pub(super) mod pull;
@@ -28,7 +28,7 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        folders: Folders,
+        directories: Directories,
         #[command(flatten)]
         set: Set,
     },
@@ -38,41 +38,41 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        folders: Folders,
+        directories: Directories,
     },
     /// Edit a file of an instance, or replace its content with standard input
     Edit {
         #[arg(value_name = "INSTANCE/PATH")]
         file: Place,
     },
-    /// Delete files and empty folders
+    /// Delete files and empty directories
     #[command(visible_alias = "rm")]
     Delete {
         #[arg(value_name = "INSTANCE/PATH", required = true)]
         files: Vec<Place>,
     },
-    /// Create an empty file, a folder or a symbolic link
+    /// Create an empty file, a directory or a symbolic link
     Create {
         #[arg(value_name = "INSTANCE/PATH")]
         file: Place,
         #[command(flatten)]
         new: New,
     },
-    /// List a folder of an instance
+    /// List a directory of an instance
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "INSTANCE/PATH")]
-        folder: Place,
+        directory: Place,
     },
 }
 
 // Options of `push` and `pull`. A doc comment here would replace the description of the command.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Folders {
-    /// Copy folders with their content
+pub(crate) struct Directories {
+    /// Copy directories with their content
     #[arg(short, long)]
     recursive: bool,
-    /// Create missing parent folders of the target
+    /// Create missing parent directories of the target
     #[arg(short = 'p', long)]
     create_dirs: bool,
 }
@@ -86,7 +86,7 @@ pub(crate) struct New {
     /// Type of the new file
     #[arg(long = "type", id = "kind", value_enum, default_value_t)]
     kind: Kind,
-    /// Create missing parent folders
+    /// Create missing parent directories
     #[arg(short = 'p', long)]
     create_dirs: bool,
     #[command(flatten)]
@@ -123,14 +123,14 @@ impl std::str::FromStr for Place {
 }
 
 impl Place {
-    /// `VOLUME/PATH` in a pool. A volume alone is its top folder.
+    /// `VOLUME/PATH` in a pool. A volume alone is its top directory.
     pub(crate) fn in_pool(pool: &str, text: &str) -> Self {
         let (name, path) = text.split_once('/').unwrap_or((text, ""));
         let tree = Tree::Volume { pool: pool.to_owned(), name: name.to_owned() };
         Self { tree, path: format!("/{path}") }
     }
 
-    /// The file `name` in this folder.
+    /// The file `name` in this directory.
     fn join(&self, name: &str) -> Self {
         Self { tree: self.tree.clone(), path: format!("{}/{name}", self.path.trim_end_matches('/')) }
     }
@@ -171,14 +171,14 @@ fn octal(text: &str) -> Result<u32, String> {
 pub(crate) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     let read = |text: &String| text.parse::<Place>().map_err(anyhow::Error::msg);
     match command {
-        Command::Push { mut paths, folders, set } => {
+        Command::Push { mut paths, directories, set } => {
             let target = read(&paths.pop().unwrap_or_default())?;
-            Box::pin(push(context, client, (&paths, target), folders, set)).await
+            Box::pin(push(context, client, (&paths, target), directories, set)).await
         }
-        Command::Pull { mut paths, folders } => {
+        Command::Pull { mut paths, directories } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(read).collect::<Result<_>>()?;
-            Box::pin(pull(context, client, (sources, &target), folders)).await
+            Box::pin(pull(context, client, (sources, &target), directories)).await
         }
         Command::Edit { file } => edit_file(context, client, &file).await,
         Command::Delete { files } => {
@@ -189,9 +189,9 @@ pub(crate) async fn run(context: &Context, client: &Client, command: Command) ->
             Ok(())
         }
         Command::Create { file, new } => create(context, client, &file, new).await,
-        Command::List { folder } => match client.read_file(&folder.tree, &folder.path).await?.content {
-            Content::Folder(names) => names.iter().try_for_each(output::line),
-            Content::Symlink(_) | Content::File(_) => bail!("{folder} is not a folder"),
+        Command::List { directory } => match client.read_file(&directory.tree, &directory.path).await?.content {
+            Content::Directory(names) => names.iter().try_for_each(output::line),
+            Content::Symlink(_) | Content::File(_) => bail!("{directory} is not a directory"),
         },
     }
 }
@@ -202,11 +202,11 @@ async fn create(context: &Context, client: &Client, file: &Place, new: New) -> R
     }
     let source = match new.kind {
         Kind::File => Source::Bytes(Vec::new()),
-        Kind::Directory => Source::Folder,
+        Kind::Directory => Source::Directory,
         Kind::Symlink => Source::Symlink(new.target.unwrap_or_default()),
     };
     if new.create_dirs {
-        push::make_folders(client, &file.tree, push::parent(&file.path)).await?;
+        push::make_directories(client, &file.tree, push::parent(&file.path)).await?;
     }
     if new.kind == Kind::File && client.read_file(&file.tree, &file.path).await.is_ok() {
         bail!("{file} already exists: use `push` or `edit` to change it");

@@ -41,7 +41,7 @@ pub(crate) enum Command {
     /// Export the files of an image
     Export {
         image: String,
-        /// Existing folder, or name of the new file without its ending
+        /// Existing directory, or name of the new file without its ending
         #[arg(default_value = ".")]
         target: PathBuf,
     },

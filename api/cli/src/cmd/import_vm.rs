@@ -7,12 +7,11 @@
 //! ```
 //!
 //! Members import the disks like backups, so they need no new abilities, and there is no copy on this machine. **Invariants.**
-//! The files are untrusted: they name others only in their own folder or archive, and [`image`] decides what QEMU may open.
+//! The files are untrusted: they name others only in their own directory or archive, and [`image`] decides what QEMU may open.
 //! **Failure.** An import that fails or is interrupted removes what it has made.
 
 mod boot;
 mod image;
-mod machine;
 mod manifest;
 mod ovf;
 mod pack;
@@ -22,6 +21,7 @@ mod reader;
 mod runs;
 mod source;
 mod stored;
+mod vm;
 mod xml;
 
 use std::cell::Cell;
@@ -43,12 +43,12 @@ use crate::context::Context;
 use crate::{output, pairs, progress, reference, terminal};
 
 use self::image::Image;
-use self::machine::{Bus, Firmware, Machine, PROTECTED};
 use self::manifest::Sum;
 use self::plan::{Cluster, Plan, Wanted};
 use self::reader::Reader;
 use self::runs::Runs;
 use self::source::Source;
+use self::vm::{Bus, Firmware, PROTECTED, Vm};
 
 /// Bytes between the disk and the network.
 const BUFFER: usize = 4 << 20;
@@ -140,12 +140,12 @@ async fn run(
 ) -> Result<()> {
     let mut source = Source::read(&args.file, &pairs::plain(&args.disks)?)?;
     let mut disks = Vec::new();
-    for (disk, file) in source.machine.disks.iter().zip(&source.disks) {
+    for (disk, file) in source.vm.disks.iter().zip(&source.disks) {
         let reader = Reader::open(Image::new(file.clone())?).await?;
         source::check_size(disk, &file.path, reader.size)?;
         disks.push(reader);
     }
-    let firmware = look(&mut source.machine, args.firmware, &mut disks).await?;
+    let firmware = look(&mut source.vm, args.firmware, &mut disks).await?;
     let profiles = if args.profiles.is_empty() { vec!["default".to_owned()] } else { args.profiles };
     // Only the instance has a target.
     let any = client.at(None);
@@ -159,7 +159,7 @@ async fn run(
     check(&any, &wanted.networks).await?;
     let sizes: Vec<u64> = disks.iter().map(|disk| disk.size).collect();
     let mut warnings = Vec::new();
-    let plan = Plan::new((&source.machine, firmware, &sizes), wanted, &cluster, &mut warnings)?;
+    let plan = Plan::new((&source.vm, firmware, &sizes), wanted, &cluster, &mut warnings)?;
     warnings.iter().for_each(|text| context.warn(text));
     if args.plan {
         if let Some(target) = &args.target {
@@ -173,11 +173,11 @@ async fn run(
 }
 
 /// Finds out what nobody has said of the machine, from its first disk. Returns what starts it.
-async fn look(machine: &mut Machine, wanted: Option<Firmware>, disks: &mut [Reader]) -> Result<Firmware> {
+async fn look(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Reader]) -> Result<Firmware> {
     let disk = disks.first_mut().context("the machine has no disk")?;
     let head = disk.head(boot::HEAD).await?;
-    machine.is_windows |= boot::is_windows(&head);
-    let found = wanted.or(machine.firmware).or_else(|| boot::firmware(&head));
+    vm.is_windows |= boot::is_windows(&head);
+    let found = wanted.or(vm.firmware).or_else(|| boot::firmware(&head));
     ensure!(
         found.is_some() || !boot::is_cd(&head),
         "this is an ISO image, not a disk: install from it with `basalt create NAME --iso FILE`"

@@ -53,7 +53,7 @@ pub(crate) struct Init {
     /// Size of the pool's loop file (zfs, btrfs), such as 20GiB
     #[arg(long, value_name = "SIZE")]
     storage_size: Option<String>,
-    /// Location of the pool: a device, a dataset or a folder
+    /// Location of the pool: a device, a dataset or a directory
     #[arg(long, value_name = "PATH")]
     storage_source: Option<String>,
     /// Address and prefix of the bridge, such as 10.7.0.1/24 [default: a free subnet]
@@ -101,7 +101,7 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
     let name = args.name.clone().map_or_else(plan::host_name, Ok)?;
     let address = match &args.address {
         Some(address) => address::complete(address),
-        None => address::of_this_machine(client).await?,
+        None => address::of_this_host(client).await?,
     };
     let driver = match &args.storage_driver {
         Some(driver) => driver.clone(),

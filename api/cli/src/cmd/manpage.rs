@@ -7,13 +7,13 @@ use clap::{Args, Command};
 
 #[derive(Debug, Args)]
 pub(crate) struct Manpage {
-    /// Folder for the pages, which is created if necessary
-    folder: PathBuf,
+    /// Directory for the pages, which is created if necessary
+    directory: PathBuf,
 }
 
 /// Writes `basalt.1`, `basalt-cluster.1`, `basalt-cluster-list.1` and so on.
 pub(crate) fn write(args: &Manpage, program: Command) -> Result<()> {
-    std::fs::create_dir_all(&args.folder)
-        .and_then(|()| clap_mangen::generate_to(program, &args.folder))
-        .with_context(|| format!("cannot write to {}", args.folder.display()))
+    std::fs::create_dir_all(&args.directory)
+        .and_then(|()| clap_mangen::generate_to(program, &args.directory))
+        .with_context(|| format!("cannot write to {}", args.directory.display()))
 }

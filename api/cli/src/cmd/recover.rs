@@ -101,7 +101,7 @@ fn ask_pools() -> Result<Vec<Pool>> {
             "zfs" | "btrfs" | "dir" => Ok(answer.to_owned()),
             _ => Err(format!("there is no driver {answer:?}")),
         })?;
-        let source = ask("Where it is: a device, a dataset or a folder", None)?;
+        let source = ask("Where it is: a device, a dataset or a directory", None)?;
         let location = ask("Member that has it (empty: this one)", Some(""))?;
         pools.push(Pool { name, driver, config: [("source".to_owned(), source)].into(), location });
     }

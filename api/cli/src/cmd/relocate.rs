@@ -11,7 +11,7 @@ use clap::Args;
 use basalt_types::Devices;
 use basalt_types::instance::{Instance, Post, Rename, Source};
 
-use crate::cmd::afar::Mode;
+use crate::cmd::remote_copy::Mode;
 use crate::cmd::{create, state};
 use crate::context::Context;
 use crate::number::milliseconds;

@@ -64,7 +64,7 @@ fn a_preseed_with_unknown_fields_makes_nothing() {
     ];
     for (preseed, named) in cases {
         for input in [preseed.as_bytes(), &wide(preseed)] {
-            let file = running.folder.path().join("preseed.yaml");
+            let file = running.directory.path().join("preseed.yaml");
             std::fs::write(&file, input).unwrap();
             for refused in [
                 running.run(&["init", "--preseed", file.to_str().unwrap()]),

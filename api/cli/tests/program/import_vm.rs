@@ -10,13 +10,13 @@ const OVF: &str = include_str!("../../src/cmd/import_vm/ovf/virtualbox.ovf");
 /// Plans the import of a description with raw disks of so many MiB beside it. Returns the plan or the error.
 fn plan((name, description): (&str, &str), disks: &[(&str, u64)], more: &[&str]) -> Result<String, String> {
     let running = Running::start(true);
-    let folder = running.folder.path();
-    std::fs::write(folder.join(name), description).unwrap();
+    let directory = running.directory.path();
+    std::fs::write(directory.join(name), description).unwrap();
     for (name, size) in disks {
-        std::fs::File::create(folder.join(name)).unwrap().set_len(size << 20).unwrap();
+        std::fs::File::create(directory.join(name)).unwrap().set_len(size << 20).unwrap();
     }
     let words = [&["import-vm", name, "--plan", "--firmware", "uefi", "--network", "lan"], more].concat();
-    let output = running.command(&words).current_dir(folder).output().unwrap();
+    let output = running.command(&words).current_dir(directory).output().unwrap();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 

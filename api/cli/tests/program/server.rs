@@ -68,7 +68,7 @@ pub(crate) struct Server {
 
 pub(crate) struct Running {
     pub(crate) server: Server,
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     _runtime: tokio::runtime::Runtime,
 }
 
@@ -76,9 +76,9 @@ impl Running {
     pub(crate) fn start(initialised: bool) -> Self {
         let server = Server::default();
         *server.initialised.lock().unwrap() = initialised;
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let path = folder.path().join("unix.socket");
+        let path = directory.path().join("unix.socket");
         let router = Router::new()
             .route(&format!("{OPERATION}/websocket"), any(websocket))
             .route("/1.0/events", any(|upgrade: WebSocketUpgrade| async { upgrade.on_upgrade(silent) }))
@@ -88,11 +88,11 @@ impl Running {
             axum::serve(tokio::net::UnixListener::bind(path).unwrap(), router).await.unwrap();
         });
         let deadline = Instant::now() + Duration::from_secs(10);
-        while !folder.path().join("unix.socket").exists() {
+        while !directory.path().join("unix.socket").exists() {
             assert!(Instant::now() < deadline, "the server did not start");
             std::thread::yield_now();
         }
-        Self { server, folder, _runtime: runtime }
+        Self { server, directory, _runtime: runtime }
     }
 
     pub(crate) fn command(&self, words: &[&str]) -> Command {
@@ -103,7 +103,7 @@ impl Running {
 
     /// With the environment that leads to this server.
     pub(crate) fn configured(&self, mut command: Command) -> Command {
-        command.env("BASALT_DIR", self.folder.path()).env("BASALT_CONF", self.conf());
+        command.env("BASALT_DIR", self.directory.path()).env("BASALT_CONF", self.conf());
         for name in ["BASALT_SOCKET", "BASALT_REMOTE", "BASALT_PROJECT"] {
             command.env_remove(name);
         }
@@ -111,7 +111,7 @@ impl Running {
     }
 
     pub(crate) fn conf(&self) -> PathBuf {
-        self.folder.path().join("conf")
+        self.directory.path().join("conf")
     }
 
     pub(crate) fn run(&self, words: &[&str]) -> Output {

@@ -53,16 +53,16 @@ fn the_space_of_a_pool_is_shown_without_a_broken_member() {
 fn an_export_is_a_whole_file_or_none() {
     let running = Running::start(true);
     running.server.exit.send_replace(Some(0));
-    let folder = running.folder.path().join("exports");
-    std::fs::create_dir(&folder).unwrap();
+    let directory = running.directory.path().join("exports");
+    std::fs::create_dir(&directory).unwrap();
     let export = |name: &str, to: &Path| {
         let done = running.run(&["export", name, to.to_str().unwrap(), "--instance-only", "--compression", "zstd"]);
-        let files = std::fs::read_dir(&folder).unwrap().count();
+        let files = std::fs::read_dir(&directory).unwrap().count();
         (done.status.code().unwrap(), files, text(&done.stderr))
     };
-    let (code, files, said) = export("c1", &folder);
+    let (code, files, said) = export("c1", &directory);
     assert_eq!((code, files), (0, 1), "{said}");
-    let file = folder.join("c1.tar.gz");
+    let file = directory.join("c1.tar.gz");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "a backup");
     let requests = running.requests();
     let (_, path, body) = requests.iter().find(|(method, ..)| method == "POST").unwrap();
@@ -79,7 +79,7 @@ fn an_export_is_a_whole_file_or_none() {
     assert!(code == 1 && said.contains("exists already"), "{said}");
     assert_eq!(running.requests().len(), requests.len(), "nothing was asked for");
     std::fs::remove_file(&file).unwrap();
-    let (code, files, said) = export("cut", &folder);
+    let (code, files, said) = export("cut", &directory);
     assert_eq!((code, files), (1, 0), "{said}");
     assert!(deleted("cut"));
 
@@ -94,7 +94,7 @@ fn an_export_is_a_whole_file_or_none() {
 fn a_disk_becomes_a_virtual_machine() {
     let running = Running::start(true);
     running.server.exit.send_replace(Some(0));
-    let file = running.folder.path().join("old server.img");
+    let file = running.directory.path().join("old server.img");
     let mut disk = vec![0u8; 4 << 20];
     // An MBR with code, and some data.
     for (at, byte) in [(0, 0xeb), (510, 0x55), (511, 0xaa), (3 << 20, 7)] {
@@ -102,7 +102,7 @@ fn a_disk_becomes_a_virtual_machine() {
     }
     std::fs::write(&file, disk).unwrap();
     let words = ["import-vm", file.to_str().unwrap(), "--network", "lan"];
-    let bare = running.command(&words).env("PATH", running.folder.path()).output().unwrap();
+    let bare = running.command(&words).env("PATH", running.directory.path()).output().unwrap();
     assert!(text(&bare.stderr).contains("install the package qemu-utils"), "{}", text(&bare.stderr));
     if !Path::new("/usr/bin/qemu-nbd").exists() {
         return basalt_facility::skip("basalt import-vm", "there is no qemu-nbd");

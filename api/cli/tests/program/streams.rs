@@ -38,7 +38,7 @@ fn exec_passes_on_streams_and_exit_code() {
 #[test]
 fn a_screen_is_shown_in_the_viewer_that_is_installed() {
     let running = Running::start(true);
-    let viewers = running.folder.path().join("viewers");
+    let viewers = running.directory.path().join("viewers");
     std::fs::create_dir(&viewers).unwrap();
     let start = |option: &[&str]| {
         let mut command = running.command(&[&["console", "v1"][..], option].concat());
@@ -72,7 +72,7 @@ fn a_screen_is_shown_in_the_viewer_that_is_installed() {
     assert!(ended.status.success() && text(&ended.stdout).starts_with('/'), "{}", text(&ended.stderr));
     assert_eq!(running.requests().last().unwrap().2["type"], "vnc");
     assert!(text(&running.run(&["console", "v1", "--port", "0"]).stderr).contains("--type vnc"));
-    let file = running.folder.path().join("screen.png");
+    let file = running.directory.path().join("screen.png");
     assert!(running.run(&["console", "v1", "--screenshot", file.to_str().unwrap()]).status.success());
     assert_eq!(std::fs::read(file).unwrap(), b"a picture");
     assert_eq!(running.requests().last().unwrap().1, "/1.0/instances/v1/console?type=vga");
@@ -82,7 +82,7 @@ fn a_screen_is_shown_in_the_viewer_that_is_installed() {
 fn a_loop_keeps_the_rest_of_its_list() {
     let running = Running::start(true);
     running.server.exit.send_replace(Some(0));
-    let list = running.folder.path().join("names");
+    let list = running.directory.path().join("names");
     std::fs::write(&list, "web1\nweb2\n").unwrap();
     let mut list = std::fs::File::open(list).unwrap();
     list.read_exact(&mut [0; 5]).unwrap();

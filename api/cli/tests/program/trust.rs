@@ -6,7 +6,7 @@ use basalt_types::certificate::AddToken;
 use crate::server::{Running, sent, text};
 
 fn certificate(running: &Running) -> String {
-    let file = running.folder.path().join("acme.crt");
+    let file = running.directory.path().join("acme.crt");
     std::fs::write(&file, "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n").unwrap();
     file.to_str().unwrap().to_owned()
 }

@@ -1,4 +1,4 @@
-//! In-memory files for tests. Links are not followed; the entries of a folder are found by their paths.
+//! In-memory files for tests. Links are not followed; the entries of a directory are found by their paths.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -7,14 +7,14 @@ use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
 use basalt_model::level::LEVEL_9;
 use basalt_model::limit::{Cpu, most_processors};
-use basalt_model::restriction::check_machine_folders;
+use basalt_model::restriction::check_vm_directories;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 use rand::Rng;
 
 use super::{
-    changed, clash, failover_without_standby, fixed_address, invalid_device, machine, nat, new_values, own_places,
-    root_disk, taken_port,
+    changed, clash, failover_without_standby, fixed_address, invalid_device, nat, new_values, own_places, root_disk,
+    taken_port, vm,
 };
 use crate::error::Error;
 
@@ -43,7 +43,7 @@ pub fn complete(
         clash::check(view, project, &spec, present)?;
         nat::check(view, project, &spec, devices)?;
     }
-    machine::check(view, project, &spec, present)?;
+    vm::check(view, project, &spec, present)?;
     for (name, device) in parsed {
         if device.nic().is_some_and(|nic| nic.mac.is_none()) {
             spec.config.entry(instance::hwaddr(&name)).or_insert_with(|| free_mac(view).to_string());
@@ -66,7 +66,7 @@ pub fn warnings(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         all.extend(pool.and_then(|pool| root_disk::on_fuse(state, &pool.name, pool.kind)));
     }
     all.extend(clash::warning(state, project, spec, present.map(|present| &present.spec)));
-    all.extend(present.and_then(|present| machine::warning(state, spec, present)));
+    all.extend(present.and_then(|present| vm::warning(state, spec, present)));
     all.extend(taken_port::warnings(state, &spec.devices, devices));
     all.extend(fixed_address::warnings(state, project, spec, present));
     all.extend(failover_without_standby::warning(state, project, spec, present.map(|present| &present.spec)));
@@ -92,10 +92,10 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
             let allowed = match state.feature_level < LEVEL_9 {
                 true => {
-                    Err("some members run a release that gives no folders to virtual machines: upgrade them first"
+                    Err("some members run a release that gives no directories to virtual machines: upgrade them first"
                         .into())
                 }
-                false => check_machine_folders(state, project),
+                false => check_vm_directories(state, project),
             };
             allowed.map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
         }
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_member_can_start_a_machine_with_its_processors() {
+    fn some_member_can_start_a_vm_with_its_processors() {
         let mut state = ClusterState::default();
         for (number, cpus) in [(1, 2), (2, 4)] {
             let mut member = member(NodeId(number), &format!("n{number}"));

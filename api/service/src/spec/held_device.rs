@@ -5,7 +5,7 @@
 
 use basalt_model::device::{self, Device};
 use basalt_model::instance::Instance;
-use basalt_model::{ClusterState, micro};
+use basalt_model::{ClusterState, microvm};
 use basalt_types::Map;
 
 use crate::error::Error;
@@ -15,7 +15,7 @@ use crate::error::Error;
 /// # Errors
 /// Names a device that it would lose.
 pub(super) fn check_user(before: &ClusterState, after: &ClusterState, user: &Instance) -> Result<(), Error> {
-    if !user.may_run() || !micro::is_chosen(&before.expanded_config(&user.project, &user.spec)) {
+    if !user.may_run() || !microvm::is_chosen(&before.expanded_config(&user.project, &user.spec)) {
         return Ok(());
     }
     let [has, wanted] = [before, after].map(|state| state.expanded_devices(&user.project, &user.spec));
@@ -45,7 +45,7 @@ mod tests {
     use basalt_model::testing::{self, map};
 
     use super::*;
-    use crate::spec::machine::check_users;
+    use crate::spec::vm::check_users;
 
     type Pairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn a_profile_may_add_devices_and_change_their_limits() {
         let limited = [VOLUME, &[("limits.read", "10MB")]].concat();
-        let folder: Pairs<'_> = &[("type", "disk"), ("source", "/srv"), ("path", "/srv")];
-        for change in [[&[], VOLUME], [VOLUME, &limited], [NIC, NIC], [folder, &[]]] {
+        let directory: Pairs<'_> = &[("type", "disk"), ("source", "/srv"), ("path", "/srv")];
+        for change in [[&[], VOLUME], [VOLUME, &limited], [NIC, NIC], [directory, &[]]] {
             assert_eq!(refusal("micro", Intent::Running, change), "");
         }
     }

@@ -7,7 +7,7 @@ use basalt_model::{ClusterState, PoolName};
 use basalt_types::Devices;
 
 /// Returns a warning if `given` limits a root disk that its pool cannot limit, unless the device is already `present`.
-/// Only the disks of virtual machines have a size in pools of plain folders, and a speed on ZFS. A profile has no `kind`.
+/// Only the disks of virtual machines have a size in pools of plain directories, and a speed on ZFS. A profile has no `kind`.
 pub fn warning(state: &ClusterState, kind: Option<Kind>, given: &Devices, present: &Devices) -> Option<String> {
     let unlimited = |(name, properties)| {
         let device = device::parse(properties).ok()?;
@@ -16,7 +16,9 @@ pub fn warning(state: &ClusterState, kind: Option<Kind>, given: &Devices, presen
         let is_slowed = !DiskLimits::of(properties).is_none();
         let pool_name = &pool.name;
         let size = (pool.kind == PoolKind::Dir && root.size.is_some()).then(|| {
-            format!("the size of device {name} does not limit containers: pool {pool_name} consists of plain folders")
+            format!(
+                "the size of device {name} does not limit containers: pool {pool_name} consists of plain directories"
+            )
         });
         let speed = (pool.kind == PoolKind::Zfs && is_slowed)
             .then(|| format!("the speed of device {name} is not limited for containers: pool {pool_name} is on ZFS"));
@@ -52,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_machines_have_a_speed_on_zfs() {
+    fn only_vms_have_a_speed_on_zfs() {
         let mut state = ClusterState::default();
         let on_zfs = Pool { kind: PoolKind::Zfs, ..pool("tank") };
         state.pools.insert(on_zfs.name.clone(), on_zfs);

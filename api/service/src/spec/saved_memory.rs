@@ -1,9 +1,10 @@
-//! Devices that keep the memory of a virtual machine from being saved, although `migration.stateful` wants that: folders that
+//! Devices that keep the memory of a virtual machine from being saved, although `migration.stateful` wants that: directories that
 //! others see, disks that would not match it after a while, and hardware whose state is not saved.
 
-use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus};
+use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::instance::MIGRATION_STATEFUL;
+use basalt_model::vm_rules::UnsavableDevice;
 use basalt_model::volume::Content;
 use basalt_model::{ClusterState, ProjectName};
 use basalt_types::Map;
@@ -50,25 +51,24 @@ fn obstacles(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Ob
 }
 
 fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own: bool) -> Option<&'static str> {
-    if DiskIo::of(properties).bus == DiskBus::Nvme || NicBus::of(properties) == NicBus::Usb {
-        return Some("choose another io.bus");
+    if let Some(device) = UnsavableDevice::of(properties) {
+        return Some(device.remedy);
     }
-    let (folder, disk) = ("remove the folder", "set readonly=true");
+    let (directory, disk) = ("remove the directory", "set readonly=true");
     match device::parse(properties).ok()? {
-        Device::Tpm => Some("have no TPM"),
         Device::Passthrough(_) => Some("have no hardware of the member"),
         // Those of profiles are for containers.
-        Device::Mount(_) => is_own.then_some(folder),
+        Device::Mount(_) => is_own.then_some(directory),
         Device::Drive(drive) => (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk),
         Device::Volume(volume) => {
             let found = state.volumes_named(&volume.pool, project, &volume.volume).next();
             match found.map(|volume| volume.content) {
-                Some(Content::Files) if volume.path.is_some() => Some(folder),
+                Some(Content::Files) if volume.path.is_some() => Some(directory),
                 Some(Content::Files | Content::Block) => (!volume.readonly).then_some(disk),
                 Some(Content::Iso) | None => None,
             }
         }
-        Device::Root(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,
+        Device::Root(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::Tpm | Device::None => None,
     }
 }
 
@@ -90,33 +90,33 @@ mod tests {
 
     const DISK: &[(&str, &str)] = &[("type", "disk"), ("source", "/dev/sdb")];
 
-    fn machine(config: &[(&str, &str)], disk: &[(&str, &str)]) -> Spec {
+    fn vm(config: &[(&str, &str)], disk: &[(&str, &str)]) -> Spec {
         let devices = [("data".to_owned(), map(disk))].into();
         Spec { kind: Kind::VirtualMachine, config: map(config), devices, ..testing::instance("v1").spec }
     }
 
     #[test]
-    fn a_machine_whose_memory_is_saved_writes_to_no_other_disk() {
+    fn a_vm_whose_memory_is_saved_writes_to_no_other_disk() {
         let (state, project) = (ClusterState::default(), ProjectName::default_project());
         let check = |spec: &Spec, present: Option<&Spec>| check(&state, &project, spec, present);
         let wanted = [("migration.stateful", "true")];
-        let refused = machine(&wanted, DISK);
+        let refused = vm(&wanted, DISK);
         let why = check(&refused, None).unwrap_err().to_string();
         assert!(why.starts_with("devices.data: keeps the memory"), "{why}");
-        assert!(check(&refused, Some(&machine(&[], DISK))).is_err(), "the key is new");
+        assert!(check(&refused, Some(&vm(&[], DISK))).is_err(), "the key is new");
         assert!(check(&refused, Some(&refused)).is_ok(), "it was there before");
         let readonly = [DISK, &[("readonly", "true")]].concat();
-        assert!(check(&machine(&wanted, &readonly), None).is_ok());
-        assert!(check(&machine(&wanted, &[("type", "disk"), ("source", "/srv/a.ISO")]), None).is_ok());
+        assert!(check(&vm(&wanted, &readonly), None).is_ok());
+        assert!(check(&vm(&wanted, &[("type", "disk"), ("source", "/srv/a.ISO")]), None).is_ok());
         let nvme = [&readonly[..], &[("io.bus", "nvme")]].concat();
         for (device, remedy) in [
             (&nvme[..], "another io.bus"),
             (&[("type", "nic"), ("io.bus", "usb")], "another io.bus"),
-            (&[("type", "tpm")], "no TPM"),
+            (&[("type", "tpm")], "remove the TPM"),
             (&[("type", "gpu")], "no hardware of the member"),
-            (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "remove the folder"),
+            (&[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "remove the directory"),
         ] {
-            let why = check(&machine(&wanted, device), None).unwrap_err().to_string();
+            let why = check(&vm(&wanted, device), None).unwrap_err().to_string();
             assert!(why.ends_with(remedy), "{why}");
         }
         assert!(check(&Spec { kind: Kind::Container, ..refused }, None).is_ok());

@@ -20,7 +20,7 @@ const PART_OF_CARD: &str = "parts of graphics cards are not supported: give the 
 
 /// Type of the device, key, and value.
 const VALUES: [(&str, &str, &str, &str); 5] = [
-    ("disk", IO_BUS.name(), "9p", "9p is not supported: without io.bus, a machine gets a folder through virtiofs"),
+    ("disk", IO_BUS.name(), "9p", "9p is not supported: without io.bus, a machine gets a directory through virtiofs"),
     ("gpu", "gputype", "mdev", PART_OF_CARD),
     ("gpu", "gputype", "mig", PART_OF_CARD),
     ("gpu", "gputype", "sriov", PART_OF_CARD),

@@ -29,8 +29,8 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
         match &backup.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
-            Stage::Wanted => lost_home(view, of).map(Err),
-            Stage::Doomed | Stage::Coming | Stage::Former => gone(),
+            Stage::Pending => lost_home(view, of).map(Err),
+            Stage::Deleting | Stage::Receiving | Stage::Former => gone(),
         }
     })
     .await;

@@ -22,7 +22,7 @@ const WAITS: &str = "saved, but not in force yet: ";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// It does, or it does not run, or its home is of a release that does not report this.
-    InForce,
+    AppliedVersions,
     /// Not yet. The text says when it will.
     Late(String),
     /// Its home cannot apply the change, for this reason.
@@ -39,12 +39,12 @@ pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generat
         Outcome::Late(format!("saved, but not in force yet on {name}: it applies when the member {when}"))
     };
     let followed = until(tasks, |view| {
-        let Some((instance, home)) = reporting(view, id) else { return Some(Ok(Outcome::InForce)) };
-        let Some(report) = instance.current_report() else { return Some(Ok(Outcome::InForce)) };
+        let Some((instance, home)) = reporting(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
+        let Some(report) = instance.current_report() else { return Some(Ok(Outcome::AppliedVersions)) };
         match report.phase {
-            Phase::Stopped | Phase::Failed => Some(Ok(Outcome::InForce)),
+            Phase::Stopped | Phase::Failed => Some(Ok(Outcome::AppliedVersions)),
             Phase::Running | Phase::Frozen if report.generation >= generation => Some(Ok(match &report.reason {
-                None => Outcome::InForce,
+                None => Outcome::AppliedVersions,
                 Some(why) if waits_for_start(why) => Outcome::Late(format!("{WAITS}{why}")),
                 Some(why) => Outcome::Refused(why.clone()),
             })),
@@ -56,7 +56,7 @@ pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generat
         Ok(outcome) => outcome,
         Err(_) => Ok(match reporting(&tasks.view(), id) {
             Some((_, home)) => late(home, "has finished its other work"),
-            None => Outcome::InForce,
+            None => Outcome::AppliedVersions,
         }),
     }
 }
@@ -91,10 +91,10 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
         .collect();
     let new = |reason: &str| without_older(reason, before, &changed);
     match outcome {
-        Outcome::InForce => outcome,
+        Outcome::AppliedVersions => outcome,
         Outcome::Late(late) => match late.strip_prefix(WAITS).map(new) {
             Some(Some(new)) => Outcome::Late(format!("{WAITS}{new}")),
-            Some(None) => Outcome::InForce,
+            Some(None) => Outcome::AppliedVersions,
             None => Outcome::Late(late),
         },
         Outcome::Refused(why) => match new(&why) {
@@ -180,7 +180,7 @@ mod tests {
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
         assert_eq!(told("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
-        assert_eq!(told("limits.memory", &cpu), Outcome::InForce);
+        assert_eq!(told("limits.memory", &cpu), Outcome::AppliedVersions);
         assert_eq!(told("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
         let offline = "saved, but not in force yet on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Late(offline);

@@ -44,8 +44,8 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
         match &volume.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating storage volume: {reason}")))),
-            Stage::Doomed => Some(Err(deleted())),
-            Stage::Wanted => {
+            Stage::Deleting => Some(Err(deleted())),
+            Stage::Pending => {
                 if let Some(handle) = handle {
                     let home = view.members.get(&volume.home).map(|member| member.name.to_string());
                     let home = home.unwrap_or_default();
@@ -90,7 +90,7 @@ pub async fn filled(
 /// Gives up a volume that is not available yet, and deletes its remains, which frees its name at once. One that has become
 /// available meanwhile stays, as it may have taken the place of another one. Returns whether it is given up.
 async fn given_up(tasks: &TaskContext, id: VolumeId) -> bool {
-    if let Some(Volume { epoch, stage: Stage::Wanted, .. }) = tasks.view().volumes.get(&id) {
+    if let Some(Volume { epoch, stage: Stage::Pending, .. }) = tasks.view().volumes.get(&id) {
         let report = Report::Failed { reason: "the request was given up".into() };
         // From now on its home cannot complete it. If the home was first, this changes nothing.
         tidied(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
@@ -98,7 +98,7 @@ async fn given_up(tasks: &TaskContext, id: VolumeId) -> bool {
     match tasks.view().volumes.get(&id).map(|volume| &volume.stage) {
         Some(Stage::Ready) => return false,
         Some(Stage::Failed { .. }) => tidied(tasks, id, VolumeCommand::Delete { id }).await,
-        Some(Stage::Wanted | Stage::Doomed) | None => {}
+        Some(Stage::Pending | Stage::Deleting) | None => {}
     }
     true
 }
@@ -116,7 +116,7 @@ async fn tidied(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
 /// The content could not be replaced and stays as it was, or the home is offline.
 pub async fn ended(tasks: &TaskContext, id: VolumeId, job: u64) -> Result<(), Error> {
     until(tasks, |view| {
-        let Some(volume) = view.volumes.get(&id).filter(|volume| volume.stage != Stage::Doomed) else {
+        let Some(volume) = view.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Some(Err(deleted()));
         };
         // Later work can begin only once this has ended.
@@ -156,11 +156,11 @@ pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> 
         };
         match &found.stage {
             snapshot::Stage::Ready | snapshot::Stage::Former => Some(Ok(())),
-            snapshot::Stage::Doomed => gone(),
+            snapshot::Stage::Deleting => gone(),
             snapshot::Stage::Failed { reason } => {
                 Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
             }
-            snapshot::Stage::Wanted | snapshot::Stage::Coming => lost_home(view, home).map(Err),
+            snapshot::Stage::Pending | snapshot::Stage::Receiving => lost_home(view, home).map(Err),
         }
     })
     .await;

@@ -51,7 +51,7 @@ async fn content_comes_back_as_it_went() {
 }
 
 #[tokio::test]
-async fn folders_are_listed_whole() {
+async fn directories_are_listed_whole() {
     let (files, tree) = guest();
     files.mkdir(tree, Path::new("/d"), 0o700).await.unwrap();
     for n in 0..300 {
@@ -112,7 +112,7 @@ async fn a_call_that_is_given_up_ends_its_stream() {
     assert!(files.stat(tree, Path::new("/file"), true).await.is_ok());
 }
 
-/// SFTP server that returns these lists for any folder, one after the other, and repeats the last one forever.
+/// SFTP server that returns these lists for any directory, one after the other, and repeats the last one forever.
 struct Telling(Vec<Vec<&'static [u8]>>);
 
 #[async_trait]

@@ -6,7 +6,7 @@ use super::*;
 
 /// What a machine says itself replaces what its host sees.
 #[test]
-fn machines_have_the_metrics_of_incus() {
+fn vms_have_the_metrics_of_incus() {
     let seen = LiveState { cpu_ns: 3_000_000_000, steal_ns: 500_000_000, memory_total: 100, ..LiveState::default() };
     let root = LiveFileSystem { path: "/".into(), size: 9, free: 7, available: 5, ..LiveFileSystem::default() };
     let told = LiveState {

@@ -10,7 +10,7 @@ use basalt_model::snapshot::Snapshot;
 use basalt_model::volume::{Volume, VolumeSnapshot};
 use basalt_model::{Command, InstanceId, VolumeId};
 use basalt_port::backups::{BackupFile, Growth};
-use basalt_port::volumes::Arrival;
+use basalt_port::volumes::IncomingVolume;
 use basalt_service::operation::Handle;
 use basalt_service::wait;
 use basalt_types::operation::Operation;
@@ -19,9 +19,9 @@ use tokio::sync::oneshot;
 
 use super::receive::{Arrived, PROGRESS};
 use super::size;
+use crate::await_applied::to_the_end;
 use crate::call::Call;
 use crate::error::Error;
-use crate::in_force::to_the_end;
 use crate::routes::instance::create;
 use crate::routes::pool::volume;
 
@@ -85,7 +85,7 @@ impl Restore {
         call.propose(command).await?;
         let (sender, raised) = oneshot::channel();
         let growth = Growth { spare: size::spare(&call.api.view(), id.volume()), raised: sender };
-        Ok(Content { id, arrival: file.restore(id.volume(), snapshots, growth), raised })
+        Ok(Content { id, incoming_volume: file.restore(id.volume(), snapshots, growth), raised })
     }
 }
 
@@ -108,19 +108,19 @@ impl Id {
 /// What a record still lacks.
 struct Content {
     id: Id,
-    arrival: Box<dyn Arrival>,
+    incoming_volume: Box<dyn IncomingVolume>,
     raised: oneshot::Receiver<u64>,
 }
 
 impl Content {
     /// Waits until the content is there, and tells how far that is. If it cannot be had, the record is removed.
     async fn deliver(self, call: &Call, handle: &Handle, arrived: Option<Arrived>) -> Result<(), Error> {
-        let Content { id, arrival, mut raised } = self;
+        let Content { id, incoming_volume, mut raised } = self;
         let tasks = &call.api.tasks;
         let made = async {
             match id {
-                Id::Instance(id) => wait::backup::unpacked(tasks, id, arrival.deliver(), handle).await,
-                Id::Volume(id) => wait::volume::filled(tasks, id, arrival.deliver(), handle).await,
+                Id::Instance(id) => wait::backup::unpacked(tasks, id, incoming_volume.deliver(), handle).await,
+                Id::Volume(id) => wait::volume::filled(tasks, id, incoming_volume.deliver(), handle).await,
             }
         };
         match arrived {

@@ -36,7 +36,7 @@ fn restores_in<'a>(view: &'a StateView, project: &'a ProjectName) -> impl Iterat
         found.project == *project && found.spec.origin == instance::Origin::External && is_pending
     });
     let volumes = view.volumes.values().filter(move |found| {
-        found.project == *project && found.origin == volume::Origin::External && found.stage == volume::Stage::Wanted
+        found.project == *project && found.origin == volume::Origin::External && found.stage == volume::Stage::Pending
     });
     instances.map(|found| VolumeId::from(found.id)).chain(volumes.map(|found| found.id))
 }
@@ -89,7 +89,7 @@ mod tests {
         state.projects.insert(project.name.clone(), project);
         let [first, second] = ["a", "b"].map(|name| Volume {
             origin: Origin::External,
-            stage: Stage::Wanted,
+            stage: Stage::Pending,
             config: testing::map(&[("size", "1MiB")]),
             ..testing::volume("default", name)
         });

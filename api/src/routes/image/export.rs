@@ -23,7 +23,7 @@ use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{Access, BYTES, Route};
-use crate::routes::image::secret::Sight;
+use crate::routes::image::secret::Readable;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -37,9 +37,9 @@ pub(crate) fn routes() -> Vec<Route> {
 const CHUNK: usize = 256 * 1024;
 
 async fn get(call: Call, Segment(text): Segment<String>, request: Request) -> Reply {
-    let image = match call.sight(&text)? {
-        Sight::Here(image) => image,
-        Sight::At(node) => return call.forward(node, request).await,
+    let image = match call.readable(&text)? {
+        Readable::Here(image) => image,
+        Readable::At(node) => return call.forward(node, request).await,
     };
     let answer = download(&call.api, &image).await?;
     if !image.public && !call.who.trusted() {

@@ -37,7 +37,7 @@ pub(super) fn find(call: &Call, source: &PostSource) -> Option<Image> {
 
 /// Adds the image that [`find`] has returned to the project of the request.
 pub(super) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Reply {
-    let wishes = source::wishes(&call, post, None)?;
+    let requests = source::requests(&call, post, None)?;
     let new =
         New { class: Class::Task, description: "Copying image", project: Some(call.project()?), ..New::default() };
     // The secret is valid once, and somebody else may have used it meanwhile.
@@ -46,8 +46,8 @@ pub(super) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Reply
     }
     let api = call.api.clone();
     reply::operation(&api.start_operation(new, |_| async move {
-        pull::share(&call.api.tasks, &image, &wishes).await?;
+        pull::share(&call.api.tasks, &image, &requests).await?;
         call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
-        source::added(&call, &image.fingerprint, &wishes).await
+        source::added(&call, &image.fingerprint, &requests).await
     }))
 }

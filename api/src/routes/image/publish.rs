@@ -35,14 +35,14 @@ pub(super) async fn post(mut call: Call, post: Post) -> Reply {
     };
     let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(bad)?;
-    let wishes = source::wishes(&call, &post, None)?;
+    let requests = source::requests(&call, &post, None)?;
     if let Some(lost) = wait::lost_home(&call.view, &instance) {
         return Err(lost.into());
     }
     let Some((node, _)) = instance.placement.home() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
     };
-    must_be_free(&mut call, &wishes).await?;
+    must_be_free(&mut call, &requests).await?;
     // Last: nobody should stop a guest for a request that then fails for another reason.
     let runs = instance.runs() || !instance.settled();
     if snapshot.is_none() && runs {
@@ -56,21 +56,21 @@ pub(super) async fn post(mut call: Call, post: Post) -> Reply {
         snapshot,
         compression,
         // Without properties in the request, the image keeps those of the image that the instance was created from.
-        properties: Some(wishes.properties.clone()).filter(|given| !given.is_empty()),
+        properties: Some(requests.properties.clone()).filter(|given| !given.is_empty()),
         created_at: clock::now(),
-        expires_at: wishes.expires_at.unwrap_or_default(),
+        expires_at: requests.expires_at.unwrap_or_default(),
     };
     let new = New { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
     let api = call.api.clone();
-    reply::operation(&api.start_operation(new, |handle| make(call, wanted, wishes, handle)))
+    reply::operation(&api.start_operation(new, |handle| make(call, wanted, requests, handle)))
 }
 
 /// Refuses aliases that are taken: found only after the work, they would leave an image without its alias. Asks the
 /// quorum before refusing, because this member may not know yet that an alias was removed.
-async fn must_be_free(call: &mut Call, wishes: &ImageOptions) -> Result<(), Error> {
+async fn must_be_free(call: &mut Call, requests: &ImageOptions) -> Result<(), Error> {
     let taken = |view: &StateView| {
-        let key = |name: &AliasName| AliasKey { project: wishes.project.clone(), name: name.clone() };
-        wishes.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
+        let key = |name: &AliasName| AliasKey { project: requests.project.clone(), name: name.clone() };
+        requests.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
     };
     if taken(&call.view).is_none() {
         return Ok(());
@@ -125,13 +125,18 @@ async fn elsewhere(call: &Call, node: NodeId, post: &Post) -> Reply {
     call.forward(node, request).await
 }
 
-async fn make(call: Call, wanted: Publish, wishes: ImageOptions, handle: Handle) -> Result<Map<String, Value>, Error> {
+async fn make(
+    call: Call,
+    wanted: Publish,
+    requests: ImageOptions,
+    handle: Handle,
+) -> Result<Map<String, Value>, Error> {
     let say = |bytes: u64| handle.progress(PROGRESS, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
     let facts = call.api.tasks.images.publish(wanted, &say).await?;
     let (fingerprint, size) = (facts.fingerprint.clone(), facts.size);
-    pull::add(&call.api.tasks, facts, &Offer::default(), &wishes).await?;
-    pull::name(&call.api.tasks, &fingerprint, &wishes).await?;
-    call.happened_in("image-created", pull::url(&fingerprint), &wishes.project);
+    pull::add(&call.api.tasks, facts, &Offer::default(), &requests).await?;
+    pull::name(&call.api.tasks, &fingerprint, &requests).await?;
+    call.happened_in("image-created", pull::url(&fingerprint), &requests.project);
     let metadata = json!({"fingerprint": fingerprint, "size": size.to_string()});
     Ok(metadata.as_object().cloned().unwrap_or_default())
 }

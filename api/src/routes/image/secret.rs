@@ -40,7 +40,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// An image that the caller may read because the caller is trusted, the image is public, or a secret allows it.
-pub(super) enum Sight {
+pub(super) enum Readable {
     Here(Box<Image>),
     /// Another member issued the secret.
     At(NodeId),
@@ -51,18 +51,18 @@ impl Call {
     ///
     /// # Errors
     /// The caller may see no such image.
-    pub(super) fn sight(&self, text: &str) -> Result<Sight, Error> {
+    pub(super) fn readable(&self, text: &str) -> Result<Readable, Error> {
         let Some(secret) = self.query("secret").filter(|_| !self.who.trusted()) else {
-            return self.image(text).map(|image| Sight::Here(Box::new(image)));
+            return self.image(text).map(|image| Readable::Here(Box::new(image)));
         };
         let other = secret::owner(secret).filter(|node| *node != self.me() && self.view.members.contains_key(node));
         match (other, self.api.secrets.look(secret)) {
-            (Some(node), _) if !self.who.from_member => Ok(Sight::At(node)),
+            (Some(node), _) if !self.who.from_member => Ok(Readable::At(node)),
             (_, Some(Purpose::Download(id))) if id.name.as_str().starts_with(text) => {
                 let image = self.view.images.get(&id).cloned();
-                image.map(|image| Sight::Here(Box::new(image))).ok_or_else(|| Error::NotFound("Image".into()))
+                image.map(|image| Readable::Here(Box::new(image))).ok_or_else(|| Error::NotFound("Image".into()))
             }
-            (_, _) => self.image(text).map(|image| Sight::Here(Box::new(image))),
+            (_, _) => self.image(text).map(|image| Readable::Here(Box::new(image))),
         }
     }
 }
@@ -79,11 +79,11 @@ async fn create(call: Call, Segment(text): Segment<String>) -> Reply {
 pub(super) fn announce(call: &Call, post: &Post, source: &PostSource) -> Reply {
     let fingerprint =
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
-    let wishes = source::wishes(call, post, None)?;
-    if call.view.images.contains_key(&wishes.image(&fingerprint)) {
+    let requests = source::requests(call, post, None)?;
+    if call.view.images.contains_key(&requests.image(&fingerprint)) {
         return Err(Error::Conflict("Image with same fingerprint already exists".into()));
     }
-    waiting(call, &fingerprint, Purpose::Upload(fingerprint.clone(), Box::new(wishes)))
+    waiting(call, &fingerprint, Purpose::Upload(fingerprint.clone(), Box::new(requests)))
 }
 
 fn waiting(call: &Call, fingerprint: &Fingerprint, purpose: Purpose) -> Reply {
@@ -155,10 +155,10 @@ pub(super) fn bearer(call: &Call, request: &Request) -> Result<Bearer, Error> {
     }
     let named = crate::dialect::header(request.headers(), "fingerprint").unwrap_or_default();
     match call.api.secrets.look(secret) {
-        Some(Purpose::Upload(fingerprint, wishes)) if fingerprint.as_str() == named => {
+        Some(Purpose::Upload(fingerprint, requests)) if fingerprint.as_str() == named => {
             // Redeemed now: two uploads for one announcement would only get in each other's way.
             call.api.secrets.redeem(secret);
-            Ok(Bearer::Secret(secret.to_owned(), wishes))
+            Ok(Bearer::Secret(secret.to_owned(), requests))
         }
         Some(_) | None => Err(Error::NotTrusted),
     }

@@ -139,7 +139,7 @@ fn kind(text: &str) -> Result<Option<Kind>, Error> {
 }
 
 /// Reads the image options from the body.
-pub(crate) fn wishes(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
+pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
     spec::plain_text("properties", &post.properties)?;
     let alias =
         |a: &basalt_types::image::ImageAlias| AliasName::new(a.name.as_str()).map_err(|e| Error::invalid("aliases", e));
@@ -160,7 +160,7 @@ pub(crate) fn wishes(call: &Call, post: &Post, source: Option<&UpdateSource>) ->
 }
 
 fn start(call: Call, post: Post, wanted: RemoteImage) -> Reply {
-    let wishes = wishes(&call, &post, Some(&wanted.source))?;
+    let requests = requests(&call, &post, Some(&wanted.source))?;
     let new = New {
         class: Class::Task,
         description: "Downloading image",
@@ -169,34 +169,34 @@ fn start(call: Call, post: Post, wanted: RemoteImage) -> Reply {
         ..New::default()
     };
     let api = call.api.clone();
-    reply::operation(&api.start_operation(new, |handle| import(call, wanted, wishes, handle)))
+    reply::operation(&api.start_operation(new, |handle| import(call, wanted, requests, handle)))
 }
 
 async fn import(
     call: Call,
     wanted: RemoteImage,
-    wishes: ImageOptions,
+    requests: ImageOptions,
     handle: Handle,
 ) -> Result<Map<String, Value>, Error> {
-    let fingerprint = pull::pull(&call.api.tasks, &wanted, &wishes, &handle).await?;
-    added(&call, &fingerprint, &wishes).await
+    let fingerprint = pull::pull(&call.api.tasks, &wanted, &requests, &handle).await?;
+    added(&call, &fingerprint, &requests).await
 }
 
 /// Gives an image that the project now has what the request says about it. Returns the metadata of the operation.
 pub(super) async fn added(
     call: &Call,
     fingerprint: &Fingerprint,
-    wishes: &ImageOptions,
+    requests: &ImageOptions,
 ) -> Result<Map<String, Value>, Error> {
     let view = call.api.view();
-    let present = view.images.get(&wishes.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
+    let present = view.images.get(&requests.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
     // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
-    if let Some(edit) = adopted(call, present, wishes) {
+    if let Some(edit) = adopted(call, present, requests) {
         let edit = ImageCommand::Edit { image: present.id(), edit: Box::new(edit) };
         call.propose(Command::Image(edit)).await?;
     }
-    pull::name(&call.api.tasks, fingerprint, wishes).await?;
-    call.happened_in("image-created", pull::url(fingerprint), &wishes.project);
+    pull::name(&call.api.tasks, fingerprint, requests).await?;
+    call.happened_in("image-created", pull::url(fingerprint), &requests.project);
     let metadata = json!({"fingerprint": fingerprint, "size": present.size.to_string()});
     Ok(metadata.as_object().cloned().unwrap_or_default())
 }
@@ -204,14 +204,14 @@ pub(super) async fn added(
 /// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
 /// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
 /// fingerprint.
-fn adopted(call: &Call, image: &Image, wishes: &ImageOptions) -> Option<Edit> {
+fn adopted(call: &Call, image: &Image, requests: &ImageOptions) -> Option<Edit> {
     let mut edit = Edit { cached: false, ..image::editable(image) };
     if call.changes_images_of(&image.project) {
-        edit.properties.extend(wishes.properties.clone());
-        edit.public |= wishes.public;
-        edit.auto_update = wishes.auto_update || (image.auto_update && !image.cached);
-        edit.expires_at = wishes.expires_at.unwrap_or(image.expires_at);
-        edit.profiles = wishes.profiles.clone().or(edit.profiles);
+        edit.properties.extend(requests.properties.clone());
+        edit.public |= requests.public;
+        edit.auto_update = requests.auto_update || (image.auto_update && !image.cached);
+        edit.expires_at = requests.expires_at.unwrap_or(image.expires_at);
+        edit.profiles = requests.profiles.clone().or(edit.profiles);
     }
     (edit != image::editable(image)).then_some(edit)
 }

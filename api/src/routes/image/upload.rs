@@ -52,14 +52,14 @@ async fn post(call: Call, request: Request) -> Reply {
     }
     let trusted = matches!(bearer, Bearer::Trusted);
     let fingerprint = fingerprint(request.headers())?;
-    let (project, wishes) = match &bearer {
+    let (project, requests) = match &bearer {
         // The announcement contains all other options, but clients name the profiles to the sender.
         Bearer::Secret(_, announced) => {
             let filename = filename(request.headers());
             let profiles = profiles_of_sender(&call, announced, request.headers())?;
             (announced.project.clone(), ImageOptions { filename, profiles, ..(**announced).clone() })
         }
-        Bearer::Trusted | Bearer::Of(_) => (call.project()?, wishes(&call, request.headers())?),
+        Bearer::Trusted | Bearer::Of(_) => (call.project()?, requests(&call, request.headers())?),
     };
     let content_type = content_type(request.headers());
     if trusted && content_type.starts_with("application/json") {
@@ -98,7 +98,7 @@ async fn post(call: Call, request: Request) -> Reply {
         if let Some(secret) = secret {
             handle.private("secret", secret.into());
         }
-        keep(call, upload, wishes, handle)
+        keep(call, upload, requests, handle)
     });
     reply::operation(&operation)
 }
@@ -157,7 +157,7 @@ fn profiles_of_sender(
 }
 
 /// Reads the image options from the headers.
-fn wishes(call: &Call, headers: &HeaderMap) -> Result<ImageOptions, Error> {
+fn requests(call: &Call, headers: &HeaderMap) -> Result<ImageOptions, Error> {
     let properties: BTreeMap<String, String> = pairs(headers, "properties")?.into_iter().collect();
     spec::plain_text("properties", &properties)?;
     let named = pairs(headers, "aliases")?.into_iter().filter(|(key, _)| key == "alias" || key == "name");
@@ -224,15 +224,15 @@ async fn split(mut form: Multipart, upload: &mut dyn ImageUpload, hash: &mut Opt
 async fn keep(
     call: Call,
     upload: Box<dyn ImageUpload>,
-    wishes: ImageOptions,
+    requests: ImageOptions,
     handle: Handle,
 ) -> Result<Map<String, Value>, Error> {
     handle.progress("create_image_from_file_progress", "Checking the image");
     let facts = upload.finish().await?;
     let (fingerprint, size) = (facts.fingerprint.clone(), facts.size);
-    pull::add(&call.api.tasks, facts, &Offer::default(), &wishes).await?;
-    pull::name(&call.api.tasks, &fingerprint, &wishes).await?;
-    call.happened_in("image-created", pull::url(&fingerprint), &wishes.project);
+    pull::add(&call.api.tasks, facts, &Offer::default(), &requests).await?;
+    pull::name(&call.api.tasks, &fingerprint, &requests).await?;
+    call.happened_in("image-created", pull::url(&fingerprint), &requests.project);
     let metadata = json!({"fingerprint": fingerprint, "size": size.to_string()});
     let Value::Object(metadata) = metadata else { return Ok(Map::new()) };
     Ok(metadata)

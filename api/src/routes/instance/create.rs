@@ -63,8 +63,8 @@ async fn post(call: Call, request: Request) -> Reply {
     {
         return refresh::refresh(call, target, body).await;
     }
-    if let Some(wanted) = afar(&call, &mut body.source, &body.kind)? {
-        return from_afar(call, body, wanted);
+    if let Some(wanted) = remote_copy(&call, &mut body.source, &body.kind)? {
+        return from_remote(call, body, wanted);
     }
     let left_out = copy::left_out(&call, &body)?;
     let instance = instance(&call, body)?;
@@ -114,7 +114,7 @@ pub(in crate::routes) fn operation(name: &InstanceName, project: &ProjectName) -
 
 /// Returns the image of another server that a source names. If the image is already here, returns `None` and changes
 /// the source to name the local image.
-pub(super) fn afar(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
+pub(super) fn remote_copy(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
     let Some(wanted) = source::of_instance(call, source, kind)? else { return Ok(None) };
     let project = call.image_project()?;
     let here = pull::kept(&call.view, &project, &wanted).or_else(|| {
@@ -131,7 +131,7 @@ pub(super) fn afar(call: &Call, source: &mut Source, kind: &str) -> Result<Optio
 }
 
 /// Returns the options of an image that is downloaded for an instance.
-pub(super) fn wishes(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
+pub(super) fn requests(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
     let keep = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
     Ok(ImageOptions {
         cached: true,
@@ -149,7 +149,7 @@ pub(super) fn local(fingerprint: &Fingerprint) -> Source {
 
 /// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the
 /// response.
-fn from_afar(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
+fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
     let without = Source { kind: "none".into(), ..Source::default() };
     let probe = instance(&call, Post { source: without, ..body.clone() })?;
     let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
@@ -159,11 +159,11 @@ fn from_afar(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
     }
     body.name = name.to_string();
     let new = New { may_cancel: true, ..operation(&name, &project) };
-    let wishes = wishes(&call, &wanted)?;
+    let requests = requests(&call, &wanted)?;
     let api = call.api.clone();
     let started = api.start_operation(new, |handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.api.tasks, &wanted, &wishes, &handle).await?;
+        let fingerprint = pull::pull(&call.api.tasks, &wanted, &requests, &handle).await?;
         handle.commit();
         call.view = call.api.view();
         body.source = local(&fingerprint);

@@ -12,16 +12,21 @@ use crate::stream::files;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/{name}/files", Access::Projects, get, "A file, the target of a link, or the names in a folder.")
-            .with(&[Parameter::Path])
-            .returns_raw(BYTES)
-            .returns::<Vec<String>>(),
-        Route::post("/{name}/files", Access::Projects, post, "Writes a file, a link or a folder.")
+        Route::get(
+            "/{name}/files",
+            Access::Projects,
+            get,
+            "A file, the target of a link, or the names in a directory.",
+        )
+        .with(&[Parameter::Path])
+        .returns_raw(BYTES)
+        .returns::<Vec<String>>(),
+        Route::post("/{name}/files", Access::Projects, post, "Writes a file, a link or a directory.")
             .local()
             .with(&[Parameter::Path])
             .takes_raw(BYTES)
             .returns_nothing(),
-        Route::delete("/{name}/files", Access::Projects, delete, "Removes a file or an empty folder.")
+        Route::delete("/{name}/files", Access::Projects, delete, "Removes a file or an empty directory.")
             .local()
             .with(&[Parameter::Path])
             .returns_nothing(),

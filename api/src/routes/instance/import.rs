@@ -137,7 +137,7 @@ pub(in crate::routes) fn record(
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: known.map_or(Timestamp::NEVER, |snapshot| moment(&snapshot.expires_at)),
             spec: translated.spec,
-            stage: Stage::Coming,
+            stage: Stage::Receiving,
             size: 0,
         });
     }

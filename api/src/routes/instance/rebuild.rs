@@ -40,8 +40,8 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
     if !matches!(source.kind.as_str(), "image" | "none") {
         return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
     }
-    let afar = create::afar(&call, &mut source, instance.spec.kind.as_str())?;
-    let Some(wanted) = afar else {
+    let remote_copy = create::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
+    let Some(wanted) = remote_copy else {
         let spec = rebuilt(&call, &instance, &source)?;
         let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
         return finish(&call, instance, "Rebuilding instance", epoch);
@@ -50,14 +50,14 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
     if call.view.snapshots_of(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
-    let wishes = create::wishes(&call, &wanted)?;
+    let requests = create::requests(&call, &wanted)?;
     let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
     stopped::check(&call, &instance, &request(&instance, (empty, false)), running::REBUILD)?;
     let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
     let api = call.api.clone();
     let started = api.start_operation(new, |handle| async move {
         let mut call = call;
-        let fingerprint = pull::pull(&call.api.tasks, &wanted, &wishes, &handle).await?;
+        let fingerprint = pull::pull(&call.api.tasks, &wanted, &requests, &handle).await?;
         handle.commit();
         call.view = call.api.view();
         let instance = call.instance(&name)?;

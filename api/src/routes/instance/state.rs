@@ -59,7 +59,7 @@ async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Re
 
 /// A parsed request for a state change.
 #[derive(Debug, Clone, Copy)]
-struct Wish {
+struct StateChange {
     intent: Intent,
     restart: bool,
     stop: StopMode,
@@ -70,7 +70,7 @@ struct Wish {
     event: &'static str,
 }
 
-fn wish(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Wish, Error> {
+fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<StateChange, Error> {
     let action =
         body.action.ok_or_else(|| Error::invalid("action", "is missing: start, stop, restart, freeze or unfreeze"))?;
     let memory = memory::wanted(state, instance, body)?;
@@ -78,29 +78,29 @@ fn wish(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Wi
     let starts = instance.current_report().is_some_and(Report::starts_by_itself);
     let refuse = |why: &str| Err(Error::Refused(why.into()));
     let stop = stop_mode(body)?;
-    let wish = |intent, phase, description, event| {
+    let requested = |intent, phase, description, event| {
         let restart = false;
-        Wish { intent, restart, stop, memory, phase, description, event }
+        StateChange { intent, restart, stop, memory, phase, description, event }
     };
     match action {
         Action::Start if runs => refuse("The instance is already running"),
-        Action::Start => Ok(wish(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
+        Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
         // An instance that is still starting may be stopped too, and one that starts by itself.
         Action::Stop if !runs && instance.settled() && !starts => refuse("The instance is already stopped"),
         Action::Stop if stop.force => {
-            Ok(wish(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
+            Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
         }
-        Action::Stop => Ok(wish(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
+        Action::Stop => Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
         Action::Restart if !runs => refuse("Instance is not running"),
-        Action::Restart => Ok(Wish {
+        Action::Restart => Ok(StateChange {
             restart: true,
-            ..wish(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
+            ..requested(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
         }),
         Action::Freeze if frozen => refuse("The instance is already frozen"),
         Action::Freeze if !runs => refuse("Instance is not running"),
-        Action::Freeze => Ok(wish(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
+        Action::Freeze => Ok(requested(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
         Action::Unfreeze if !frozen => refuse("The instance is not frozen"),
-        Action::Unfreeze => Ok(wish(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
+        Action::Unfreeze => Ok(requested(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
     }
 }
 
@@ -119,13 +119,13 @@ async fn put(call: Call, Segment(name): Segment<String>, Json(body): Json<StateP
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_off(&instance) {
         return stay_stopped(&call, &instance).await;
     }
-    let wish = match (wish(&call.view, &instance, &body), wait::lost_home(&call.view, &instance)) {
+    let requested = match (requested(&call.view, &instance, &body), wait::lost_home(&call.view, &instance)) {
         // What its member last said about it does not count any more.
         (Err(Error::Refused(_)), Some(lost)) => return Err(lost.into()),
-        (wish, _) => wish?,
+        (requested, _) => requested?,
     };
-    let request = ask(&call, &instance, wish).await?;
-    reply::operation(&following(&call, instance, wish, request))
+    let request = ask(&call, &instance, requested).await?;
+    reply::operation(&following(&call, instance, requested, request))
 }
 
 /// Stops an instance whose machine is off: it does not start with that. LXD's and Incus's clients stop what they are to
@@ -140,12 +140,12 @@ async fn stay_stopped(call: &Call, instance: &Instance) -> Reply {
 }
 
 /// Stores the requested change in the replicated state and returns the number of the request.
-async fn ask(call: &Call, instance: &Instance, wish: Wish) -> Result<u64, Error> {
+async fn ask(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
     if let Some(lost) = wait::lost_home(&call.view, instance) {
         return Err(lost.into());
     }
-    let (id, Wish { intent, restart, stop, .. }, at) = (instance.id, wish, clock::now());
-    let set = match wish.memory {
+    let (id, StateChange { intent, restart, stop, .. }, at) = (instance.id, requested, clock::now());
+    let set = match requested.memory {
         Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },
         memory @ (Memory::Save | Memory::Forget) => InstanceCommand::SetRunAndMemory { id, intent, memory, at },
     };
@@ -154,12 +154,12 @@ async fn ask(call: &Call, instance: &Instance, wish: Wish) -> Result<u64, Error>
     Ok(call.api.view().instances.get(&instance.id).map_or(0, |i| i.run.request))
 }
 
-fn following(call: &Call, instance: Instance, wish: Wish, request: u64) -> Operation {
-    let new = call.instance_operation(wish.description, &instance);
+fn following(call: &Call, instance: Instance, requested: StateChange, request: u64) -> Operation {
+    let new = call.instance_operation(requested.description, &instance);
     let (api, call) = (call.api.clone(), call.clone());
     api.start_operation(new, |_| async move {
-        wait::settled(&call.api.tasks, instance.id, request, wish.phase).await?;
-        call.happened(wish.event, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
+        wait::settled(&call.api.tasks, instance.id, request, requested.phase).await?;
+        call.happened(requested.event, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
         Ok(Map::new())
     })
 }
@@ -176,11 +176,11 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
     // Nobody has looked at each of them: all go on with the memory that they have.
     let stateful = body.state.stateful || body.state.action == Some(Action::Start);
     let wanted = StatePut { stateful, ..body.state };
-    let chosen = mine.filter_map(|i| match wish(&call.view, i, &wanted) {
+    let chosen = mine.filter_map(|i| match requested(&call.view, i, &wanted) {
         Err(Error::Refused(_)) => None,
-        wish => Some(wish.map(|wish| (i.clone(), wish))),
+        requested => Some(requested.map(|requested| (i.clone(), requested))),
     });
-    let chosen: Vec<(Instance, Wish)> = chosen.collect::<Result<_, _>>()?;
+    let chosen: Vec<(Instance, StateChange)> = chosen.collect::<Result<_, _>>()?;
     let resources = chosen.iter().flat_map(|(i, _)| crate::routes::instance::instance_resources(&i.name)).collect();
     let new = New {
         class: Class::Task,
@@ -191,7 +191,7 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
     };
     let api = call.api.clone();
     let operation = api.start_operation(new, |_| async move {
-        let each = chosen.into_iter().map(|(instance, wish)| change(&call, instance, wish));
+        let each = chosen.into_iter().map(|(instance, requested)| change(&call, instance, requested));
         let failed: Vec<String> = futures_util::future::join_all(each).await.into_iter().flatten().collect();
         match failed.is_empty() {
             true => Ok(Map::new()),
@@ -202,14 +202,14 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
 }
 
 /// Changes one instance of a bulk request; returns the error text if that fails.
-async fn change(call: &Call, instance: Instance, wish: Wish) -> Option<String> {
+async fn change(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
     let done = async {
-        let request = ask(call, &instance, wish).await?;
-        wait::settled(&call.api.tasks, instance.id, request, wish.phase).await.map_err(Error::from)
+        let request = ask(call, &instance, requested).await?;
+        wait::settled(&call.api.tasks, instance.id, request, requested.phase).await.map_err(Error::from)
     };
     match done.await {
         Ok(()) => {
-            call.happened(wish.event, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
+            call.happened(requested.event, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
             None
         }
         Err(error) => Some(format!("{}: {error}", instance.name)),

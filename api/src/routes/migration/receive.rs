@@ -8,7 +8,7 @@
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
-use basalt_port::migration::{Cargo, Incoming, Way};
+use basalt_port::migration::{Incoming, PayloadKind, Way};
 use basalt_service::operation::{Handle, New};
 use basalt_types::operation::Class;
 use futures_util::future::BoxFuture;
@@ -26,7 +26,7 @@ pub(in crate::routes) trait Wanted: Send + Sync + Sized + 'static {
     /// What is known of the new or refreshed object while its content comes.
     type Record: Send + 'static;
 
-    fn cargo(&self) -> Cargo;
+    fn payload_kind(&self) -> PayloadKind;
 
     fn operation(&self, call: &Call) -> Result<New, Error>;
 
@@ -53,12 +53,12 @@ pub(in crate::routes) struct Begun<R> {
 
 /// Starts the operation that receives what is wanted.
 pub(in crate::routes) async fn receive<W: Wanted>(call: Call, mode: Mode, wanted: W) -> Reply {
-    let (new, cargo) = (wanted.operation(&call)?, wanted.cargo());
+    let (new, payload_kind) = (wanted.operation(&call)?, wanted.payload_kind());
     let (api, lease) = (call.api.clone(), call.lease());
     match mode {
         Mode::Pull(peer) => {
             // Before the response: if this fails, clients try the next address of the other server.
-            let mut incoming = api.ports.migrations.open(Way::Dialled(peer), cargo).await?;
+            let mut incoming = api.ports.migrations.open(Way::Dialled(peer), payload_kind).await?;
             let begun = wanted.begin(&call, &mut *incoming).await;
             let (incoming, mut begun) = or_refuse(incoming, begun).await?;
             let warnings = std::mem::take(&mut begun.warnings);
@@ -73,7 +73,7 @@ pub(in crate::routes) async fn receive<W: Wanted>(call: Call, mode: Mode, wanted
                 let way = awaited(&handle);
                 async move {
                     let mut call = call;
-                    let mut incoming = permitted(&lease, call.api.ports.migrations.open(way, cargo)).await?;
+                    let mut incoming = permitted(&lease, call.api.ports.migrations.open(way, payload_kind)).await?;
                     call.view = call.api.view();
                     let begun = wanted.begin(&call, &mut *incoming).await;
                     let (incoming, begun) = or_refuse(incoming, begun).await?;
@@ -92,8 +92,8 @@ async fn finish<W: Wanted>(
     (lease, handle): (&Lease, &Handle),
 ) -> Result<Map<String, Value>, Error> {
     let Begun { record, volume, snapshots, warnings } = begun;
-    let arrival = incoming.bring(volume, snapshots, telling(handle));
-    let delivery = Box::pin(permitted(lease, arrival.deliver()));
+    let incoming_volume = incoming.bring(volume, snapshots, telling(handle));
+    let delivery = Box::pin(permitted(lease, incoming_volume.deliver()));
     W::finish(call, record, delivery, handle).await?;
     let warning = (!warnings.is_empty()).then(|| ("warning".to_owned(), json!(warnings.join("; "))));
     Ok(warning.into_iter().collect())

@@ -37,7 +37,7 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
     let mut hosts = BTreeMap::new();
     // A host that is not a chassis takes no part in the network.
     if call.who.from_member || call.view.members.get(&me).is_some_and(|m| m.announced.chassis.is_some()) {
-        hosts.insert(call.my_name(), call.api.ports.sight.host().await);
+        hosts.insert(call.my_name(), call.api.ports.diagnostics.host().await);
     }
     if call.who.from_member {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
@@ -46,7 +46,7 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
     let (asking, of) = (&call, &network);
     let asked = others.map(|m| async move { (m.name.to_string(), of_member(asking, of, m.id).await) });
     hosts.extend(futures_util::future::join_all(asked).await);
-    let findings = call.api.ports.sight.diagnose(&network, &hosts).await;
+    let findings = call.api.ports.diagnostics.diagnose(&network, &hosts).await;
     let healthy = findings.iter().all(|finding| finding.severity != "error");
     reply::sync(Diagnosis { healthy, findings, hosts })
 }

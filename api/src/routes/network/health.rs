@@ -8,7 +8,7 @@ use basalt_types::balance::{BackendHealth, BalancerState, CheckedPort};
 use crate::call::{Call, Segment};
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::network::{balancer, way};
+use crate::routes::network::{balancer, packet_path};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -30,12 +30,12 @@ async fn get(call: Call, Segment((name, listen)): Segment<(String, String)>, req
     if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
-    if let Some(node) = way::better_placed(&call).await {
+    if let Some(node) = packet_path::better_placed(&call).await {
         return call.forward(node, request).await;
     }
     let network = call.network(network.name.as_str())?;
     let addresses: Vec<_> = balancer.backends.iter().map(|backend| backend.target_address).collect();
-    let checked = call.api.ports.sight.checked(&call.view, &network, &addresses).await?;
+    let checked = call.api.ports.diagnostics.checked(&call.view, &network, &addresses).await?;
     let health = |backend: &Backend| (backend.name.clone(), health(&balancer, backend, &checked));
     reply::sync(BalancerState { backend_health: balancer.backends.iter().map(health).collect() })
 }

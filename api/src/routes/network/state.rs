@@ -14,13 +14,13 @@ use basalt_types::network::{Bridge, Lease, State};
 use basalt_types::state::{Address, Counters};
 use ipnet::IpNet;
 
+use crate::await_applied::LIMIT;
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::in_force::LIMIT;
 use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::network::{logical, way};
+use crate::routes::network::{logical, packet_path};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -32,7 +32,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Returns the route with which members ask each other, see [`crate::in_force`].
+/// Returns the route with which members ask each other, see [`crate::await_applied`].
 pub(super) fn applied_routes() -> Vec<Route> {
     let summary = "For members only: waits until this one has applied a version of the state to a part of its host.";
     let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, applied, summary);
@@ -86,7 +86,7 @@ async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Re
     }
     let network = call.network(&name)?;
     let interface = match network.kind {
-        NetworkKind::Ovn => return way::state(&call, &network, request).await,
+        NetworkKind::Ovn => return packet_path::state(&call, &network, request).await,
         NetworkKind::Bridge => network.name.as_str(),
         NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).unwrap_or_default(),
     };

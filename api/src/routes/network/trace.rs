@@ -48,12 +48,12 @@ async fn get(call: Call, request: Request) -> Reply {
     })?;
     let home = instance.placement.home().map(|(node, _)| node).filter(|node| *node != call.me());
     if let Some(node) = home.filter(|_| !call.who.from_member)
-        && !call.api.ports.sight.traces().await
+        && !call.api.ports.diagnostics.traces().await
     {
         return call.forward(node, request).await;
     }
     let question = Question { port: port.name(), network: port.network.number, to, payload, names: names(&call) };
-    let mut trace = call.api.ports.sight.trace(question).await?;
+    let mut trace = call.api.ports.diagnostics.trace(question).await?;
     trace.location = call.my_name();
     if !call.who.full() {
         // The raw trace names interfaces of other projects.

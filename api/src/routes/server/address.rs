@@ -14,7 +14,7 @@ use basalt_types::Map;
 use crate::call::Call;
 use crate::cluster_address::cluster_address;
 use crate::error::Error;
-use crate::fresh;
+use crate::uninitialized;
 
 /// Key of the address.
 pub(super) const KEY: &str = "core.https_address";
@@ -25,7 +25,7 @@ const DEFAULT_PORT: u16 = 8443;
 /// Returns the API address of this member, or the one that it would have.
 pub(super) fn of(call: &Call) -> String {
     if !call.view.initialised() {
-        return fresh::address(call.api.ports.listen);
+        return uninitialized::address(call.api.ports.listen);
     }
     let me = call.view.members.get(&call.me());
     me.map(|m| m.announced.api_address.clone()).unwrap_or_default()

@@ -52,7 +52,7 @@ async fn large_files_stream_whole() {
 }
 
 #[tokio::test]
-async fn folders_and_links() {
+async fn directories_and_links() {
     let files = Arc::new(MemoryFiles::default());
     put(&files, "/d", &[("x-incus-type", "directory")], "").await.unwrap();
     put(&files, "/d", &[("x-incus-type", "directory"), ("x-incus-uid", "3")], "").await.unwrap();

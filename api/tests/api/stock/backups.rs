@@ -11,7 +11,7 @@ async fn stock_clients_export_and_import() {
             continue;
         }
         let world = World::of(1).await;
-        let file = world.folder.path().join("backup").display().to_string();
+        let file = world.directory.path().join("backup").display().to_string();
         ok(&world, program, "init --empty c1").await;
         ok(&world, program, &format!("export c1 {file}")).await;
         ok(&world, program, &format!("import {file} c2")).await;

@@ -82,7 +82,7 @@ async fn snapshots(world: &World, program: &str) {
     if program == "incus" {
         volume("snapshot create default data").await;
         assert!(volume("snapshot list default data --format csv").await.contains("snap0"));
-        let file = world.folder.path().join("installer.iso");
+        let file = world.directory.path().join("installer.iso");
         std::fs::write(&file, "an image").unwrap();
         volume(&format!("import default {} installer --type=iso", file.display())).await;
         assert!(volume("show default installer").await.contains("content_type: iso"));

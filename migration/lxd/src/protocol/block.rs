@@ -50,8 +50,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_disk_arrives_with_its_holes() {
-        let folder = tempfile::tempdir().unwrap();
-        let [from, to] = ["from", "to"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
         let mut data = vec![0; 3 << 20];
         data[5_000] = 1;
         data[(2 << 20) + 1] = 2;

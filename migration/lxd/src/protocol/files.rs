@@ -41,17 +41,17 @@ fn agreed(features: Features) -> Vec<String> {
     options.into_iter().map(str::to_owned).collect()
 }
 
-/// Returns the arguments for sending the folder.
-pub fn sender(features: Features, folder: &str) -> Vec<String> {
+/// Returns the arguments for sending the directory.
+pub fn sender(features: Features, directory: &str) -> Vec<String> {
     let options = CLIENT.map(str::to_owned).into_iter().chain(agreed(features));
     // The target knows where to put it.
-    options.chain([folder, "localhost:/tmp/foo", "-e", CONNECT].map(str::to_owned)).collect()
+    options.chain([directory, "localhost:/tmp/foo", "-e", CONNECT].map(str::to_owned)).collect()
 }
 
-/// Returns the arguments for receiving into the folder.
-pub fn receiver(features: Features, folder: &str) -> Vec<String> {
+/// Returns the arguments for receiving into the directory.
+pub fn receiver(features: Features, directory: &str) -> Vec<String> {
     let options = SERVER.map(str::to_owned).into_iter().chain(agreed(features));
-    options.chain([".".to_owned(), folder.to_owned()]).collect()
+    options.chain([".".to_owned(), directory.to_owned()]).collect()
 }
 
 /// Whether rsync has done its work, by its exit code. A guest that runs deletes files while they are sent.

@@ -4,16 +4,16 @@
 //!  rsync sees     /volume/              <volume>/.arriving    what lies beside the root: most of it is of no use here
 //!                 /volume/rootfs/       <volume>/rootfs
 //! ```
-//! A storage volume is only the second folder, as `/volume`.
+//! A storage volume is only the second directory, as `/volume`.
 
 use std::io::{self, Read};
 use std::path::Path;
 
-use basalt_port::migration::Cargo;
+use basalt_port::migration::PayloadKind;
 use basalt_runtime::spawn_blocking;
 use basalt_step::StepError;
 use basalt_storage::Attached;
-use basalt_storage::beneath::{NodeKind, Tree};
+use basalt_storage::confined::{NodeKind, Tree};
 
 use crate::confined::{Job, Rsync, VOLUME};
 use crate::protocol::header::Features;
@@ -31,20 +31,20 @@ const MOST: usize = 1000;
 pub(super) async fn receive(
     rsync: &Rsync,
     socket: &mut Socket,
-    (attached, cargo): (&Attached, Cargo),
+    (attached, payload_kind): (&Attached, PayloadKind),
     features: Features,
     count: &(dyn Fn(u64) + Sync),
 ) -> Result<(), StepError> {
     let volume = attached.volume().to_owned();
     let root = match attached {
-        Attached::Folder(root) => Some(root.path.clone()),
+        Attached::Directory(root) => Some(root.path.clone()),
         Attached::Device { .. } => None,
     };
     let beside = volume.join(BESIDE);
-    let parts = match (cargo, root) {
-        (Cargo::Files | Cargo::Disk, Some(root)) => vec![(String::new(), root)],
+    let parts = match (payload_kind, root) {
+        (PayloadKind::Files | PayloadKind::Disk, Some(root)) => vec![(String::new(), root)],
         (_, root) => {
-            in_folder(&volume, clear).await?;
+            in_directory(&volume, clear).await?;
             tokio::fs::create_dir(&beside).await.map_err(|error| failed(&error))?;
             let root = root.map(|root| ("rootfs".to_owned(), root));
             std::iter::once((String::new(), beside.clone())).chain(root).collect()
@@ -61,10 +61,10 @@ pub(super) async fn receive(
         let why = rsync_failed(&error);
         return Err(if why.contains("No space left") { StepError::NoSpace(why) } else { StepError::Host(why) });
     }
-    if is_instance { in_folder(&volume, keep).await } else { Ok(()) }
+    if is_instance { in_directory(&volume, keep).await } else { Ok(()) }
 }
 
-async fn in_folder(volume: &Path, work: fn(&Tree) -> io::Result<()>) -> Result<(), StepError> {
+async fn in_directory(volume: &Path, work: fn(&Tree) -> io::Result<()>) -> Result<(), StepError> {
     let volume = volume.to_owned();
     let done = spawn_blocking("files beside a root", move || work(&Tree::open(&volume)?)).await;
     done.map_err(|error| StepError::Host(error.to_string()))?.map_err(|error| failed(&error))
@@ -111,31 +111,31 @@ mod tests {
 
     #[test]
     fn only_plain_files_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let beside = folder.path().join(BESIDE);
+        let directory = tempfile::tempdir().unwrap();
+        let beside = directory.path().join(BESIDE);
         std::fs::create_dir_all(beside.join(TEMPLATES)).unwrap();
         std::fs::write(beside.join(METADATA), "architecture: x86_64").unwrap();
         std::fs::write(beside.join("backup.yaml"), "container: {}").unwrap();
         std::fs::write(beside.join(TEMPLATES).join("hosts.tpl"), "localhost").unwrap();
         symlink("/etc/passwd", beside.join(TEMPLATES).join("users.tpl")).unwrap();
-        keep(&Tree::open(folder.path()).unwrap()).unwrap();
+        keep(&Tree::open(directory.path()).unwrap()).unwrap();
         let names = |path: &Path| {
             let mut names: Vec<_> = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().file_name()).collect();
             names.sort();
             names
         };
-        assert_eq!(names(folder.path()), [METADATA, TEMPLATES]);
-        assert_eq!(names(&folder.path().join(TEMPLATES)), ["hosts.tpl"]);
+        assert_eq!(names(directory.path()), [METADATA, TEMPLATES]);
+        assert_eq!(names(&directory.path().join(TEMPLATES)), ["hosts.tpl"]);
     }
 
     #[test]
-    fn a_link_in_place_of_the_folder_is_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let beside = folder.path().join(BESIDE);
+    fn a_link_in_place_of_the_directory_is_not_followed() {
+        let directory = tempfile::tempdir().unwrap();
+        let beside = directory.path().join(BESIDE);
         std::fs::create_dir(&beside).unwrap();
         symlink("/etc", beside.join(TEMPLATES)).unwrap();
         symlink("/etc/passwd", beside.join(METADATA)).unwrap();
-        keep(&Tree::open(folder.path()).unwrap()).unwrap();
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        keep(&Tree::open(directory.path()).unwrap()).unwrap();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -109,6 +109,6 @@ async fn the_guard_of_an_earlier_agent_ends_if_nobody_takes_over() {
     let guard = Guard::new(settings, Arc::new(HostRunner));
     assert!(guard.is_alive());
     guard.tell(Duration::MAX, &BTreeSet::new()).await.unwrap();
-    timeout(PATIENCE, former.wait()).await.expect("it was killed").unwrap();
+    timeout(TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
     assert!(!guard.is_alive());
 }

@@ -8,7 +8,7 @@ use basalt_runtime::chain;
 use basalt_storage::delta::{self, State};
 use basalt_storage::{Error, Guid, Native, Point, Store};
 
-use super::{Freeze, Loan};
+use super::{Freeze, VolumeExport};
 use crate::request::{Base, Offer, Request};
 
 /// A state to be sent.
@@ -95,12 +95,12 @@ impl Plan {
 
 /// Whether the receiver has to describe what it has: there is no state that both have. Where a snapshot is a copy, that is
 /// faster than reading one, too, because both ends keep the checksums of their volumes.
-pub(super) async fn is_described(loan: &Loan, request: &Request) -> Result<bool, Error> {
-    if !request.describes || request.have.is_empty() || loan.freeze == Freeze::Never {
+pub(super) async fn is_described(export: &VolumeExport, request: &Request) -> Result<bool, Error> {
+    if !request.describes || request.have.is_empty() || export.freeze == Freeze::Never {
         return Ok(request.describes);
     }
     let have: BTreeSet<Guid> = request.have.iter().copied().collect();
-    let taken = loan.store.snapshots.guids(request.source).await?;
+    let taken = export.store.snapshots.guids(request.source).await?;
     Ok(!taken.iter().any(|(_, guid)| have.contains(guid)))
 }
 

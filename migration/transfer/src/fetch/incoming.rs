@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::export::{remember, state};
 use crate::frame::bad;
 use crate::pipe::{Input, Output};
-use crate::request::{Answer, Base, Head, Offer, Request, Wish};
+use crate::request::{Answer, Base, FetchOptions, Head, Offer, Request};
 use check::check;
 use describe::{Described, describe};
 
@@ -34,9 +34,9 @@ enum Begin {
     Present,
 }
 
-pub(super) struct Arrival<'a> {
+pub(super) struct IncomingVolume<'a> {
     target: Target<'a>,
-    wish: &'a Wish,
+    options: &'a FetchOptions,
     /// Snapshots that are to come, and how many have.
     snapshots: Vec<(SnapshotId, SnapshotId)>,
     arrived: usize,
@@ -57,8 +57,8 @@ pub(super) struct Arrival<'a> {
     temporary: Vec<SnapshotId>,
 }
 
-impl<'a> Arrival<'a> {
-    pub(super) async fn new(target: Target<'a>, wish: &'a Wish) -> Result<Self, Error> {
+impl<'a> IncomingVolume<'a> {
+    pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
         let taken = match target.refresh {
             true => target.store.snapshots.guids(target.to.id).await?,
             false => Vec::new(),
@@ -66,10 +66,10 @@ impl<'a> Arrival<'a> {
         let replaces = replaced(target).await?;
         // After a crash, an earlier run may have done it all.
         let is_missing = |(_, new): &&(SnapshotId, SnapshotId)| !taken.iter().any(|(taken, _)| taken == new);
-        let snapshots = wish.selection.snapshots.iter().filter(is_missing).copied().collect();
-        Ok(Arrival {
+        let snapshots = options.selection.snapshots.iter().filter(is_missing).copied().collect();
+        Ok(IncomingVolume {
             target,
-            wish,
+            options,
             snapshots,
             arrived: 0,
             taken,
@@ -161,7 +161,7 @@ impl<'a> Arrival<'a> {
             true => SnapshotId(Uuid::new_v4()),
             false => self.temporary().await?,
         };
-        let Wish { source, epoch, target_epoch, selection, rate } = self.wish;
+        let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
         // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
         let is_again = self.target.refresh && *source == self.target.to.id;
         let have = self.taken.iter().filter(|_| !is_resumed && !is_again).map(|(_, guid)| *guid).collect();

@@ -19,8 +19,8 @@ use basalt_storage::{Attached, Progress, Store};
 use tokio::io::DuplexStream;
 
 use super::VolumeRequest;
-use crate::volume::standby::Lender;
-use crate::{Freeze, Library, Loan, Refusal, Request, Scratch, Sessions};
+use crate::volume::standby::Exporter;
+use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
 
 /// Bytes buffered between sender and receiver.
 const BUFFER: usize = 1 << 20;
@@ -86,7 +86,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the virtual machines that may write to the volume, if it is a disk.
-    fn machines(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
+    fn vms(&self, view: &'a ClusterState) -> Vec<&'a Instance> {
         match self {
             Record::Root(instance) if instance.spec.kind == Kind::VirtualMachine => vec![*instance],
             Record::Custom(volume) if volume.content == Content::Block => view.instances_with(volume).collect(),
@@ -98,7 +98,7 @@ impl<'a> Record<'a> {
 /// Answers requests at level 9.
 #[async_trait]
 impl Library for VolumeSender {
-    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+    async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         let Request { source, epoch, point, target_epoch, .. } = *request;
         let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch };
         let refused = |why: StepError| Refusal { passes: why.passes(), why: why.to_string() };
@@ -128,7 +128,7 @@ impl Library for VolumeSender {
         }
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(Loan { store, freeze, rate, compress, held: Box::new(held) })
+        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new(held) })
     }
 
     /// Waits for the end of a move: if the new home is lost, for example, the guest may have to start here again.
@@ -156,7 +156,7 @@ impl Library for VolumeSender {
 impl VolumeSender {
     /// Returns sessions in which this host's volumes can be had.
     pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
-        Sessions::new(Arc::new(Lender::new(self.clone())), self.scratch(), self.supervisor.clone())
+        Sessions::new(Arc::new(Exporter::new(self.clone())), self.scratch(), self.supervisor.clone())
     }
 
     /// Returns the notes on snapshots that transfers take.
@@ -188,7 +188,7 @@ impl VolumeSender {
 
     /// Locks a volume of this host that another server copies, as it is now or was at `point`. Returns its epoch and its
     /// pool, too.
-    pub async fn lend_out(
+    pub async fn start_export(
         &self,
         id: VolumeId,
         point: Option<SnapshotId>,
@@ -272,15 +272,14 @@ impl VolumeSender {
         }
         let view = self.cluster.view();
         let source = Record::find(&view, ask.source)?;
-        let machines = source.machines(&view);
-        if machines.is_empty() || ask.point.is_some() || at_once {
+        let vms = source.vms(&view);
+        if vms.is_empty() || ask.point.is_some() || at_once {
             return Ok(self.pools.lock(ask.source).read().await);
         }
         let held = self.pools.lock(ask.source).write().await;
-        for machine in machines {
-            if self.runs(machine.id).await? {
-                let why =
-                    format!("virtual machine {} is running: stop it first, or copy a snapshot of it", machine.name);
+        for vm in vms {
+            if self.runs(vm.id).await? {
+                let why = format!("virtual machine {} is running: stop it first, or copy a snapshot of it", vm.name);
                 return Err(StepError::Refused(why));
             }
         }

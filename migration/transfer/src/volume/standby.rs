@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
 use crate::volume::{VolumeRequest, VolumeSender};
-use crate::{Freeze, Library, Loan, Refusal, Request, Scratch};
+use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 
 /// Volumes that are sent for copies at once.
 const AT_ONCE: usize = 3;
@@ -30,20 +30,20 @@ const AWAY: u64 = 24 * 3600;
 
 /// This host's volumes, for standby copies and for all others.
 #[derive(Debug)]
-pub struct Lender {
+pub struct Exporter {
     sender: Arc<VolumeSender>,
     turns: Turns,
 }
 
 #[async_trait]
-impl Library for Lender {
-    async fn lend(&self, request: &Request) -> Result<Loan, Refusal> {
+impl Library for Exporter {
+    async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
         match self.keeper(request) {
             Some(keeper) => {
-                let lent = self.lend_to(keeper, request).await;
-                lent.map_err(|why| Refusal { passes: why.passes(), why: self.named(&why) })
+                let exported = self.export_to(keeper, request).await;
+                exported.map_err(|why| Refusal { passes: why.passes(), why: self.named(&why) })
             }
-            None => self.sender.lend(request).await,
+            None => self.sender.export_volume(request).await,
         }
     }
 
@@ -62,9 +62,9 @@ impl Library for Lender {
     }
 }
 
-impl Lender {
+impl Exporter {
     pub(crate) fn new(sender: Arc<VolumeSender>) -> Self {
-        Lender { sender, turns: Turns::default() }
+        Exporter { sender, turns: Turns::default() }
     }
 
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
@@ -80,7 +80,7 @@ impl Lender {
         view.members.keys().copied().find(|node| VolumeId::standby(instance, *node) == request.to)
     }
 
-    async fn lend_to(&self, keeper: NodeId, request: &Request) -> Result<Loan, StepError> {
+    async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
         let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
         let turn = self.turns.wait(!request.describes && request.have.is_empty()).await;
@@ -95,7 +95,7 @@ impl Lender {
         if at_once {
             keep_state(&states(pools, keeper), &store, request).await?;
         }
-        let lent = pools.lock(source).lend().await;
+        let exported = pools.lock(source).export_volume().await;
         let mut sent = Vec::new();
         for snapshot in request.snapshots.iter().map(|(taken, _)| *taken).chain(point) {
             sent.push(pools.lock(lock_of(snapshot)).read().await);
@@ -105,7 +105,7 @@ impl Lender {
         let freeze = if at_once { Freeze::Always } else { Freeze::Never };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(Loan { store, freeze, rate, compress, held: Box::new((lent, sent, turn)) })
+        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((exported, sent, turn)) })
     }
 }
 
@@ -144,13 +144,13 @@ impl Turns {
     }
 }
 
-/// Folders with notes of the states that this home keeps for the next copies, one for each member that makes them.
-fn folder(pools: &Pools) -> PathBuf {
+/// Directories with notes of the states that this home keeps for the next copies, one for each member that makes them.
+fn directory(pools: &Pools) -> PathBuf {
     pools.host().state_dir.join("standby-states")
 }
 
 fn states(pools: &Pools, keeper: NodeId) -> Scratch {
-    Scratch::new(folder(pools).join(keeper.to_string()))
+    Scratch::new(directory(pools).join(keeper.to_string()))
 }
 
 async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
@@ -181,7 +181,7 @@ pub async fn sweep(ctx: &Context) {
     let (view, pools) = (ctx.cluster.view(), &ctx.pools);
     let open: Vec<Store> = pools.open().into_iter().map(|(_, store)| store).collect();
     let is_all = open.len() == view.pools.len();
-    let keepers = std::fs::read_dir(folder(pools)).into_iter().flatten().flatten();
+    let keepers = std::fs::read_dir(directory(pools)).into_iter().flatten().flatten();
     let keepers: Vec<NodeId> = keepers.filter_map(|keeper| keeper.file_name().to_str()?.parse().ok()).collect();
     for keeper in keepers {
         let states = states(pools, keeper);

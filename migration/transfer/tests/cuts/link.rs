@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::Store;
-use basalt_transfer::{Connection, Freeze, Library, Link, Loan, Refusal, Request, Scratch, Sessions};
+use basalt_transfer::{Connection, Freeze, Library, Link, Refusal, Request, Scratch, Sessions, VolumeExport};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -18,16 +18,16 @@ use tokio::sync::Notify;
 
 /// Lends every volume of a pool.
 #[derive(Debug)]
-struct Lender {
+struct Exporter {
     store: Store,
     compress: AtomicBool,
 }
 
 #[async_trait]
-impl Library for Lender {
-    async fn lend(&self, _: &Request) -> Result<Loan, Refusal> {
+impl Library for Exporter {
+    async fn export_volume(&self, _: &Request) -> Result<VolumeExport, Refusal> {
         let compress = self.compress.load(Ordering::Relaxed);
-        Ok(Loan { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, held: Box::new(()) })
+        Ok(VolumeExport { store: self.store.clone(), freeze: Freeze::Always, rate: None, compress, held: Box::new(()) })
     }
 }
 
@@ -52,7 +52,7 @@ struct State {
 
 #[derive(Debug)]
 pub(crate) struct Faulty {
-    lender: Arc<Lender>,
+    exporter: Arc<Exporter>,
     scratch: Scratch,
     state: Mutex<State>,
     received: Arc<AtomicU64>,
@@ -62,12 +62,12 @@ pub(crate) struct Faulty {
 
 impl Faulty {
     fn begin(store: &Store, scratch: &Scratch, plan: Plan) -> Self {
-        let lender = Arc::new(Lender { store: store.clone(), compress: AtomicBool::new(false) });
+        let exporter = Arc::new(Exporter { store: store.clone(), compress: AtomicBool::new(false) });
         let supervisor = Supervisor::new(Shutdown::new());
-        let sessions = Sessions::new(lender.clone(), scratch.clone(), supervisor.clone());
+        let sessions = Sessions::new(exporter.clone(), scratch.clone(), supervisor.clone());
         let state = Mutex::new(State { plan, sessions, supervisors: vec![supervisor] });
         let (received, opened, killed) = Default::default();
-        Faulty { lender, scratch: scratch.clone(), state, received, opened, killed }
+        Faulty { exporter, scratch: scratch.clone(), state, received, opened, killed }
     }
 
     /// Connections break at random, the sender may be restarted, and the receiver may be killed.
@@ -85,7 +85,7 @@ impl Faulty {
 
     /// Has the sender compress.
     pub(crate) fn compress(&self) {
-        self.lender.compress.store(true, Ordering::Relaxed);
+        self.exporter.compress.store(true, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -136,7 +136,7 @@ impl Faulty {
         if number > 1 && random.random_bool(0.3) {
             supervisors.iter().for_each(|supervisor| supervisor.shutdown().cancel());
             let supervisor = Supervisor::new(Shutdown::new());
-            *sessions = Sessions::new(self.lender.clone(), self.scratch.clone(), supervisor.clone());
+            *sessions = Sessions::new(self.exporter.clone(), self.scratch.clone(), supervisor.clone());
             supervisors.push(supervisor);
         }
         Some((sessions.clone(), random.random_range(0..plan.after)))

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use basalt_storage::beneath::{NodeKind, Tree, Visit};
+use basalt_storage::confined::{NodeKind, Tree, Visit};
 use basalt_storage::{NewVolume, Origin, Store, TreeView};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore};
@@ -57,7 +57,7 @@ fn fill(data: &mut [u8], random: &mut StdRng) {
 /// What is in a state of a volume.
 pub(crate) fn contents(view: &TreeView) -> Contents {
     let (root, mut contents) = (view.root(), Contents::new());
-    let mut add = |path: &Path, node: &basalt_storage::beneath::Node, visit: Visit| -> std::io::Result<()> {
+    let mut add = |path: &Path, node: &basalt_storage::confined::Node, visit: Visit| -> std::io::Result<()> {
         let found = node.attributes();
         if visit == Visit::Leave {
             return Ok(());

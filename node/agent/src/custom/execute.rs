@@ -57,7 +57,7 @@ pub(super) async fn perform(
             destroy(ctx, volume, &store).await?;
             agent.volumes.sizes.forget(volume.id);
             // That of a failed one stays until its user has seen why.
-            (volume.stage == Stage::Doomed).then_some(Report::Gone)
+            (volume.stage == Stage::Deleting).then_some(Report::Gone)
         }
     })
 }
@@ -81,7 +81,7 @@ async fn ensure(ctx: &Context, view: &StateView, volume: &Volume, store: &Store)
             let source = source(view, copy)?;
             bring(&ctx.transfers(), &source, (store, &volume.pool), &to, false, &Progress::new()).await.map(drop)
         }
-        Origin::External => ctx.arrivals.accept(store, &to).await,
+        Origin::External => ctx.incoming_volumes.accept(store, &to).await,
         Origin::Recovered | Origin::Abandoned => Err("it is missing from the storage pool".into()),
     }
 }
@@ -151,7 +151,7 @@ async fn work(ctx: &Context, view: &StateView, volume: &Volume, store: &Store) -
                 Content::Files | Content::Iso => Ok(()),
             }
         }
-        Work::Receive => ctx.arrivals.refresh(store, &to, volume.job.number).await,
+        Work::Receive => ctx.incoming_volumes.refresh(store, &to, volume.job.number).await,
         Work::Refresh(copy) => {
             let source = source(view, copy)?;
             bring(&ctx.transfers(), &source, (store, &volume.pool), &to, true, &Progress::new()).await.map(drop)
@@ -161,7 +161,7 @@ async fn work(ctx: &Context, view: &StateView, volume: &Volume, store: &Store) -
 
 /// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
 async fn has_arrived(state: &ClusterState, volume: &Volume, store: &Store) -> Result<bool, StepError> {
-    let coming = state.snapshots_of_volume(volume.id).filter(|found| found.stage == snapshot::Stage::Coming);
+    let coming = state.snapshots_of_volume(volume.id).filter(|found| found.stage == snapshot::Stage::Receiving);
     let coming: Vec<SnapshotId> = coming.map(|found| found.id).collect();
     let held = store.snapshots.list(volume.id).await?;
     Ok(!coming.is_empty() && coming.iter().all(|id| held.contains(id)))
@@ -169,7 +169,7 @@ async fn has_arrived(state: &ClusterState, volume: &Volume, store: &Store) -> Re
 
 /// Removes a volume, once a quorum confirms that nobody wants it any more.
 async fn destroy(ctx: &Context, volume: &Volume, store: &Store) -> Result<(), StepError> {
-    if !matches!(confirmed(ctx, volume).await?.stage, Stage::Doomed | Stage::Failed { .. }) {
+    if !matches!(confirmed(ctx, volume).await?.stage, Stage::Deleting | Stage::Failed { .. }) {
         return Err(StepError::Overtaken);
     }
     let _held = ctx.pools.lock(volume.id).write().await;

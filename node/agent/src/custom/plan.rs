@@ -48,14 +48,14 @@ pub(super) enum HostStep {
 pub(super) fn plan(wanted: &Volume, snapshots: &[SnapshotRequest], actual: Actual) -> Vec<Step> {
     let is_complete = actual.volume.is_some_and(|found| found.complete && found.epoch == wanted.epoch);
     match (&wanted.stage, actual.volume) {
-        (Stage::Doomed | Stage::Failed { .. }, Some(_)) => vec![Step::Host(HostStep::Destroy)],
-        (Stage::Doomed, None) => vec![Step::Tell(Report::Gone)],
+        (Stage::Deleting | Stage::Failed { .. }, Some(_)) => vec![Step::Host(HostStep::Destroy)],
+        (Stage::Deleting, None) => vec![Step::Tell(Report::Gone)],
         (Stage::Failed { .. }, None) => Vec::new(),
-        (Stage::Wanted, _) if is_complete => vec![Step::Tell(Report::Ready)],
-        (Stage::Wanted, _) => vec![Step::Host(HostStep::Ensure)],
+        (Stage::Pending, _) if is_complete => vec![Step::Tell(Report::Ready)],
+        (Stage::Pending, _) => vec![Step::Host(HostStep::Ensure)],
         (Stage::Ready, _) if is_complete => with_volume(wanted, snapshots, actual.has_size),
         (Stage::Ready, _) => {
-            let removed = doomed(snapshots).map(Report::Removed);
+            let removed = deleting(snapshots).map(Report::Removed);
             give_up(wanted, snapshots, MISSING).into_iter().chain(removed).map(Step::Tell).collect()
         }
     }
@@ -72,8 +72,8 @@ pub(super) fn has_work(wanted: &Volume, snapshots: &[SnapshotRequest], has_size:
 pub(super) fn give_up(wanted: &Volume, snapshots: &[SnapshotRequest], why: &str) -> Vec<Report> {
     let reason = why.to_owned();
     match wanted.stage {
-        Stage::Wanted => return vec![Report::Failed { reason }],
-        Stage::Doomed => return vec![Report::Gone],
+        Stage::Pending => return vec![Report::Failed { reason }],
+        Stage::Deleting => return vec![Report::Gone],
         Stage::Failed { .. } => return Vec::new(),
         Stage::Ready => {}
     }
@@ -95,18 +95,18 @@ fn with_volume(wanted: &Volume, snapshots: &[SnapshotRequest], has_size: bool) -
     if !has_size {
         return vec![Step::Host(HostStep::Resize(wanted.size()))];
     }
-    doomed(snapshots).map(|id| Step::Host(HostStep::Remove(id))).collect()
+    deleting(snapshots).map(|id| Step::Host(HostStep::Remove(id))).collect()
 }
 
 fn requested(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
-    snapshots.iter().filter_map(|wish| match wish {
+    snapshots.iter().filter_map(|options| match options {
         SnapshotRequest::Take(id) => Some(*id),
         SnapshotRequest::Remove(_) => None,
     })
 }
 
-fn doomed(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
-    snapshots.iter().filter_map(|wish| match wish {
+fn deleting(snapshots: &[SnapshotRequest]) -> impl Iterator<Item = SnapshotId> {
+    snapshots.iter().filter_map(|options| match options {
         SnapshotRequest::Remove(id) => Some(*id),
         SnapshotRequest::Take(_) => None,
     })
@@ -138,17 +138,17 @@ mod tests {
         let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), complete: false }), ..THERE };
         let host = |step| vec![Step::Host(step)];
         for (stage, actual, steps) in [
-            (Stage::Wanted, NOTHING, host(HostStep::Ensure)),
-            (Stage::Wanted, broken, host(HostStep::Ensure)),
-            (Stage::Wanted, THERE, vec![Step::Tell(Report::Ready)]),
+            (Stage::Pending, NOTHING, host(HostStep::Ensure)),
+            (Stage::Pending, broken, host(HostStep::Ensure)),
+            (Stage::Pending, THERE, vec![Step::Tell(Report::Ready)]),
             (Stage::Ready, THERE, Vec::new()),
             // It may come back with its disk: nothing is made in its place.
             (Stage::Ready, NOTHING, Vec::new()),
             (Stage::Ready, Actual { has_size: false, ..THERE }, host(HostStep::Resize(None))),
             (failed(), broken, host(HostStep::Destroy)),
             (failed(), NOTHING, Vec::new()),
-            (Stage::Doomed, THERE, host(HostStep::Destroy)),
-            (Stage::Doomed, NOTHING, vec![Step::Tell(Report::Gone)]),
+            (Stage::Deleting, THERE, host(HostStep::Destroy)),
+            (Stage::Deleting, NOTHING, vec![Step::Tell(Report::Gone)]),
         ] {
             assert_eq!(plan(&at(stage.clone()), &[], actual), steps, "{stage:?} {actual:?}");
         }
@@ -180,8 +180,8 @@ mod tests {
             Report::Removed(ONE),
         ];
         assert_eq!(plan(&volume, &all, NOTHING), told.map(Step::Tell));
-        assert_eq!(give_up(&at(Stage::Wanted), &[], "why"), [Report::Failed { reason: "why".into() }]);
-        assert_eq!(give_up(&at(Stage::Doomed), &all, "why"), [Report::Gone]);
+        assert_eq!(give_up(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
+        assert_eq!(give_up(&at(Stage::Deleting), &all, "why"), [Report::Gone]);
     }
 
     #[test]

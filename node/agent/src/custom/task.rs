@@ -101,7 +101,7 @@ async fn without_pool(
     patient: bool,
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
-    if !patient || volume.stage == Stage::Doomed && is_closed() {
+    if !patient || volume.stage == Stage::Deleting && is_closed() {
         let reason = hinted(view, ctx.me, &why.to_string(), &[]);
         for report in plan::give_up(volume, snapshots, &reason) {
             if let Err(why) = tell(ctx, volume, report).await {

@@ -8,8 +8,8 @@ use basalt_driver::Disk;
 use basalt_model::device::{Drive, Mount};
 use basalt_step::StepError;
 
-/// Builds the disk for a host folder or file that a guest mounts. For `within` see [`source`]. `None` if there is no
-/// such folder or file, and the guest can do without.
+/// Builds the disk for a host directory or file that a guest mounts. For `within` see [`source`]. `None` if there is no
+/// such directory or file, and the guest can do without.
 pub(super) fn mount(device: &str, mount: &Mount, within: Option<&[String]>) -> Result<Option<Disk>, StepError> {
     if !mount.required && is_missing(device, &mount.source) {
         return Ok(None);
@@ -33,7 +33,7 @@ pub(super) fn drive(device: &str, drive: &Drive, within: Option<&[String]>) -> R
     Ok(Some(Disk { device: device.to_owned(), source, readonly: drive.readonly, ..Disk::default() }))
 }
 
-/// Whether there is no such folder or file. One whose server has ended, as with FUSE, is not there either.
+/// Whether there is no such directory or file. One whose server has ended, as with FUSE, is not there either.
 fn is_missing(device: &str, source: &str) -> bool {
     let gone =
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
@@ -44,7 +44,7 @@ fn is_missing(device: &str, source: &str) -> bool {
     missing
 }
 
-/// The disk of a virtual machine that has a path too, as all disks once had to; the path is ignored. `None` for a folder,
+/// The disk of a virtual machine that has a path too, as all disks once had to; the path is ignored. `None` for a directory,
 /// and for a file from a profile, which is more likely meant for containers. `own` says
 /// that the device is not from a profile.
 pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
@@ -56,17 +56,18 @@ pub(super) fn drive_with_path(mount: &Mount, own: bool) -> Option<Drive> {
 }
 
 /// Returns the source as it is or, with `within`, with all links resolved. The resolved source must be in one of those
-/// folders: in a folder shared with the host, a guest may have created a link that points elsewhere.
+/// directories: in a directory shared with the host, a guest may have created a link that points elsewhere.
 fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathBuf, StepError> {
-    let Some(folders) = within else { return Ok(source.into()) };
+    let Some(directories) = within else { return Ok(source.into()) };
     // It may be mounted later.
     let real = std::fs::canonicalize(source);
     let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
-    let inside = |folder: &String| std::fs::canonicalize(folder).is_ok_and(|folder| real.starts_with(folder));
-    match folders.iter().any(inside) {
+    let inside =
+        |directory: &String| std::fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
+    match directories.iter().any(inside) {
         true => Ok(real),
         false => Err(StepError::Refused(format!(
-            "device {device}: {source}: is outside the folders that the project may use \
+            "device {device}: {source}: is outside the directories that the project may use \
              (restricted.devices.disk.paths)"
         ))),
     }
@@ -85,40 +86,40 @@ mod tests {
 
     #[test]
     fn only_a_required_source_must_exist() {
-        let folder = tempfile::tempdir().unwrap();
-        let missing = folder.path().join("missing");
+        let directory = tempfile::tempdir().unwrap();
+        let missing = directory.path().join("missing");
         assert_eq!(mount("data", &of(&missing, false), None).unwrap(), None);
         assert!(mount("data", &of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
-        assert!(mount("data", &of(folder.path(), false), None).unwrap().is_some());
-        let file = folder.path().join("file");
+        assert!(mount("data", &of(directory.path(), false), None).unwrap().is_some());
+        let file = directory.path().join("file");
         std::fs::write(&file, "").unwrap();
         assert_eq!(mount("data", &of(&file.join("below"), false), None).unwrap(), None);
     }
 
     #[test]
     fn only_folders_are_not_disks_of_virtual_machines() {
-        let folder = tempfile::tempdir().unwrap();
-        let image = folder.path().join("disk.raw");
+        let directory = tempfile::tempdir().unwrap();
+        let image = directory.path().join("disk.raw");
         std::fs::write(&image, "").unwrap();
         let given = |source: &std::path::Path, own| drive_with_path(&of(source, true), own);
         let drive = Drive { source: image.to_str().unwrap().into(), readonly: true, required: true };
         assert_eq!(given(&image, true), Some(drive));
-        assert_eq!((given(&image, false), given(folder.path(), true)), (None, None));
-        let missing = folder.path().join("missing");
+        assert_eq!((given(&image, false), given(directory.path(), true)), (None, None));
+        let missing = directory.path().join("missing");
         assert_eq!((given(&missing, true), given(&missing, false)), (None, None));
     }
 
     #[test]
-    fn a_link_does_not_lead_out_of_the_folders() {
-        let folder = tempfile::tempdir().unwrap();
-        let (open, shut) = (folder.path().join("open"), folder.path().join("shut"));
+    fn a_link_does_not_lead_out_of_the_directories() {
+        let directory = tempfile::tempdir().unwrap();
+        let (open, shut) = (directory.path().join("open"), directory.path().join("shut"));
         for made in [&open.join("data"), &shut] {
             std::fs::create_dir_all(made).unwrap();
         }
         std::os::unix::fs::symlink(&shut, open.join("out")).unwrap();
         std::os::unix::fs::symlink(open.join("data"), open.join("in")).unwrap();
-        let folders = [open.to_str().unwrap().to_owned()];
-        let asked = |name: &str| source("data", open.join(name).to_str().unwrap(), Some(&folders));
+        let directories = [open.to_str().unwrap().to_owned()];
+        let asked = |name: &str| source("data", open.join(name).to_str().unwrap(), Some(&directories));
         assert_eq!(asked("data"), Ok(open.canonicalize().unwrap().join("data")));
         assert_eq!(asked("in"), Ok(open.canonicalize().unwrap().join("data")));
         let refused = asked("out").unwrap_err();

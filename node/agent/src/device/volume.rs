@@ -19,7 +19,7 @@ use basalt_pools::VolumeGuard;
 use basalt_pools::layout::attached_volumes;
 use basalt_runtime::spawn_blocking;
 use basalt_step::StepError;
-use basalt_storage::beneath::{NodeKind, Tree};
+use basalt_storage::confined::{NodeKind, Tree};
 use basalt_storage::{Attached, Root};
 
 use crate::Context;
@@ -86,7 +86,7 @@ async fn attach(
             };
             Ok((Disk { source, medium, ..disk }, None))
         }
-        Attached::Folder(root) => {
+        Attached::Directory(root) => {
             let within = PathBuf::from(&wanted.within);
             check(root.path.clone(), within.clone()).await?;
             // The host mounts it for a container, which cannot reach the volume by itself.
@@ -101,7 +101,7 @@ async fn attach(
     }
 }
 
-/// Checks that a volume has the folder or file that a guest is to see. No part of the way may be a link: guests could lead
+/// Checks that a volume has the directory or file that a guest is to see. No part of the way may be a link: guests could lead
 /// it elsewhere.
 async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
     if within.as_os_str().is_empty() {

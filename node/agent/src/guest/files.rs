@@ -11,7 +11,7 @@
 //! **Invariants.** No call does anything that the guest's own root could not do. Files whose owners are not in the
 //! guest's id map are accessible only as far as their mode allows others. `/proc`, `/sys` and similar file systems are
 //! listed but never opened or changed, because this program would access them with the host's rights. New files belong
-//! to the guest's root. The guest's process is held open by its folder in `/proc` and checked again afterwards, so a
+//! to the guest's root. The guest's process is held open by its directory in `/proc` and checked again afterwards, so a
 //! reused pid is detected.
 //!
 //! **Failure.** If a guest starts or stops during a call, the call fails with a conflict or an I/O error; the next call
@@ -41,7 +41,7 @@ use basalt_port::files::{
 };
 use basalt_runtime::spawn_blocking;
 use basalt_step::user_error::answer;
-use basalt_storage::beneath::{Attributes, Chroot, Listing, Node, NodeKind};
+use basalt_storage::confined::{Attributes, Chroot, Listing, Node, NodeKind};
 use basalt_storage::shift;
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -89,7 +89,7 @@ impl NodeFiles {
         }
         if let Some((found, pid)) = self.running(id, instance).await? {
             let process = blocking("open a guest's process", move || root::process(pid)).await?;
-            // The process belonged to the guest before and after its folder was opened, so the folder is the guest's.
+            // The process belonged to the guest before and after its directory was opened, so the directory is the guest's.
             match (process, self.running(id, instance).await?) {
                 (Some(process), Some((_, now))) if now == pid => {
                     return blocking("enter a guest", move || Root::of_process(&process)).await;
@@ -135,7 +135,7 @@ impl NodeFiles {
         }
     }
 
-    /// Returns the root folder of a volume, as the pool has mounted it.
+    /// Returns the root directory of a volume, as the pool has mounted it.
     async fn mounted(&self, pool: &PoolName, id: VolumeId) -> Result<Root, FileError> {
         let store = self.pools.get(pool).map_err(PortError::Unavailable)?;
         let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
@@ -275,7 +275,7 @@ impl OpenFile for Opened {
     }
 }
 
-/// An open folder listing.
+/// An open directory listing.
 struct Listed {
     listing: Arc<Mutex<Listing>>,
     owners: Arc<Owners>,
@@ -291,7 +291,7 @@ impl OpenDir for Listed {
                 |(name, found): (OsString, Attributes)| FileEntry { name, attributes: attributes(&found, &owners) };
             Ok(found.into_iter().map(entry).collect())
         };
-        blocking("list a guest's folder", list).await
+        blocking("list a guest's directory", list).await
     }
 }
 
@@ -328,19 +328,23 @@ impl Files for NodeFiles {
 
     async fn mkdir(&self, tree: Tree, path: &Path, mode: u32) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.mkdir(&name, mode)))
+        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.mkdir(&name, mode)))
             .await
             .map(|_| ())
     }
 
     async fn remove_file(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.unlink(&name))).await.map(|_| ())
+        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.unlink(&name)))
+            .await
+            .map(|_| ())
     }
 
     async fn remove_dir(&self, tree: Tree, path: &Path) -> Result<(), FileError> {
         let path = path.to_owned();
-        self.act(tree, move |root| root.place(&path).and_then(|(folder, name)| folder.rmdir(&name))).await.map(|_| ())
+        self.act(tree, move |root| root.place(&path).and_then(|(directory, name)| directory.rmdir(&name)))
+            .await
+            .map(|_| ())
     }
 
     async fn rename(&self, tree: Tree, from: &Path, to: &Path, replace: bool) -> Result<(), FileError> {
@@ -354,7 +358,7 @@ impl Files for NodeFiles {
 
     async fn symlink(&self, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
         let (target, path) = (target.to_owned(), path.to_owned());
-        let link = move |root: &Root| root.place(&path).and_then(|(folder, name)| folder.symlink(&name, &target));
+        let link = move |root: &Root| root.place(&path).and_then(|(directory, name)| directory.symlink(&name, &target));
         self.act(tree, link).await.map(|_| ())
     }
 

@@ -1,7 +1,7 @@
-//! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's folder beside the
+//! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's directory beside the
 //! root.
 //!
-//! Guests cannot access this folder. Files are replaced atomically: after a crash, either the old or the new one
+//! Guests cannot access this directory. Files are replaced atomically: after a crash, either the old or the new one
 //! exists.
 
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use basalt_port::PortError;
 use basalt_port::parts::{ImageParts, MAX_TEMPLATE, is_template_name};
 use basalt_runtime::spawn_blocking;
 use basalt_step::user_error::answer;
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use basalt_types::image_metadata::{ImageMetadata, MetadataYaml};
 
 const METADATA: &str = "metadata.yaml";
 const TEMPLATES: &str = "templates";
-/// Folder of rendered templates for the agent in a virtual machine.
+/// Directory of rendered templates for the agent in a virtual machine.
 pub(crate) const RENDERED: &str = "rendered";
 /// Maximum size of metadata in bytes; larger files are not read.
 const MAX_METADATA: u64 = 1 << 20;
@@ -31,18 +31,18 @@ const MAX_METADATA: u64 = 1 << 20;
 pub struct NodeMetadata {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    /// The folder of the only volume that this is for, if that has been opened.
+    /// The directory of the only volume that this is for, if that has been opened.
     pub opened: Option<PathBuf>,
 }
 
 impl NodeMetadata {
-    async fn folder(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
+    async fn directory(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
         let pool = view.root_pool(&instance.project, &instance.spec);
         let pool = pool.ok_or_else(|| PortError::Invalid("the instance has no root disk".into()))?;
-        if let Some(folder) = &self.opened {
-            return Ok((folder.clone(), pool));
+        if let Some(directory) = &self.opened {
+            return Ok((directory.clone(), pool));
         }
         let store = self.pools.get(&pool).map_err(PortError::Unavailable)?;
         let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
@@ -52,14 +52,14 @@ impl NodeMetadata {
         Ok((attached.volume().to_owned(), pool))
     }
 
-    /// Runs `work` in the volume's folder.
+    /// Runs `work` in the volume's directory.
     async fn act<T: Send + 'static>(
         &self,
         id: InstanceId,
         work: impl FnOnce(&Tree) -> io::Result<T> + Send + 'static,
     ) -> Result<T, PortError> {
-        let (folder, pool) = self.folder(id).await?;
-        let done = spawn_blocking("parts of an image", move || work(&Tree::open(&folder)?)).await;
+        let (directory, pool) = self.directory(id).await?;
+        let done = spawn_blocking("parts of an image", move || work(&Tree::open(&directory)?)).await;
         done.map_err(|lost| PortError::Internal(lost.to_string()))?.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => PortError::NotFound("Template".into()),
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -92,13 +92,13 @@ impl NodeMetadata {
     pub(crate) async fn offer(&self, id: InstanceId, files: BTreeMap<String, Vec<u8>>) -> Result<(), PortError> {
         let metadata = self.note(id, METADATA).await?.unwrap_or_default();
         let work = move |tree: &Tree| {
-            let folder = Path::new(RENDERED);
-            match tree.exists(folder)? {
-                true => tree.read_dir(folder)?.iter().try_for_each(|old| tree.remove(folder.join(&old.name)))?,
-                false => tree.mkdir(folder, 0o700)?,
+            let directory = Path::new(RENDERED);
+            match tree.exists(directory)? {
+                true => tree.read_dir(directory)?.iter().try_for_each(|old| tree.remove(directory.join(&old.name)))?,
+                false => tree.mkdir(directory, 0o700)?,
             }
-            tree.replace(folder.join(METADATA), &metadata, 0o600)?;
-            files.iter().try_for_each(|(name, content)| tree.replace(folder.join(name), content, 0o600))
+            tree.replace(directory.join(METADATA), &metadata, 0o600)?;
+            files.iter().try_for_each(|(name, content)| tree.replace(directory.join(name), content, 0o600))
         };
         self.act(id, work).await
     }

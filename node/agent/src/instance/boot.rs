@@ -64,15 +64,15 @@ mod tests {
 
     #[test]
     fn only_a_boot_makes_a_new_list() {
-        let folder = tempfile::tempdir().unwrap();
-        let boot = |id: &str| HostBoot { id: id.into(), file: folder.path().join("boot.json") };
+        let directory = tempfile::tempdir().unwrap();
+        let boot = |id: &str| HostBoot { id: id.into(), file: directory.path().join("boot.json") };
         let one = Down::from([("11111111-1111-4111-8111-111111111111".parse().unwrap(), 3)]);
         assert_eq!(boot("a").down(one.clone()), Down::new(), "an earlier release may have run since the boot");
         assert_eq!(boot("a").down(one.clone()), Down::new());
         assert_eq!(boot("b").down(one.clone()), one);
         assert_eq!(boot("b").down(Down::new()), one, "the agent has started again");
         assert_eq!(boot("c").down(Down::new()), Down::new());
-        let nowhere = HostBoot { file: folder.path().join("no/such"), ..boot("d") };
+        let nowhere = HostBoot { file: directory.path().join("no/such"), ..boot("d") };
         assert_eq!(nowhere.down(one), Down::new());
     }
 }

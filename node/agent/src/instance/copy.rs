@@ -40,7 +40,7 @@ pub(super) async fn refresh(ctx: &Context, view: &ClusterState, instance: &Insta
     let found = store.volumes.find(instance.id.into()).await?;
     let found = found.ok_or("its volume is missing from the storage pool")?;
     let to = layout::root_volume(view, instance, found.epoch, &root);
-    let Some(source) = source else { return ctx.arrivals.refresh(&store, &to, refresh.request).await };
+    let Some(source) = source else { return ctx.incoming_volumes.refresh(&store, &to, refresh.request).await };
     tracing::info!(source = %source.volume, copy = %instance.name, home = %source.node, "refreshing");
     fill(ctx, &source, (&store, &root.pool), (instance.id, &to), true).await
 }

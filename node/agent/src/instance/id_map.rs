@@ -31,7 +31,7 @@ pub(crate) struct IdMaps(Mutex<BTreeMap<InstanceId, IdMap>>);
 
 /// What a container's configuration asks of its range.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct IdMapOptions {
     /// Whether it is [`SHARED`], whatever else is asked.
     shared: bool,
     base: Option<u32>,
@@ -43,7 +43,7 @@ pub(super) struct Wish {
     host_ids: Vec<HostIds>,
 }
 
-impl Wish {
+impl IdMapOptions {
     pub(super) fn of(config: &Config, feature_level: u32, moves_files: bool) -> Self {
         let asked = keys::SECURITY_IDMAP_SIZE.text(config).is_some();
         let size = keys::SECURITY_IDMAP_SIZE.of(config);
@@ -53,7 +53,7 @@ impl Wish {
             () if asked => vec![size],
             () => vec![size, SMALL],
         };
-        Wish {
+        IdMapOptions {
             shared: !keys::SECURITY_IDMAP_ISOLATED.of(config),
             base: keys::SECURITY_IDMAP_BASE.of(config),
             sizes,
@@ -122,7 +122,7 @@ impl IdMaps {
         view: &StateView,
         me: NodeId,
         instance: &Instance,
-        wish: &Wish,
+        options: &IdMapOptions,
     ) -> Result<IdMap, StepError> {
         let mut chosen = self.lock();
         let is_here = |other: &Instance| other.placement.home().is_some_and(|(home, _)| home == me);
@@ -137,23 +137,23 @@ impl IdMaps {
             let (id, _) = ranges.iter().find(|(id, other)| overlap(range, *other) && is_used(id))?;
             Some(owner(view, instance, *id))
         };
-        for range in wish.host_ids.iter().map(on_host) {
+        for range in options.host_ids.iter().map(on_host) {
             if let Some(user) = user(range) {
                 return Err(refused(keys::RAW_IDMAP.name(), range, &user));
             }
         }
-        let range = match wish.base {
-            _ if wish.shared => wish.beside_host_ids(SHARED)?,
+        let range = match options.base {
+            _ if options.shared => options.beside_host_ids(SHARED)?,
             None => {
                 let raw = keys::RAW_IDMAP.name();
                 let theirs = others.iter().filter_map(|other| view.config_value(&other.project, &other.spec, raw));
                 let theirs = theirs.flat_map(|text| parse_host_ids(text).unwrap_or_default());
-                let host_ids = theirs.chain(wish.host_ids.iter().copied()).map(|ids| on_host(&ids));
+                let host_ids = theirs.chain(options.host_ids.iter().copied()).map(|ids| on_host(&ids));
                 let busy = ranges.iter().map(|(_, range)| *range).chain(host_ids).chain([SHARED]).collect();
-                pick(held, wish, busy).ok_or("no range of user ids is left on this host")?
+                pick(held, options, busy).ok_or("no range of user ids is left on this host")?
             }
             Some(base) => {
-                let range = wish.fixed(base, held)?;
+                let range = options.fixed(base, held)?;
                 match user(range) {
                     Some(user) => return Err(refused(keys::SECURITY_IDMAP_BASE.name(), range, &user)),
                     None => range,
@@ -213,20 +213,20 @@ fn overlap(one: IdMap, two: IdMap) -> bool {
 }
 
 /// Picks a range outside those that are `busy`: the one that is `held`, which may grow, or the lowest.
-fn pick(held: Option<IdMap>, wish: &Wish, mut busy: Vec<IdMap>) -> Option<IdMap> {
+fn pick(held: Option<IdMap>, options: &IdMapOptions, mut busy: Vec<IdMap>) -> Option<IdMap> {
     busy.sort_by_key(|range| range.base);
     let is_free = |range: &IdMap| exists(*range) && !busy.iter().any(|other| overlap(*range, *other));
     let held = held.filter(is_free);
-    if let Some(held) = held.filter(|held| wish.keeps(*held)) {
+    if let Some(held) = held.filter(|held| options.keeps(*held)) {
         return Some(held);
     }
     // Files of the host that the guest uses may belong to its IDs: it stays small rather than getting others.
     let resized = held.and_then(|held| {
-        let mut ranges = wish.sizes.iter().map(|size| IdMap { size: *size, ..held });
+        let mut ranges = options.sizes.iter().map(|size| IdMap { size: *size, ..held });
         // One above all ids of the guest: files whose owners are changed on disk need it, in this pool or the next.
         ranges.find(|range| range.base >= range.size && is_free(range))
     });
-    resized.or_else(|| wish.sizes.iter().find_map(|size| lowest(*size, &busy)))
+    resized.or_else(|| options.sizes.iter().find_map(|size| lowest(*size, &busy)))
 }
 
 /// Returns the lowest free range. `busy` is sorted.

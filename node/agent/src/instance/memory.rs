@@ -109,33 +109,33 @@ fn belongs(instance: &Instance, name: Uuid) -> bool {
     [VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION].iter().any(|key| key.of(config) == Some(name))
 }
 
-/// Decides whether a machine that is about to start goes on with the memory in its engine's `folder`. If not, deletes that.
+/// Decides whether a machine that is about to start goes on with the memory in its engine's `directory`. If not, deletes that.
 /// `found` is what there is of its last start.
 pub(super) async fn choose(
     engine: &dyn Stateful,
     (instance, wanted): (&Instance, &Desired),
     found: Option<&GuestStatus>,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<bool, StepError> {
     // It may have been saved since its user did not want it: when the host shut down.
     let is_first = found.is_none_or(|guest| guest.start != wanted.run.start);
     if !(is_first && wanted.run.memory == Memory::Forget) {
-        match engine.saved(folder).await {
+        match engine.saved(directory).await {
             Ok(Some(name)) if belongs(instance, name) => return Ok(true),
             Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
     // Also if there is only a part, which an agent left that was killed.
-    engine.forget(folder).await?;
+    engine.forget(directory).await?;
     Ok(false)
 }
 
 /// Records whether an instance has saved memory, before the cluster is told that it `runs`, or is down. If that fails, it is
 /// only shown wrongly until the next report.
 pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, runs: bool) {
-    let machine = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
-    let Some(instance) = machine else { return };
+    let vm = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
+    let Some(instance) = vm else { return };
     let found = if runs { Ok(None) } else { look(ctx, view, instance).await };
     let recorded = match found {
         Ok(found) if found == instance.spec.saved_memory() => return,
@@ -153,6 +153,6 @@ pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, ru
 async fn look(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
     let driver = ctx.drivers.get(&instance.spec.kind);
     let Some(engine) = driver.and_then(|driver| driver.stateful()) else { return Ok(None) };
-    let folder = spec::machine_disk(ctx, view, instance).await?.state;
-    Ok(engine.saved(&folder).await?.filter(|name| belongs(instance, *name)))
+    let directory = spec::vm_disk(ctx, view, instance).await?.state;
+    Ok(engine.saved(&directory).await?.filter(|name| belongs(instance, *name)))
 }

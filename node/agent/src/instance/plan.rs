@@ -67,9 +67,9 @@ impl SnapshotRequest {
     /// Returns the operation that a snapshot's record requests from the home.
     pub fn of(id: SnapshotId, stage: &Stage) -> Option<Self> {
         match stage {
-            Stage::Wanted => Some(SnapshotRequest::Take(id)),
-            Stage::Doomed => Some(SnapshotRequest::Remove(id)),
-            Stage::Ready | Stage::Failed { .. } | Stage::Coming | Stage::Former => None,
+            Stage::Pending => Some(SnapshotRequest::Take(id)),
+            Stage::Deleting => Some(SnapshotRequest::Remove(id)),
+            Stage::Ready | Stage::Failed { .. } | Stage::Receiving | Stage::Former => None,
         }
     }
 }
@@ -214,7 +214,7 @@ pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
 /// Plans for an instance whose volume is in order. Snapshots are taken before requests that came after them. They are
 /// removed when there is nothing else to do, so that a failing removal blocks nothing.
 fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
-    let take = |wish: &SnapshotRequest| match wish {
+    let take = |options: &SnapshotRequest| match options {
         SnapshotRequest::Take(id) => vec![HostStep::TakeSnapshot(*id).into(), Message::SnapshotTaken(*id).into()],
         SnapshotRequest::Remove(_) => Vec::new(),
     };
@@ -241,7 +241,7 @@ fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
 }
 
 fn removals(desired: &Desired) -> Vec<Step> {
-    let remove = |wish: &SnapshotRequest| match wish {
+    let remove = |options: &SnapshotRequest| match options {
         SnapshotRequest::Remove(id) => remove_snapshot(*id),
         SnapshotRequest::Take(_) => Vec::new(),
     };
@@ -254,7 +254,7 @@ fn remove_snapshot(id: SnapshotId) -> Vec<Step> {
 
 /// Plans for an instance whose volume is known to be gone or was never made: reports requested snapshots as failed.
 fn without_volume(desired: &Desired) -> Vec<Step> {
-    let settle = |wish: &SnapshotRequest| match wish {
+    let settle = |options: &SnapshotRequest| match options {
         SnapshotRequest::Take(id) => {
             vec![Message::SnapshotFailed(*id, "the instance's volume is missing from the storage pool".into()).into()]
         }

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use basalt_model::instance::{Config, Engine, Instance, Kind};
 use basalt_model::keys::instance::{
-    HARDWARE_NESTED, IMAGE, LIMITS_MEMORY_HUGEPAGES, LIMITS_MEMORY_MERGE, SECURITY_CSM, SECURITY_NESTING,
-    SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
+    HARDWARE_NESTED, IMAGE, SECURITY_NESTING, SECURITY_PRIVILEGED, SECURITY_SECUREBOOT,
 };
 use basalt_model::keys::parse::{is_false, is_true};
 use basalt_model::member::Offer;
-use basalt_model::{ClusterState, micro};
+use basalt_model::vm_rules::key_conflicts;
+use basalt_model::{ClusterState, microvm};
 use basalt_step::StepError;
 
 /// Exists if the host has control groups of version 1 for systemd.
@@ -28,7 +28,7 @@ struct Host {
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
-    if let Some((field, why)) = micro::faults(&instance.spec, &config, &devices).into_iter().next() {
+    if let Some((field, why)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {why}")));
     }
     let announced = instance.placement.home().and_then(|(home, _)| Some(&view.members.get(&home)?.announced));
@@ -44,20 +44,16 @@ fn lack(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: 
     let needs = |name: &str, wanted: fn(&str) -> bool| {
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
+    let conflict = key_conflicts(config).into_iter().next();
     match kind {
         // It has no firmware, so the rest does not apply.
-        Kind::VirtualMachine if micro::is_chosen(config) => (!runs_microvms).then(|| {
-            format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", micro::REMEDY)
+        Kind::VirtualMachine if microvm::is_chosen(config) => (!runs_microvms).then(|| {
+            format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", microvm::REMEDY)
         }),
         Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not start with secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
-        Kind::VirtualMachine if SECURITY_CSM.of(config) && SECURITY_SECUREBOOT.of(config) => {
-            Some(format!("a machine with {SECURITY_CSM}=true has no secure boot: set {SECURITY_SECUREBOOT}=false"))
-        }
-        Kind::VirtualMachine if LIMITS_MEMORY_MERGE.of(config) && LIMITS_MEMORY_HUGEPAGES.of(config) => {
-            Some(format!("a member cannot merge huge pages: unset {LIMITS_MEMORY_MERGE} or {LIMITS_MEMORY_HUGEPAGES}"))
-        }
+        Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, why)| format!("{field}: {why}")),
         Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
             Some(format!(
                 "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with nested=1, or \
@@ -87,7 +83,7 @@ mod tests {
 
     #[test]
     fn what_the_image_needs_is_there_or_named() {
-        let (container, machine) = (Kind::Container, Kind::VirtualMachine);
+        let (container, vm) = (Kind::Container, Kind::VirtualMachine);
         for (kind, needs, given, told) in [
             (container, ("image.requirements.cgroup", "v1"), ("user.x", ""), "systemd.unified_cgroup_hierarchy=0"),
             (container, ("image.requirements.nesting", "true"), ("user.x", ""), "set security.nesting=true"),
@@ -99,15 +95,15 @@ mod tests {
                 "unset security.privileged",
             ),
             (container, ("image.requirements.privileged", "false"), ("user.x", ""), ""),
-            (machine, ("image.requirements.secureboot", "false"), ("user.x", ""), "set security.secureboot=false"),
-            (machine, ("image.requirements.secureboot", "false"), ("security.secureboot", "false"), ""),
-            (machine, ("image.requirements.cgroup", "v1"), ("user.x", ""), ""),
-            (machine, ("vm.engine", "micro"), ("user.x", ""), "use vm.engine=qemu"),
-            (machine, ("hardware.nested", "true"), ("user.x", ""), "nested=1"),
-            (machine, ("security.csm", "true"), ("user.x", ""), "set security.secureboot=false"),
-            (machine, ("security.csm", "true"), ("security.secureboot", "false"), ""),
-            (machine, ("limits.memory.merge", "true"), ("limits.memory.hugepages", "true"), "cannot merge huge pages"),
-            (machine, ("limits.memory.merge", "true"), ("user.x", ""), ""),
+            (vm, ("image.requirements.secureboot", "false"), ("user.x", ""), "set security.secureboot=false"),
+            (vm, ("image.requirements.secureboot", "false"), ("security.secureboot", "false"), ""),
+            (vm, ("image.requirements.cgroup", "v1"), ("user.x", ""), ""),
+            (vm, ("vm.engine", "micro"), ("user.x", ""), "use vm.engine=qemu"),
+            (vm, ("hardware.nested", "true"), ("user.x", ""), "nested=1"),
+            (vm, ("security.csm", "true"), ("user.x", ""), "set security.secureboot=false"),
+            (vm, ("security.csm", "true"), ("security.secureboot", "false"), ""),
+            (vm, ("limits.memory.merge", "true"), ("limits.memory.hugepages", "true"), "cannot merge huge pages"),
+            (vm, ("limits.memory.merge", "true"), ("user.x", ""), ""),
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
             let host = Host { old_groups: false, offer: Some(Offer::default()), runs_microvms: false };
@@ -116,8 +112,8 @@ mod tests {
             assert!(lack.unwrap_or_default().contains(told), "{needs:?} {given:?}");
         }
         let host = Host { old_groups: true, offer: None, runs_microvms: true };
-        assert_eq!(lack(machine, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
+        assert_eq!(lack(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
         assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
-        assert_eq!(lack(machine, &map(&[("hardware.nested", "true")]), host), None);
+        assert_eq!(lack(vm, &map(&[("hardware.nested", "true")]), host), None);
     }
 }

@@ -96,7 +96,7 @@ pub(super) fn spare(ctx: &Context, view: &ClusterState, wanted: &mut Desired) {
         let found = view.snapshots.get(&(id, snapshot));
         found.is_some_and(|found| found.expires_at != Timestamp::NEVER && found.expires_at <= now)
     };
-    wanted.snapshots.retain(|wish| match wish {
+    wanted.snapshots.retain(|options| match options {
         SnapshotRequest::Remove(snapshot) => !has_expired(*snapshot) || !standby::is_sent(&ctx.pools, *snapshot),
         SnapshotRequest::Take(_) => true,
     });

@@ -4,9 +4,9 @@
 mod cloud_init;
 mod container;
 mod disk_limits;
-mod machine;
 mod owners;
 mod shift;
+mod vm;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -77,13 +77,13 @@ pub(crate) async fn build(
         Kind::VirtualMachine => {
             // For a virtual machine, a count is its number of processors, not a set of host CPUs to run on.
             let count = keys::LIMITS_CPU.of(&config);
-            let processors = machine::processors(count.as_ref(), ctx.cpus)?;
+            let processors = vm::processors(count.as_ref(), ctx.cpus)?;
             if !matches!(count, Some(Cpu::Set(_))) {
                 limits.cpu_set = None;
             }
             let generation_id = drawn.draw(GENERATION, || Uuid::new_v4().to_string());
             let generation_id = generation_id.parse().map_err(|_| format!("{GENERATION}: is not a UUID"))?;
-            Own::Machine(machine::Chosen { processors, vsock_id: vsock_id(view, &mut drawn)?, generation_id })
+            Own::Vm(vm::Chosen { processors, vsock_id: vsock_id(view, &mut drawn)?, generation_id })
         }
     };
     record(ctx, wanted, drawn.into_changes()).await?;
@@ -100,13 +100,13 @@ pub(crate) async fn build(
             fail_for(&lacking, stays)?;
             Guest::Container(container)
         }
-        Own::Machine(chosen) => {
-            let disk = machine_disk(ctx, view, instance).await?;
+        Own::Vm(chosen) => {
+            let disk = vm_disk(ctx, view, instance).await?;
             fail_for(&owners::own(ctx, view, instance, None, volumes).await, stays)?;
             let keeps_cd = matches!(purpose, Purpose::Start) && goes_on(view, instance, wanted);
             let seed = (&config, cloud_init_id.as_str(), keeps_cd);
             disks.extend(cloud_init::disks(ctx, view, instance, seed, &disk.state).await?);
-            Guest::Machine(machine::build(view, instance, &config, chosen, disk))
+            Guest::Vm(vm::build(view, instance, &config, chosen, disk))
         }
     };
     Ok(GuestSpec {
@@ -168,7 +168,7 @@ fn fail_for(lacking: &[(String, StepError)], stays: bool) -> Result<(), StepErro
 /// Values for one kind of guest only.
 enum Own {
     Container(container::Chosen),
-    Machine(machine::Chosen),
+    Vm(vm::Chosen),
 }
 
 /// Returns the vsock(7) address of a virtual machine. It is unique in the cluster, because moves keep it.
@@ -185,21 +185,17 @@ fn vsock_id(view: &StateView, drawn: &mut Drawn<'_>) -> Result<u32, StepError> {
     id.parse().map_err(|_| StepError::Refused(format!("{KEY}: {id:?} is not a number")))
 }
 
-/// Disk of a virtual machine, and the folder for the rest of its state.
-pub(crate) struct MachineDisk {
+/// Disk of a virtual machine, and the directory for the rest of its state.
+pub(crate) struct VmDisk {
     disk: PathBuf,
     pub(crate) state: PathBuf,
 }
 
-pub(crate) async fn machine_disk(
-    ctx: &Context,
-    view: &StateView,
-    instance: &Instance,
-) -> Result<MachineDisk, StepError> {
+pub(crate) async fn vm_disk(ctx: &Context, view: &StateView, instance: &Instance) -> Result<VmDisk, StepError> {
     let pool = layout::root(view, instance)?.pool;
     match ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await? {
-        Some(Attached::Device { disk, state, .. }) => Ok(MachineDisk { disk, state }),
-        Some(Attached::Folder { .. }) | None => Err("its root disk is missing".into()),
+        Some(Attached::Device { disk, state, .. }) => Ok(VmDisk { disk, state }),
+        Some(Attached::Directory { .. }) | None => Err("its root disk is missing".into()),
     }
 }
 
@@ -218,11 +214,11 @@ pub(super) async fn tell_machine_type(
     spec: &GuestSpec,
 ) -> Result<(), StepError> {
     const KEY: &str = keys::VOLATILE_VM_DEFINITION.name();
-    let Guest::Machine(machine) = &spec.guest else { return Ok(()) };
+    let Guest::Vm(vm) = &spec.guest else { return Ok(()) };
     let engine = ctx.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
     let Some(engine) = engine else { return Ok(()) };
-    let version = machine.hardware_version.as_deref();
-    let Some(kept) = engine.machine_type(&machine.state, version).await? else { return Ok(()) };
+    let version = vm.hardware_version.as_deref();
+    let Some(kept) = engine.machine_type(&vm.state, version).await? else { return Ok(()) };
     let kept = keys::vm_definition(&kept, version);
     match instance.spec.config.get(KEY) == Some(&kept) {
         true => Ok(()),

@@ -191,7 +191,7 @@ async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, gu
         }
         return;
     };
-    if !proxies.in_force(view, instance).await {
+    if !proxies.applied(view, instance).await {
         guest.generation = Generation::default();
     }
 }

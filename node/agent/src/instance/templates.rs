@@ -7,11 +7,11 @@
 //! ```
 //! With `volatile.apply_template`, a client asks once for those of another event, too.
 //!
-//! A file in the volume's own folder tells which start it is: it holds the ID of the instance that last completed its
+//! A file in the volume's own directory tells which start it is: it holds the ID of the instance that last completed its
 //! first start on this volume. It is written last, so that interrupted rendering is repeated.
 //!
 //! For a virtual machine, the agent in the guest writes the files: it finds them, and the image's metadata, in the
-//! folder `rendered`.
+//! directory `rendered`.
 //!
 //! Templates come with images, which are not trusted. A template sees only the instance's own configuration, its steps
 //! and output size are limited, and its output is written with the rights of the guest's own root user.
@@ -50,7 +50,7 @@ pub(super) async fn render(
 ) -> Result<(), String> {
     let opened = match &guest.guest {
         Guest::Container(container) => container.root.path.parent(),
-        Guest::Machine(machine) => machine.state.parent(),
+        Guest::Vm(vm) => vm.state.parent(),
     };
     let opened = opened.map(Path::to_owned);
     let image = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened };
@@ -216,10 +216,10 @@ async fn exists(files: &NodeFiles, guest: Tree, path: &Path) -> Result<bool, Str
 
 async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) -> Result<(), String> {
     let parents: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_owned).collect();
-    for folder in parents.iter().rev().filter(|f| *f != Path::new("/")) {
-        match files.mkdir(guest, folder, 0o755).await {
+    for directory in parents.iter().rev().filter(|f| *f != Path::new("/")) {
+        match files.mkdir(guest, directory, 0o755).await {
             Ok(()) | Err(FileError::Exists) => {}
-            Err(error) => return Err(format!("{}: {error}", folder.display())),
+            Err(error) => return Err(format!("{}: {error}", directory.display())),
         }
     }
     let how = OpenOptions { write: true, truncate: true, create: Some(0o644), ..OpenOptions::default() };
@@ -227,7 +227,7 @@ async fn write(files: &NodeFiles, guest: Tree, path: &Path, content: Vec<u8>) ->
     file.write_at(0, Bytes::from(content)).await.map_err(|error| error.to_string())
 }
 
-/// Notes in the volume's folder that [`render`] needs in addition to the API's own port.
+/// Notes in the volume's directory that [`render`] needs in addition to the API's own port.
 impl NodeMetadata {
     /// Returns the instance that last completed its first start on this volume.
     async fn first_start(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
@@ -244,7 +244,7 @@ const FIRST_START: &str = "templated";
 /// Name of the instance at its last start.
 const NAMED: &str = "named";
 
-/// Returns the folder with the files for a virtual machine's agent, next to its `state` folder.
-pub(super) fn folder(state: &Path) -> PathBuf {
+/// Returns the directory with the files for a virtual machine's agent, next to its `state` directory.
+pub(super) fn directory(state: &Path) -> PathBuf {
     state.parent().unwrap_or(state).join(RENDERED)
 }

@@ -18,8 +18,8 @@ use basalt_net::{BridgeSpec, Host, IfName, NicAcl, PortRules};
 use super::filter;
 use super::proxies::Translations;
 use crate::Context;
+use crate::applied::AppliedVersions;
 use crate::device::nic;
-use crate::in_force::InForce;
 use spec::wanted;
 
 /// Managed bridges of this host.
@@ -35,7 +35,7 @@ pub struct Networks {
     /// Interfaces with ACLs of their own, by instance, as last applied to their bridges.
     guards: Mutex<BTreeMap<InstanceId, Vec<(NetworkName, NicAcl)>>>,
     pub(crate) proxies: Translations,
-    pub in_force: InForce,
+    pub applied: AppliedVersions,
 }
 
 /// Rate limits and filters of the interfaces of each instance here.
@@ -43,7 +43,7 @@ pub struct Networks {
 struct InterfaceRules {
     rules: BTreeMap<InstanceId, Vec<PortRules>>,
     /// Whether the host has applied all rules.
-    in_force: bool,
+    applied: bool,
 }
 
 impl Networks {
@@ -51,7 +51,7 @@ impl Networks {
     pub fn new(host: Arc<Host>) -> Self {
         let (made, turn, held, guards) = Default::default();
         let proxies = Translations::new(Arc::clone(&host));
-        Networks { host, made, turn, held, guards, proxies, in_force: InForce::default() }
+        Networks { host, made, turn, held, guards, proxies, applied: AppliedVersions::default() }
     }
 
     /// Returns the DHCP leases of this host: MAC address, IP address, host name.
@@ -172,7 +172,7 @@ impl Networks {
         let mut held = self.held.lock().await;
         let all = view.living_on(ctx.me).map(|instance| (instance.id, filter::of(view, instance)));
         held.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
-        if let Err(why) = self.put_in_force(&mut held).await {
+        if let Err(why) = self.put_applied(&mut held).await {
             tracing::warn!(why, "cannot apply limits and filters of interfaces; trying again");
         }
     }
@@ -182,14 +182,14 @@ impl Networks {
         let rules = filter::of(view, instance);
         let mut held = self.held.lock().await;
         let same = held.rules.get(&instance.id).map(Vec::as_slice).unwrap_or_default() == rules;
-        if held.in_force && same {
+        if held.applied && same {
             return Ok(());
         }
         match rules.is_empty() {
             true => held.rules.remove(&instance.id),
             false => held.rules.insert(instance.id, rules),
         };
-        self.put_in_force(&mut held).await
+        self.put_applied(&mut held).await
     }
 
     /// Updates the bridges if the ACLs of an instance's interfaces have changed.
@@ -221,15 +221,15 @@ impl Networks {
         self.guards.lock().unwrap_or_else(std::sync::PoisonError::into_inner).remove(&id);
         let mut held = self.held.lock().await;
         match held.rules.remove(&id) {
-            Some(_) => self.put_in_force(&mut held).await,
+            Some(_) => self.put_applied(&mut held).await,
             None => Ok(()),
         }
     }
 
-    async fn put_in_force(&self, held: &mut InterfaceRules) -> Result<(), String> {
+    async fn put_applied(&self, held: &mut InterfaceRules) -> Result<(), String> {
         let all: Vec<PortRules> = held.rules.values().flatten().cloned().collect();
         let done = self.host.ensure_ports(&all).await.map_err(|e| basalt_runtime::chain(&e));
-        held.in_force = done.is_ok();
+        held.applied = done.is_ok();
         done
     }
 

@@ -222,8 +222,8 @@ impl Overlay {
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
         let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
         // Later answers come from memory, even while the switch is down.
-        let patience = if needed { ANSWER } else { Duration::ZERO };
-        if timeout(patience, self.switch.facts()).await.is_err() {
+        let time_limit = if needed { ANSWER } else { Duration::ZERO };
+        if timeout(time_limit, self.switch.facts()).await.is_err() {
             if needed {
                 tracing::warn!("the host's switch does not answer: logical networks do not work here yet");
             }

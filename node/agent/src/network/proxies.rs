@@ -49,13 +49,13 @@ impl Translations {
     pub(super) async fn pass(&self, view: &ClusterState, me: NodeId) {
         let mut held = self.held.lock().await;
         let rules = held.get_or_insert_with(|| of_running(&self.host, view, me));
-        if let Err(why) = self.put_in_force(rules).await {
+        if let Err(why) = self.put_applied(rules).await {
             tracing::warn!(%why, "cannot apply the proxies of the firewall; trying again");
         }
     }
 
     /// Whether an instance that runs has all of its rules, and no others.
-    pub(crate) async fn in_force(&self, view: &ClusterState, instance: &Instance) -> bool {
+    pub(crate) async fn applied(&self, view: &ClusterState, instance: &Instance) -> bool {
         let held = self.held.lock().await;
         let rules = held.as_ref().and_then(|all| all.get(&instance.id));
         of(view, instance).is_ok_and(|wanted| wanted == rules.map(Vec::as_slice).unwrap_or_default())
@@ -84,7 +84,7 @@ impl Translations {
             true => after.remove(&instance.id),
             false => after.insert(instance.id, wanted),
         };
-        self.put_in_force(&after).await?;
+        self.put_applied(&after).await?;
         *rules = after;
         done
     }
@@ -95,12 +95,12 @@ impl Translations {
         let Some(rules) = held.as_mut().filter(|rules| rules.contains_key(&id)) else { return Ok(()) };
         let mut after = rules.clone();
         after.remove(&id);
-        self.put_in_force(&after).await?;
+        self.put_applied(&after).await?;
         *rules = after;
         Ok(())
     }
 
-    async fn put_in_force(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
+    async fn put_applied(&self, rules: &BTreeMap<InstanceId, Vec<Rule>>) -> Result<(), StepError> {
         let all: Vec<Translation> = rules.values().flatten().map(|(_, rule)| rule.clone()).collect();
         let done = self.host.ensure_translations(&all).await;
         done.map_err(|error| StepError::Host(basalt_runtime::chain(&error)))
@@ -109,8 +109,8 @@ impl Translations {
 
 /// Returns the rules in force of all instances here that ran when they last reported.
 fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
-    let is_in_force = match host.last_translations() {
-        Ok(is_in_force) => is_in_force,
+    let is_applied = match host.last_translations() {
+        Ok(is_applied) => is_applied,
         Err(error) => {
             let error = basalt_runtime::chain(&error);
             tracing::warn!(error, "cannot tell which proxies the firewall has; applying them anew");
@@ -120,7 +120,7 @@ fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<Instance
     let ran = |instance: &&Instance| instance.report.as_ref().is_some_and(|report| report.phase.runs());
     let rules = |instance: &Instance| {
         let all = of(view, instance).unwrap_or_default().into_iter();
-        (instance.id, all.filter(|(_, rule)| is_in_force(rule)).collect::<Vec<Rule>>())
+        (instance.id, all.filter(|(_, rule)| is_applied(rule)).collect::<Vec<Rule>>())
     };
     view.living_on(me).filter(ran).map(rules).filter(|(_, rules)| !rules.is_empty()).collect()
 }
@@ -265,45 +265,45 @@ mod tests {
         assert!(refused.starts_with("device web: listen: tcp:192.0.2.1:70-80: "), "{refused}");
     }
 
-    fn host(folder: &tempfile::TempDir) -> Arc<Host> {
+    fn host(directory: &tempfile::TempDir) -> Arc<Host> {
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["nft"], Answer::ok(""));
-        Arc::new(Host::new(Arc::new(runner), folder.path().to_owned()))
+        Arc::new(Host::new(Arc::new(runner), directory.path().to_owned()))
     }
 
     #[tokio::test]
-    async fn the_next_agent_takes_over_what_was_in_force() {
-        let (me, epoch, folder) = (NodeId(1), Epoch(1), tempfile::tempdir().unwrap());
+    async fn the_next_agent_takes_over_what_was_applied() {
+        let (me, epoch, directory) = (NodeId(1), Epoch(1), tempfile::tempdir().unwrap());
         let mut web = instance("tcp:192.0.2.1:80", "tcp:10.0.0.5:80");
         let (phase, generation, at) = (Phase::Running, Generation(1), Timestamp(1));
         web.placement = Placement::On { node: me, epoch };
         web.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let mut view = ClusterState::default();
         view.instances.insert(web.id, web.clone());
-        let first = Translations::new(host(&folder));
+        let first = Translations::new(host(&directory));
         first.pass(&view, me).await;
-        assert!(!first.in_force(&view, &web).await, "it may have been refused");
+        assert!(!first.applied(&view, &web).await, "it may have been refused");
         first.follow(&view, &web).await.unwrap();
-        let next = Translations::new(host(&folder));
+        let next = Translations::new(host(&directory));
         next.pass(&view, me).await;
-        assert!(next.in_force(&view, &web).await);
+        assert!(next.applied(&view, &web).await);
     }
 
     #[tokio::test]
-    async fn rules_are_in_force_until_the_instance_ends_or_loses_its_address() {
-        let folder = tempfile::tempdir().unwrap();
-        let all = Translations::new(host(&folder));
+    async fn rules_are_applied_until_the_instance_ends_or_loses_its_address() {
+        let directory = tempfile::tempdir().unwrap();
+        let all = Translations::new(host(&directory));
         let [good, astray] = ["tcp:10.0.0.5:80", "tcp:10.0.0.6:80"].map(|to| instance("tcp:192.0.2.1:80", to));
         let view = ClusterState::default();
-        assert!(!all.in_force(&view, &good).await, "it has just got the proxy");
+        assert!(!all.applied(&view, &good).await, "it has just got the proxy");
         all.follow(&view, &good).await.unwrap();
-        assert!(all.in_force(&view, &good).await);
+        assert!(all.applied(&view, &good).await);
         all.follow(&view, &astray).await.unwrap_err();
-        assert!(!all.in_force(&view, &astray).await, "the next step must tell it again");
-        assert!(!all.in_force(&view, &good).await, "another instance may get the address");
+        assert!(!all.applied(&view, &astray).await, "the next step must tell it again");
+        assert!(!all.applied(&view, &good).await, "another instance may get the address");
         all.follow(&view, &good).await.unwrap();
         all.release(good.id).await.unwrap();
-        assert!(!all.in_force(&view, &good).await);
+        assert!(!all.applied(&view, &good).await);
     }
 
     #[test]

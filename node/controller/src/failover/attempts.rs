@@ -8,7 +8,7 @@ use basalt_model::{InstanceId, NodeId};
 /// Time until an instance that could not be taken over is tried again, and longest time between two looks.
 const RETRY: Duration = Duration::from_secs(10);
 /// Attempts after which a member gives way to others, whose copies may be older.
-const PATIENCE: u32 = 3;
+const TIMEOUT: u32 = 3;
 /// How long attempts are remembered.
 const MEMORY: Duration = Duration::from_secs(300);
 
@@ -52,7 +52,7 @@ impl Attempts {
         self.tried.retain(|_, tried| now.duration_since(tried.at) < MEMORY);
         for (id, tried) in &self.tried {
             let Some(kept) = copies.get_mut(id) else { continue };
-            let failed = |node: &NodeId| tried.members.get(node).copied().unwrap_or(0) / PATIENCE;
+            let failed = |node: &NodeId| tried.members.get(node).copied().unwrap_or(0) / TIMEOUT;
             let least = kept.iter().map(|(node, _)| failed(node)).min();
             kept.retain(|(node, _)| Some(failed(node)) == least);
         }
@@ -106,12 +106,12 @@ mod tests {
             attempts.prefer_others(&mut copies, now);
             copies[&WEB].iter().map(|(node, _)| *node).collect::<Vec<_>>()
         };
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT {
             assert_eq!(chosen(&mut attempts), [new, old]);
             attempts.note(WEB, new, None, now);
         }
         assert!(attempts.last(WEB, now).is_some() && attempts.last(WEB, now + RETRY).is_none());
-        for _ in 0..PATIENCE {
+        for _ in 0..TIMEOUT {
             assert_eq!(chosen(&mut attempts), [old]);
             attempts.note(WEB, old, None, now);
         }

@@ -11,7 +11,7 @@ use crate::standby::words;
 
 /// Seconds for which a member may be offline before there is a warning about instances that may still run there. Most machines
 /// boot in less.
-const PATIENCE: u64 = 600;
+const TIMEOUT: u64 = 600;
 
 /// What to say of an instance, by the cause of its warning.
 pub(super) type Stranded = BTreeMap<Cause, String>;
@@ -38,7 +38,7 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
     }
     let (name, is_fenced) = (&member.name, view.is_fenced(node));
     match view.stays_with_member(instance) {
-        _ if !is_fenced && now < since.plus_secs(PATIENCE) => None,
+        _ if !is_fenced && now < since.plus_secs(TIMEOUT) => None,
         Some(why) => {
             Some(format!("Member {name} is offline. Bring it back: no other one can take over, because {why}"))
         }
@@ -90,22 +90,22 @@ mod tests {
     #[test]
     fn a_reboot_has_time_before_anybody_is_told_to_fence_the_member() {
         let (mut state, mut web) = lost();
-        assert_eq!(told(&mut state, &web, PATIENCE - 1), None, "it may boot");
-        assert!(told(&mut state, &web, PATIENCE).unwrap().contains("`basalt cluster fence node1`"));
+        assert_eq!(told(&mut state, &web, TIMEOUT - 1), None, "it may boot");
+        assert!(told(&mut state, &web, TIMEOUT).unwrap().contains("`basalt cluster fence node1`"));
         state.failover.fenced.insert(NodeId(1), SINCE);
-        assert_eq!(told(&mut state, &web, PATIENCE), None, "others take over");
+        assert_eq!(told(&mut state, &web, TIMEOUT), None, "others take over");
         state.standbys.remove(&web.id);
         assert!(told(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
         state.failover.fenced.clear();
         assert_eq!(told(&mut state, &web, 0), None);
         web.run.intent = Intent::Stopped;
-        assert_eq!(told(&mut state, &web, PATIENCE), None, "it is not to run");
+        assert_eq!(told(&mut state, &web, TIMEOUT), None, "it is not to run");
     }
 
     #[test]
     fn a_guarded_instance_is_taken_over() {
         let (mut state, mut web) = lost();
         web.pending.guarded = Some(Epoch(1));
-        assert_eq!(told(&mut state, &web, PATIENCE), None);
+        assert_eq!(told(&mut state, &web, TIMEOUT), None);
     }
 }

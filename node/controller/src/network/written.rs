@@ -19,7 +19,7 @@ struct Outcome {
     version: Version,
     refusals: Refusals,
     /// During an outage of the database: until when it is worth waiting for its end.
-    patience: Option<Instant>,
+    time_limit: Option<Instant>,
 }
 
 impl Written {
@@ -28,14 +28,14 @@ impl Written {
     pub async fn reached(&self, version: Version) -> Option<Refusals> {
         let mut outcomes = self.0.subscribe();
         loop {
-            let patience = {
+            let time_limit = {
                 let outcome = outcomes.borrow_and_update();
                 if outcome.version >= version {
                     return Some(outcome.refusals.clone());
                 }
-                outcome.patience
+                outcome.time_limit
             };
-            match patience {
+            match time_limit {
                 Some(end) => drop(timeout_at(end, outcomes.changed()).await.ok()?),
                 // The sender lives as long as this value, so this cannot fail.
                 None => drop(outcomes.changed().await),
@@ -45,12 +45,12 @@ impl Written {
 
     /// Records a complete pass.
     pub(super) fn complete(&self, version: Version, refusals: Refusals) {
-        self.0.send_replace(Outcome { version, refusals, patience: None });
+        self.0.send_replace(Outcome { version, refusals, time_limit: None });
     }
 
-    /// Records a pass that did not complete; `patience` if the database is out of reach.
-    pub(super) fn interrupted(&self, patience: Option<Instant>) {
-        self.0.send_modify(|outcome| outcome.patience = patience);
+    /// Records a pass that did not complete; `time_limit` if the database is out of reach.
+    pub(super) fn interrupted(&self, time_limit: Option<Instant>) {
+        self.0.send_modify(|outcome| outcome.time_limit = time_limit);
     }
 
     /// Forgets everything: another member writes from now on.

@@ -1,8 +1,8 @@
-//! The machine that fake guests run on. It outlives drivers and, when stored in a folder, agents too.
+//! The VM that fake guests run on. It outlives drivers and, when stored in a directory, agents too.
 //!
 //! ```text
 //!   FOLDER/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
-//!   FOLDER/boot                 how often the machine was booted
+//!   FOLDER/boot                 how often the VM was booted
 //!   FOLDER/lock                 flock around each change: the agent and a test are two processes
 //!   FOLDER/wake                 FIFO, 16 bytes of instance id each: "inspect it again", for the listening driver
 //! ```
@@ -20,7 +20,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
-use super::folder::{folder_error, load, open_wake, replace, slot_path};
+use super::directory::{directory_error, load, open_wake, replace, slot_path};
 use super::slot::{Failure, Guest, Slot};
 use crate::{Error, Event, GuestStatus, State};
 
@@ -63,24 +63,24 @@ struct Memory {
     listener: Option<mpsc::Sender<Event>>,
 }
 
-/// A fake machine. Share it among the drivers of "restarted agents".
+/// A fake VM. Share it among the drivers of "restarted agents".
 #[derive(Debug)]
 pub struct FakeHost {
     memory: Mutex<Memory>,
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     pids: AtomicU32,
     changes: watch::Sender<u64>,
 }
 
 impl FakeHost {
-    /// A machine in memory.
+    /// A VM in memory.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::with(None))
     }
 
-    /// A machine stored in a folder, which is created if missing. It survives the process, and a second process that
-    /// opens the same folder can script it while the first one runs.
-    pub fn in_folder(path: impl Into<PathBuf>) -> io::Result<Arc<Self>> {
+    /// A VM stored in a directory, which is created if missing. It survives the process, and a second process that
+    /// opens the same directory can script it while the first one runs.
+    pub fn in_directory(path: impl Into<PathBuf>) -> io::Result<Arc<Self>> {
         let path = path.into();
         std::fs::create_dir_all(&path)?;
         match nix::unistd::mkfifo(&path.join("wake"), nix::sys::stat::Mode::S_IRUSR | nix::sys::stat::Mode::S_IWUSR) {
@@ -90,11 +90,11 @@ impl FakeHost {
         Ok(Arc::new(Self::with(Some(path))))
     }
 
-    fn with(folder: Option<PathBuf>) -> Self {
+    fn with(directory: Option<PathBuf>) -> Self {
         // Different for each agent of a testbed, and never a real pid of this machine (those end at 4194304).
         let first = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
-        FakeHost { memory: Mutex::default(), folder, pids: AtomicU32::new(first), changes }
+        FakeHost { memory: Mutex::default(), directory, pids: AtomicU32::new(first), changes }
     }
 
     /// The next `op` on `id` fails with `text` and has no effect.
@@ -111,7 +111,7 @@ impl FakeHost {
         self.edit(id, |slot| slot.failures.push(failure))
     }
 
-    /// Makes each `op` take this long from now on. Not stored in the folder.
+    /// Makes each `op` take this long from now on. Not stored in the directory.
     pub fn set_delay(&self, op: Op, delay: Duration) {
         self.lock().delays.insert(op, delay);
     }
@@ -149,7 +149,7 @@ impl FakeHost {
         }
         let next = self.boot()? + 1;
         self.lock().boot = next;
-        self.with_folder("boot", |folder| replace(&folder.join("boot"), next.to_string().as_bytes()))?;
+        self.with_directory("boot", |directory| replace(&directory.join("boot"), next.to_string().as_bytes()))?;
         Ok(())
     }
 
@@ -206,13 +206,14 @@ impl FakeHost {
         Ok(self.slot(id)?.guest)
     }
 
-    /// Number of the machine's present boot.
+    /// Number of the VM's present boot.
     pub fn boot(&self) -> Result<u64, Error> {
-        let stored = self.with_folder("boot", |folder| match std::fs::read_to_string(folder.join("boot")) {
-            Ok(text) => text.trim().parse().map_err(io::Error::other),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-            Err(error) => Err(error),
-        })?;
+        let stored =
+            self.with_directory("boot", |directory| match std::fs::read_to_string(directory.join("boot")) {
+                Ok(text) => text.trim().parse().map_err(io::Error::other),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+                Err(error) => Err(error),
+            })?;
         Ok(stored.unwrap_or_else(|| self.lock().boot))
     }
 
@@ -232,12 +233,12 @@ impl FakeHost {
     /// Makes `listener` the only receiver of events.
     pub(super) fn listen(self: &Arc<Self>, listener: mpsc::Sender<Event>) {
         let first = self.lock().listener.replace(listener).is_none();
-        let Some(folder) = self.folder.clone().filter(|_| first) else { return };
+        let Some(directory) = self.directory.clone().filter(|_| first) else { return };
         let host = Arc::downgrade(self);
         // A thread, because read(2) blocks. It ends at the first wake-up after the host was dropped, and `Drop` sends
         // one.
         std::thread::spawn(move || {
-            let Ok(mut wake) = open_wake(&folder, true) else { return };
+            let Ok(mut wake) = open_wake(&directory, true) else { return };
             let mut bytes = [0u8; 16];
             while wake.read_exact(&mut bytes).is_ok() {
                 let Some(host) = host.upgrade() else { return };
@@ -249,10 +250,10 @@ impl FakeHost {
         });
     }
 
-    /// Notifies the driver of a change to `id`, here or in the process that uses the folder.
+    /// Notifies the driver of a change to `id`, here or in the process that uses the directory.
     fn wake(&self, id: InstanceId) -> Result<(), Error> {
         let bytes = id.0.into_bytes();
-        let sent = self.with_folder("wake", |folder| match open_wake(folder, false) {
+        let sent = self.with_directory("wake", |directory| match open_wake(directory, false) {
             Ok(mut wake) => wake.write_all(&bytes),
             // No listener: the next driver inspects everything anyway.
             Err(error) if error.raw_os_error() == Some(nix::libc::ENXIO) => Ok(()),
@@ -279,9 +280,9 @@ impl FakeHost {
     }
 
     fn ids(&self) -> Result<Vec<InstanceId>, Error> {
-        let stored = self.with_folder("list", |folder| {
+        let stored = self.with_directory("list", |directory| {
             let mut ids = Vec::<InstanceId>::new();
-            for entry in std::fs::read_dir(folder)? {
+            for entry in std::fs::read_dir(directory)? {
                 let name = entry?.file_name();
                 ids.extend(name.to_str().and_then(|name| name.strip_suffix(".json")?.parse::<InstanceId>().ok()));
             }
@@ -292,44 +293,44 @@ impl FakeHost {
     }
 
     fn slot(&self, id: InstanceId) -> Result<Slot, Error> {
-        let stored = self.with_folder("read", |folder| load(folder, id))?;
+        let stored = self.with_directory("read", |directory| load(directory, id))?;
         Ok(stored.unwrap_or_else(|| self.lock().slots.get(&id).cloned().unwrap_or_default()))
     }
 
-    /// The only way to change a slot: under the lock of this process and, in a folder, under a lock shared by all
+    /// The only way to change a slot: under the lock of this process and, in a directory, under a lock shared by all
     /// processes.
     pub(super) fn edit<T>(&self, id: InstanceId, edit: impl FnOnce(&mut Slot) -> T) -> Result<T, Error> {
         let mut memory = self.lock();
-        let Some(folder) = &self.folder else {
+        let Some(directory) = &self.directory else {
             return Ok(edit(memory.slots.entry(id).or_default()));
         };
         let locked = || -> io::Result<T> {
-            let file = OpenOptions::new().create(true).truncate(false).write(true).open(folder.join("lock"))?;
+            let file = OpenOptions::new().create(true).truncate(false).write(true).open(directory.join("lock"))?;
             let _lock = Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| io::Error::from(errno))?;
-            let mut slot = load(folder, id)?;
+            let mut slot = load(directory, id)?;
             let before = slot.clone();
             let value = edit(&mut slot);
             if slot != before {
-                replace(&slot_path(folder, id), &serde_json::to_vec(&slot)?)?;
+                replace(&slot_path(directory, id), &serde_json::to_vec(&slot)?)?;
             }
             Ok(value)
         };
-        locked().map_err(|error| folder_error(folder, "change", &error))
+        locked().map_err(|error| directory_error(directory, "change", &error))
     }
 
-    fn with_folder<T>(
+    fn with_directory<T>(
         &self,
         doing: &'static str,
         work: impl FnOnce(&Path) -> io::Result<T>,
     ) -> Result<Option<T>, Error> {
-        let Some(folder) = &self.folder else { return Ok(None) };
-        work(folder).map(Some).map_err(|error| folder_error(folder, doing, &error))
+        let Some(directory) = &self.directory else { return Ok(None) };
+        work(directory).map(Some).map_err(|error| directory_error(directory, doing, &error))
     }
 }
 
 impl Drop for FakeHost {
     fn drop(&mut self) {
         // Ends the listening thread, if there is one.
-        let _ = self.with_folder("wake", |folder| open_wake(folder, false)?.write_all(&[0; 16]));
+        let _ = self.with_directory("wake", |directory| open_wake(directory, false)?.write_all(&[0; 16]));
     }
 }

@@ -26,8 +26,8 @@ impl FakeHost {
 
 /// Deletes the saved memory of a guest that is about to run. Returns whether there was any.
 pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
-    let Some(folder) = &guest.folder else { return Ok(false) };
-    let file = folder.join(FILE);
+    let Some(directory) = &guest.directory else { return Ok(false) };
+    let file = directory.join(FILE);
     let found = file.exists();
     ignore_missing(std::fs::remove_file(file)).map_err(step(id, "delete its saved memory"))?;
     Ok(found)
@@ -46,22 +46,22 @@ impl Stateful for FakeDriver {
             if limit.is_some_and(|limit| limit < SIZE) {
                 return Err(Error::Unsupported("its memory takes more room than it may have".into()));
             }
-            let Some(folder) = &guest.folder else {
-                return Err(Error::Unsupported("containers have no folder for that".into()));
+            let Some(directory) = &guest.directory else {
+                return Err(Error::Unsupported("containers have no directory for that".into()));
             };
-            std::fs::write(folder.join(FILE), name.to_string()).map_err(step(id, "save its memory"))?;
+            std::fs::write(directory.join(FILE), name.to_string()).map_err(step(id, "save its memory"))?;
             guest.state = State::Frozen;
             Ok(())
         })
         .await
     }
 
-    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error> {
-        Ok(std::fs::read_to_string(folder.join(FILE)).ok().and_then(|name| name.parse().ok()))
+    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+        Ok(std::fs::read_to_string(directory.join(FILE)).ok().and_then(|name| name.parse().ok()))
     }
 
-    async fn forget(&self, folder: &Path) -> Result<(), Error> {
-        let removed = ignore_missing(std::fs::remove_file(folder.join(FILE)));
+    async fn forget(&self, directory: &Path) -> Result<(), Error> {
+        let removed = ignore_missing(std::fs::remove_file(directory.join(FILE)));
         removed.map_err(|error| Error::Host(format!("cannot delete saved memory: {error}")))
     }
 }

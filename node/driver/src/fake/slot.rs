@@ -29,9 +29,10 @@ pub(super) struct Guest {
     #[serde(default)]
     pub(super) disks: BTreeMap<String, PathBuf>,
     pub(super) ignores_stop: bool,
-    /// The folder of its engine on its volume, if it is a virtual machine.
+    /// The directory of its engine on its volume, if it is a virtual machine.
     #[serde(default)]
-    pub(super) folder: Option<PathBuf>,
+    #[serde(rename = "folder")]
+    pub(super) directory: Option<PathBuf>,
     /// Whether it went on with saved memory when it started.
     #[serde(default)]
     pub(super) went_on: bool,
@@ -52,7 +53,7 @@ impl Guest {
             memory: spec.limits.memory,
             disks: BTreeMap::new(),
             ignores_stop: false,
-            folder: None,
+            directory: None,
             went_on: false,
             boot,
         }
@@ -72,7 +73,7 @@ impl Guest {
         self.pid = None;
     }
 
-    /// Status as reported to the agent; `now` is the machine's current boot.
+    /// Status as reported to the agent; `now` is the VM's current boot.
     pub(super) fn status(&self, id: InstanceId, now: u64) -> GuestStatus {
         GuestStatus {
             id,

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use basalt_model::{Epoch, Generation};
 
 use super::*;
-use crate::{Container, Guest, Limits, Machine, RootFs, testing};
+use crate::{Container, Guest, Limits, RootFs, Vm, testing};
 
 fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -50,9 +50,9 @@ async fn conforms() {
 }
 
 #[tokio::test]
-async fn conforms_in_a_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    testing::suite(&FakeDriver::new(FakeHost::in_folder(folder.path()).unwrap()), guest).await;
+async fn conforms_in_a_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    testing::suite(&FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap()), guest).await;
 }
 
 #[tokio::test]
@@ -62,16 +62,16 @@ async fn guests_outlive_the_driver() {
 }
 
 #[tokio::test]
-async fn guests_outlive_the_process_in_a_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    testing::adoption(|| async { FakeDriver::new(FakeHost::in_folder(folder.path()).unwrap()) }, guest()).await;
+async fn guests_outlive_the_process_in_a_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    testing::adoption(|| async { FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap()) }, guest()).await;
 }
 
 #[tokio::test]
 async fn memory_is_saved() {
-    let folder = tempfile::tempdir().unwrap();
-    let machine = Machine { state: folder.path().to_owned(), ..Machine::default() };
-    let mut guest = GuestSpec { guest: Guest::Machine(machine), ..guest() };
+    let directory = tempfile::tempdir().unwrap();
+    let vm = Vm { state: directory.path().to_owned(), ..Vm::default() };
+    let mut guest = GuestSpec { guest: Guest::Vm(vm), ..guest() };
     let driver = FakeDriver::of_engine(FakeHost::new(), Engine::Qemu);
     driver.prepare(&guest).await.unwrap();
     driver.start(&guest).await.unwrap();
@@ -92,11 +92,11 @@ async fn an_exit_sends_an_event() {
 
 #[tokio::test]
 async fn an_exit_scripted_by_another_process_sends_an_event() {
-    let folder = tempfile::tempdir().unwrap();
-    let driver = FakeDriver::new(FakeHost::in_folder(folder.path()).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let driver = FakeDriver::new(FakeHost::in_directory(directory.path()).unwrap());
     let guest = running(&driver).await;
     let mut events = driver.events().unwrap();
-    let other = FakeHost::in_folder(folder.path()).unwrap();
+    let other = FakeHost::in_directory(directory.path()).unwrap();
     testing::exit_event(&driver, &mut events, guest.id, |_| async { assert!(other.kill(guest.id).unwrap()) }).await;
     assert!(!other.kill(guest.id).unwrap(), "it does not run any more");
 }
@@ -137,8 +137,8 @@ async fn a_guest_that_ignores_stop_times_out_until_killed() {
 
 #[tokio::test]
 async fn a_reboot_stops_everything() {
-    for folder in [None, Some(tempfile::tempdir().unwrap())] {
-        let host = || folder.as_ref().map_or_else(FakeHost::new, |f| FakeHost::in_folder(f.path()).unwrap());
+    for directory in [None, Some(tempfile::tempdir().unwrap())] {
+        let host = || directory.as_ref().map_or_else(FakeHost::new, |f| FakeHost::in_directory(f.path()).unwrap());
         let driver = FakeDriver::new(host());
         let guest = running(&driver).await;
         driver.host().reboot().unwrap();

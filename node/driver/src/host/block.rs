@@ -1,4 +1,4 @@
-//! The disk of the host that a folder or file lies on.
+//! The disk of the host that a directory or file lies on.
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -19,12 +19,12 @@ pub fn disk_of(path: &Path) -> io::Result<BlockDevice> {
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
     // The files of btrfs, for example, do not have the number of its disk.
     let device = if major(device) == 0 { device_of_mount(path)? } else { device };
-    let folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-    if !Path::new(&folder).join("partition").exists() {
+    let directory = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+    if !Path::new(&directory).join("partition").exists() {
         return Ok((major(device), minor(device)));
     }
-    // The folder of a partition is in that of its disk.
-    let disk = std::fs::read_to_string(format!("{folder}/../dev"))?;
+    // The directory of a partition is in that of its disk.
+    let disk = std::fs::read_to_string(format!("{directory}/../dev"))?;
     parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not the number of a disk")))
 }
 
@@ -36,7 +36,7 @@ fn device_of_mount(path: &Path) -> io::Result<u64> {
     if kind != "btrfs" {
         return Err(io::Error::other(format!("its file system ({kind}) is not on a disk of its own")));
     }
-    // Not with its kind: callers would think that the folder is missing.
+    // Not with its kind: callers would think that the directory is missing.
     let found = std::fs::metadata(source).map_err(|error| io::Error::other(format!("its disk {source}: {error}")))?;
     let device = found.rdev();
     let number = (major(device), minor(device));
@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn a_partition_belongs_to_a_disk() {
         for entry in std::fs::read_dir("/sys/class/block").into_iter().flatten() {
-            let folder = entry.unwrap().path();
-            let device = Path::new("/dev").join(folder.file_name().unwrap());
+            let directory = entry.unwrap().path();
+            let device = Path::new("/dev").join(directory.file_name().unwrap());
             if device.exists() {
-                let number = parse(&std::fs::read_to_string(folder.join("dev")).unwrap()).unwrap();
+                let number = parse(&std::fs::read_to_string(directory.join("dev")).unwrap()).unwrap();
                 let is_disk = disk_of(&device).unwrap() == number;
-                assert_eq!(is_disk, !folder.join("partition").exists(), "{}", device.display());
+                assert_eq!(is_disk, !directory.join("partition").exists(), "{}", device.display());
             }
         }
     }

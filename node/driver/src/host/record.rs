@@ -1,4 +1,4 @@
-//! The driver's records of an instance, in its runtime folder.
+//! The driver's records of an instance, in its runtime directory.
 //!
 //! ```text
 //!   runtime.json   Stamp: epoch and generation    replaced and synced by prepare: must survive a host crash, as it fences
@@ -68,13 +68,13 @@ pub struct Starting {
     pub boot: String,
 }
 
-/// The runtime folder of one instance.
+/// The runtime directory of one instance.
 #[derive(Debug, Clone)]
-pub struct Folder(PathBuf);
+pub struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     pub fn of(root: &Path, id: InstanceId) -> Self {
-        Folder(root.join(id.to_string()))
+        Directory(root.join(id.to_string()))
     }
 
     pub fn path(&self) -> &Path {
@@ -107,7 +107,7 @@ impl Folder {
         });
         match read {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(folder = %self.0.display(), %error, "damaged run record; must search for the guest");
+                tracing::warn!(directory = %self.0.display(), %error, "damaged run record; must search for the guest");
                 Ok(None)
             }
             other => other.map(|run| Some(run.unwrap_or_default())),
@@ -154,7 +154,7 @@ impl Folder {
         }
     }
 
-    /// Removes the folder, its stamp last: until then a repeated destroy finds the rest.
+    /// Removes the directory, its stamp last: until then a repeated destroy finds the rest.
     pub fn remove(&self) -> io::Result<()> {
         let entries = match std::fs::read_dir(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -209,8 +209,8 @@ fn replace(path: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
     }
     std::fs::rename(&next, path)?;
     if sync == Sync::Yes {
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        File::open(folder)?.sync_all()?;
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        File::open(directory)?.sync_all()?;
     }
     Ok(())
 }
@@ -223,78 +223,79 @@ mod tests {
     fn writers_replace_the_record_without_a_gap() {
         let root = tempfile::tempdir().unwrap();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        let folder = Folder::of(root.path(), id);
-        std::fs::create_dir(folder.path()).unwrap();
-        folder.write_run(None).unwrap();
+        let directory = Directory::of(root.path(), id);
+        std::fs::create_dir(directory.path()).unwrap();
+        directory.write_run(None).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                scope.spawn(|| (0..500).for_each(|_| folder.write_run(None).unwrap()));
+                scope.spawn(|| (0..500).for_each(|_| directory.write_run(None).unwrap()));
             }
             for _ in 0..2000 {
-                let record = std::fs::read(folder.file("run.json")).unwrap();
+                let record = std::fs::read(directory.file("run.json")).unwrap();
                 assert_eq!(serde_json::from_slice::<Run>(&record).unwrap(), Run::default());
             }
         });
-        let left: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let left: Vec<_> =
+            std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["run.json"]);
     }
 
     #[test]
-    fn records_are_read_back_until_the_folder_is_removed() {
+    fn records_are_read_back_until_the_directory_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-        let folder = Folder::of(root.path(), id);
-        assert_eq!(folder.stamp().unwrap(), None);
-        std::fs::create_dir(folder.path()).unwrap();
+        let directory = Directory::of(root.path(), id);
+        assert_eq!(directory.stamp().unwrap(), None);
+        std::fs::create_dir(directory.path()).unwrap();
         let stamp = Stamp { id, epoch: Epoch(2), generation: Generation(3), host_names: vec!["v1".into()] };
-        folder.write_stamp(&stamp).unwrap();
-        assert_eq!(folder.stamp().unwrap(), Some(stamp));
-        assert_eq!(folder.run().unwrap(), Some(Run::default()));
-        std::fs::write(folder.file("run.json"), "").unwrap();
-        assert_eq!(folder.run().unwrap(), None, "damaged is not the same as never");
-        folder.remove().unwrap();
-        folder.remove().unwrap();
-        assert!(!folder.path().exists());
+        directory.write_stamp(&stamp).unwrap();
+        assert_eq!(directory.stamp().unwrap(), Some(stamp));
+        assert_eq!(directory.run().unwrap(), Some(Run::default()));
+        std::fs::write(directory.file("run.json"), "").unwrap();
+        assert_eq!(directory.run().unwrap(), None, "damaged is not the same as never");
+        directory.remove().unwrap();
+        directory.remove().unwrap();
+        assert!(!directory.path().exists());
     }
 
     #[test]
     fn a_start_is_in_progress_until_its_result_is_recorded() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Folder::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        std::fs::create_dir(folder.path()).unwrap();
-        assert!(!folder.is_starting().unwrap());
-        folder.write_starting(None, Starting { start: 1, boot: "a".into() }).unwrap();
-        assert!(folder.is_starting().unwrap());
-        folder.write_run(None).unwrap();
-        assert!(!folder.is_starting().unwrap());
+        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(directory.path()).unwrap();
+        assert!(!directory.is_starting().unwrap());
+        directory.write_starting(None, Starting { start: 1, boot: "a".into() }).unwrap();
+        assert!(directory.is_starting().unwrap());
+        directory.write_run(None).unwrap();
+        assert!(!directory.is_starting().unwrap());
         // The guest reboots, which stays known once somebody has read it. Scripts of earlier releases write the second.
         let me = Process::find(std::process::id());
         let last = Started { start: 1, boot: "a".into(), monitor: me, init: me, at: Timestamp(5) };
-        folder.write_run(Some(last.clone())).unwrap();
+        directory.write_run(Some(last.clone())).unwrap();
         let starting = Starting { start: 1, boot: "a".into() };
         for record in [
-            std::fs::read_to_string(folder.file("run.json")).unwrap(),
+            std::fs::read_to_string(directory.file("run.json")).unwrap(),
             serde_json::to_string(&Run {
                 last: Some(Started { monitor: None, init: None, ..last.clone() }),
                 starting: Some(starting.clone()),
             })
             .unwrap(),
         ] {
-            std::fs::write(folder.file("reboot.json"), record).unwrap();
-            assert!(folder.is_starting().unwrap());
-            let run = folder.run().unwrap().unwrap();
+            std::fs::write(directory.file("reboot.json"), record).unwrap();
+            assert!(directory.is_starting().unwrap());
+            let run = directory.run().unwrap().unwrap();
             assert_eq!(run.starting, Some(starting.clone()));
             assert!(run.last.is_some_and(|last| last.start == 1 && last.monitor.is_none() && last.init.is_none()));
-            assert!(folder.is_starting().unwrap());
+            assert!(directory.is_starting().unwrap());
         }
     }
 
     #[test]
     fn a_damaged_stamp_is_an_error() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Folder::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        std::fs::create_dir(folder.path()).unwrap();
-        std::fs::write(folder.file("runtime.json"), "{").unwrap();
-        assert!(folder.stamp().unwrap_err().to_string().contains("runtime.json is damaged"));
+        let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(directory.path()).unwrap();
+        std::fs::write(directory.file("runtime.json"), "{").unwrap();
+        assert!(directory.stamp().unwrap_err().to_string().contains("runtime.json is damaged"));
     }
 }

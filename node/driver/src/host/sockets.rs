@@ -1,6 +1,6 @@
 //! Sockets on which the guests of one engine call this process: one for each guest, which is how it is known.
 //!
-//! A guest outlives this process. The next one puts its own socket at the same place, so the guest must see the folder, not
+//! A guest outlives this process. The next one puts its own socket at the same place, so the guest must see the directory, not
 //! just the socket.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::host::record::ignore_missing;
 pub const PLACES: usize = 16;
 /// Calls of all guests that nobody has taken up yet.
 const WAITING: usize = 64;
-/// Name of a socket that is not in place yet, in the guest's runtime folder.
+/// Name of a socket that is not in place yet, in the guest's runtime directory.
 const NEXT: &str = "calls.next";
 /// How long to wait after a connection could not be accepted, as when too many files are open.
 const RETRY: Duration = Duration::from_secs(1);
@@ -59,14 +59,14 @@ impl Sockets {
     /// Listens at `path`, in place of a socket that an earlier process has left there. Does nothing if this process
     /// already listens. Only the owner, a user and group of the host, can connect.
     ///
-    /// `folder` is the guest's runtime folder, where no one else can change anything.
-    pub fn open(&self, id: InstanceId, folder: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
+    /// `directory` is the guest's runtime directory, where no one else can change anything.
+    pub fn open(&self, id: InstanceId, directory: &Path, path: &Path, owner: [u32; 2]) -> io::Result<()> {
         let mut listeners = self.listeners();
         let is_there = path.symlink_metadata().is_ok_and(|found| [found.uid(), found.gid()] == owner);
         if is_there && listeners.get(&id).is_some_and(|listener| !listener.is_finished()) {
             return Ok(());
         }
-        let listener = bind(folder, path, owner)?;
+        let listener = bind(directory, path, owner)?;
         listeners.insert(id, spawn("calls of a guest", accept(listener, id, self.sender.clone())));
         Ok(())
     }
@@ -81,16 +81,16 @@ impl Sockets {
     }
 }
 
-fn bind(folder: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<UnixListener> {
+fn bind(directory: &Path, path: &Path, [user, group]: [u32; 2]) -> io::Result<UnixListener> {
     // Addresses of sockets are short, unlike paths.
-    let opened = File::open(folder)?;
+    let opened = File::open(directory)?;
     let next = PathBuf::from(format!("/proc/self/fd/{}/{NEXT}", opened.as_raw_fd()));
     ignore_missing(std::fs::remove_file(&next))?;
     let listener = Listener::bind(&next)?;
     listener.set_nonblocking(true)?;
     std::fs::set_permissions(&next, Permissions::from_mode(0o600))?;
     lchown(&next, Some(user), Some(group))?;
-    std::fs::rename(folder.join(NEXT), path)?;
+    std::fs::rename(directory.join(NEXT), path)?;
     UnixListener::from_std(listener)
 }
 
@@ -118,22 +118,22 @@ mod tests {
 
     use super::*;
 
-    fn owner(folder: &tempfile::TempDir) -> [u32; 2] {
-        let found = folder.path().metadata().unwrap();
+    fn owner(directory: &tempfile::TempDir) -> [u32; 2] {
+        let found = directory.path().metadata().unwrap();
         [found.uid(), found.gid()]
     }
 
     #[tokio::test]
     async fn a_guest_reaches_the_next_process_at_the_same_place() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, id) = (folder.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let (path, id) = (directory.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
         for _ in 0..2 {
             // Dropped without a word, as by a kill.
             let sockets = Sockets::default();
             let mut calls = sockets.calls().unwrap();
             assert!(sockets.calls().is_none());
-            sockets.open(id, folder.path(), &path, owner(&folder)).unwrap();
-            sockets.open(id, folder.path(), &path, owner(&folder)).unwrap();
+            sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
+            sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
             let mut guest = UnixStream::connect(&path).await.unwrap();
             let mut call = calls.recv().await.unwrap();
@@ -145,11 +145,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_guest_has_few_connections_at_a_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, id) = (folder.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let (path, id) = (directory.path().join("sock"), "11111111-1111-4111-8111-111111111111".parse().unwrap());
         let sockets = Sockets::default();
         let mut calls = sockets.calls().unwrap();
-        sockets.open(id, folder.path(), &path, owner(&folder)).unwrap();
+        sockets.open(id, directory.path(), &path, owner(&directory)).unwrap();
         let mut guest = Vec::new();
         for _ in 0..=PLACES {
             guest.push(UnixStream::connect(&path).await.unwrap());

@@ -7,8 +7,8 @@ use basalt_driver::{DeviceFile, Disk, Error, GuestSpec};
 use super::IDMAP;
 use crate::{links, staged};
 
-/// The line for a disk. `folder` is the guest's runtime folder.
-pub(super) fn disk_entry(folder: &Path, guest: &GuestSpec, disk: &Disk) -> Result<String, Error> {
+/// The line for a disk. `directory` is the guest's runtime directory.
+pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<String, Error> {
     let Some(path) = &disk.path else {
         return Err(Error::Unsupported(format!("device {}: a container has no disks of its own", disk.device)));
     };
@@ -17,7 +17,7 @@ pub(super) fn disk_entry(folder: &Path, guest: &GuestSpec, disk: &Disk) -> Resul
     let propagation = disk.options.propagation.map(|word| format!(",{word}")).unwrap_or_default();
     let shift = if is_shifted(guest, disk) { format!(",{IDMAP}") } else { String::new() };
     let options = format!("rbind,create={create}{readonly}{propagation}{shift}");
-    Ok(mount(&staged::source(folder, disk)?, &inside(guest, &disk.device, path)?, &options))
+    Ok(mount(&staged::source(directory, disk)?, &inside(guest, &disk.device, path)?, &options))
 }
 
 /// The line for a device file, which lies at `source`. It looks like that of a disk, and is changed like one.

@@ -48,7 +48,7 @@ fn host(layout: Layout) -> Host {
 
 fn text(guest: &GuestSpec, host: &Host) -> String {
     let context = GuestContext {
-        folder: Path::new("/s/lxc/1"),
+        directory: Path::new("/s/lxc/1"),
         prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
@@ -190,7 +190,7 @@ fn each_limited_disk_has_a_line() {
 #[test]
 fn hidden_bridges_are_attached_by_a_hook() {
     let hidden_bridges = BTreeSet::from(["br0".to_owned()]);
-    let context = GuestContext { folder: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges };
+    let context = GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges };
     let mut guest = guest();
     let mac = "00:16:3e:00:00:01".parse().unwrap();
     let attachment = Attachment::Bridge("br0".into());
@@ -333,11 +333,11 @@ fn privileged_nested_shifted() {
 
 #[test]
 fn a_container_sees_its_own_resources_if_lxcfs_runs() {
-    let folder = tempfile::tempdir().unwrap();
-    let cpus = folder.path().join("sys/devices/system/cpu");
-    std::fs::create_dir_all(folder.path().join("proc")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let cpus = directory.path().join("sys/devices/system/cpu");
+    std::fs::create_dir_all(directory.path().join("proc")).unwrap();
     std::fs::create_dir_all(&cpus).unwrap();
-    let host = Host { lxcfs: folder.path().to_owned(), ..host(unified()) };
+    let host = Host { lxcfs: directory.path().to_owned(), ..host(unified()) };
     let entry = |file: &str| format!("lxc.mount.entry = {}/{file} {file} none bind,optional 0 0", host.lxcfs.display());
     let complete =
         ["proc dev/.lxc/proc proc create=dir,optional 0 0", "sys dev/.lxc/sys sysfs create=dir,optional 0 0"];
@@ -379,7 +379,7 @@ fn only_unprivileged_containers_translate_owners() {
     // LXC mounts it last.
     guest.disks = vec![disk("d", "/mnt", true), disk("more", "/mnt/a", false)];
     let context =
-        GuestContext { folder: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
     let refused = complete(&guest, &context, &host(unified())).unwrap_err().to_string();
     assert!(refused.contains("device more: path \"/mnt/a\" is below that of device d"), "{refused}");
     guest.disks = vec![disk("d", "/mnt", true), disk("more", "/mnt/a", true)];
@@ -412,7 +412,7 @@ fn device_files_are_mounted_and_allowed() {
     container(&mut guest).low_level = Default::default();
     guest.device_files[0].uid = 65536;
     let context =
-        GuestContext { folder: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
     let refused = complete(&guest, &context, &host(unified())).unwrap_err().to_string();
     assert!(refused.starts_with("device serial: uid: "), "{refused}");
     guest.device_files[0].uid = 0;
@@ -439,7 +439,7 @@ fn proxies_are_comments_to_lxc() {
 #[test]
 fn users_cannot_add_config_lines() {
     let context = GuestContext {
-        folder: Path::new("/s"),
+        directory: Path::new("/s"),
         prefix: "p",
         init: Init::Other,
         hidden_bridges: BTreeSet::from(["br0".to_owned()]),
@@ -462,7 +462,7 @@ fn users_cannot_add_config_lines() {
 #[test]
 fn abilities_are_those_of_the_table() {
     let context = GuestContext {
-        folder: Path::new("/s/lxc/1"),
+        directory: Path::new("/s/lxc/1"),
         prefix: "basalt/n1",
         init: Init::Systemd,
         hidden_bridges: BTreeSet::new(),
@@ -491,7 +491,7 @@ fn what_is_refused_costs_nothing_else() {
     guest.limits.memory = Some(1 << 30);
     container(&mut guest).environment.insert("A=B".into(), String::new());
     let context =
-        GuestContext { folder: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
+        GuestContext { directory: Path::new("/s"), prefix: "p", init: Init::Other, hidden_bridges: BTreeSet::new() };
     // Without any controller.
     let config = render(&guest, &context, &host(Layout::default())).unwrap();
     let refused: Vec<&Section> = config.refused.iter().map(|(section, _)| section).collect();

@@ -20,13 +20,13 @@ pub(super) struct Terms {
 }
 
 impl Terms {
-    /// `folder` is the guest's runtime folder.
-    pub(super) fn of(folder: &Path, guest: &GuestSpec, container: &Container) -> Self {
+    /// `directory` is the guest's runtime directory.
+    pub(super) fn of(directory: &Path, guest: &GuestSpec, container: &Container) -> Self {
         let disks = guest.disks.iter().map(|disk| {
             let inside = disk.path.as_deref().unwrap_or("/");
             let (device, from) = (&disk.device, disk.source.display());
             let meaning = format!("device {device}: its source {from} cannot be mounted at {inside}");
-            let source = staged::source(folder, disk).unwrap_or_else(|_| disk.source.clone());
+            let source = staged::source(directory, disk).unwrap_or_else(|_| disk.source.clone());
             let part = match disk.options.shift {
                 // As in: Failed to create detached recursive mount of 13/srv/data
                 true => source.display().to_string(),
@@ -35,7 +35,7 @@ impl Terms {
             (part, meaning)
         });
         let files = guest.device_files.iter().filter_map(|file| {
-            let source = device_file::path(folder, container, file).ok()?;
+            let source = device_file::path(directory, container, file).ok()?;
             let meaning = format!("device {}: it cannot be mounted at {}", file.device, file.path);
             Some((format!("Failed to mount \"{}\"", source.display()), meaning))
         });

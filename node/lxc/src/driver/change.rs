@@ -26,7 +26,7 @@ use crate::cgroup::live_settings;
 use crate::config::{Config, Section};
 use crate::device::{Entry, Parts, changes};
 use crate::process::Process;
-use crate::record::{Folder, ignore_missing};
+use crate::record::{Directory, ignore_missing};
 use crate::{device_file, staged};
 
 const BEGUN: &str = "config.begun";
@@ -52,8 +52,8 @@ impl LxcDriver {
         init: Process,
     ) -> Result<Option<Outcome>, Error> {
         let running = Running { driver: self, id: guest.id, init };
-        let folder = self.folder(guest.id);
-        let (mut held, mut parts) = (held(&running, &folder).await?, Parts::of(&text));
+        let directory = self.directory(guest.id);
+        let (mut held, mut parts) = (held(&running, &directory).await?, Parts::of(&text));
         held.take_names(&parts);
         let (mut errors, mut failures, mut has_start) = (Vec::new(), BTreeMap::new(), true);
         for (section, error) in refused {
@@ -67,8 +67,8 @@ impl LxcDriver {
             }
             errors.push(error);
         }
-        let not_mounted = staged::make_all(folder.path(), guest).await;
-        for (name, error) in device_file::make_all(folder.path(), guest).into_iter().chain(not_mounted) {
+        let not_mounted = staged::make_all(directory.path(), guest).await;
+        for (name, error) in device_file::make_all(directory.path(), guest).into_iter().chain(not_mounted) {
             failures.entry(name).or_insert(Failure::Refused(error.to_string()));
         }
         if !has_start {
@@ -105,16 +105,16 @@ impl LxcDriver {
         failures: Failures,
     ) -> Result<Option<Failures>, Error> {
         let Running { id, init, .. } = *running;
-        let folder = self.folder(id);
-        let spoiled = read_spoiled(&folder, init);
+        let directory = self.directory(id);
+        let spoiled = read_spoiled(&directory, init);
         let (has, wanted) = (held.devices.clone(), parts.devices.clone());
         let mut follower = Follower { guest: running, has, held: held.devices, wanted, failures, spoiled };
         parts.devices = follower.target();
         let (old, new) = changes(&follower.has, &parts.devices);
         if !old.is_empty() || !new.is_empty() {
-            folder.write_if_changed(BEGUN, &parts.text()).map_err(step(id, "record the change"))?;
+            directory.write_if_changed(BEGUN, &parts.text()).map_err(step(id, "record the change"))?;
             // The script of an earlier release does not remove interfaces that LXC has not made.
-            self.write_reboot_script(&folder, id).map_err(step(id, "write the reboot script"))?;
+            self.write_reboot_script(&directory, id).map_err(step(id, "write the reboot script"))?;
         }
         let devices = follower.follow().await;
         if !init.alive() {
@@ -122,7 +122,7 @@ impl LxcDriver {
             // change begins with the record of this one.
             return Ok(None);
         }
-        write_spoiled(&folder, init, &follower.spoiled).map_err(step(id, "record the change"))?;
+        write_spoiled(&directory, init, &follower.spoiled).map_err(step(id, "record the change"))?;
         let has_failed = |entry: &Entry| follower.failures.contains_key(&*entry.id());
         let kept = |entry: Entry| if has_failed(&entry) { entry.kept(interface_exists) } else { Some(entry) };
         parts.devices = devices.into_iter().filter_map(kept).collect();
@@ -131,13 +131,13 @@ impl LxcDriver {
 }
 
 /// Reads the parts of the guest's config. If a change has begun, gives the guest the devices of the config again.
-async fn held(running: &Running<'_>, folder: &Folder) -> Result<Parts, Error> {
+async fn held(running: &Running<'_>, directory: &Directory) -> Result<Parts, Error> {
     let read = |name| {
-        let text = std::fs::read_to_string(folder.file(name)).map_err(step(running.id, "read the config"))?;
+        let text = std::fs::read_to_string(directory.file(name)).map_err(step(running.id, "read the config"))?;
         Ok::<_, Error>(Parts::of(&text))
     };
     let mut held = read("config")?;
-    if !is_changing(folder) {
+    if !is_changing(directory) {
         return Ok(held);
     }
     let begun = read(BEGUN)?;
@@ -164,27 +164,27 @@ async fn held(running: &Running<'_>, folder: &Folder) -> Result<Parts, Error> {
 }
 
 /// Whether a change has begun that is not complete: it is not known what the guest has.
-pub(super) fn is_changing(folder: &Folder) -> bool {
-    folder.file(BEGUN).exists()
+pub(super) fn is_changing(directory: &Directory) -> bool {
+    directory.file(BEGUN).exists()
 }
 
 /// Ends a change whose config is in force.
-pub(super) fn forget_change(folder: &Folder) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(folder.file(BEGUN)))
+pub(super) fn forget_change(directory: &Directory) -> io::Result<()> {
+    ignore_missing(std::fs::remove_file(directory.file(BEGUN)))
 }
 
 /// Reads what this run of the guest does not get.
-fn read_spoiled(folder: &Folder, init: Process) -> Vec<Spoiled> {
-    let noted = std::fs::read(folder.file(SPOILED)).unwrap_or_default();
+fn read_spoiled(directory: &Directory, init: Process) -> Vec<Spoiled> {
+    let noted = std::fs::read(directory.file(SPOILED)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<Spoiled>)>(&noted) {
         Ok((of, spoiled)) if of == init => spoiled,
         Ok(_) | Err(_) => Vec::new(),
     }
 }
 
-fn write_spoiled(folder: &Folder, init: Process, spoiled: &[Spoiled]) -> io::Result<()> {
+fn write_spoiled(directory: &Directory, init: Process, spoiled: &[Spoiled]) -> io::Result<()> {
     match spoiled.is_empty() {
-        true => ignore_missing(std::fs::remove_file(folder.file(SPOILED))),
-        false => folder.write_if_changed(SPOILED, &serde_json::to_string(&(init, spoiled))?),
+        true => ignore_missing(std::fs::remove_file(directory.file(SPOILED))),
+        false => directory.write_if_changed(SPOILED, &serde_json::to_string(&(init, spoiled))?),
     }
 }

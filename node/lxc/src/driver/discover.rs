@@ -49,13 +49,13 @@ impl LxcDriver {
 
     /// Whether a start is in progress or was interrupted.
     pub(super) fn is_starting(&self, id: InstanceId) -> Result<bool, Error> {
-        self.folder(id).is_starting().map_err(step(id, "read the record"))
+        self.directory(id).is_starting().map_err(step(id, "read the record"))
     }
 
     async fn discover_once(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
         let id = stamp.id;
-        let folder = self.folder(id);
-        let mut run = folder.run().map_err(step(id, "read the record"))?;
+        let directory = self.directory(id);
+        let mut run = directory.run().map_err(step(id, "read the record"))?;
         let unresolved = run.as_ref().is_none_or(|run| run.starting.is_some());
         if unresolved && wait {
             run = Some(self.resolve_start(stamp, run).await?);
@@ -85,7 +85,7 @@ impl LxcDriver {
         }
         if wait && init.is_some() && init != last.init {
             last.init = init;
-            folder.write_run(Some(last.clone())).map_err(step(id, "write the record"))?;
+            directory.write_run(Some(last.clone())).map_err(step(id, "write the record"))?;
         }
         Ok(Discovered { last: Some(last), monitor, init })
     }
@@ -105,7 +105,7 @@ impl LxcDriver {
                 settled.last = Some(self.started(start, Some(monitor), init_of(monitor)));
             }
         }
-        self.folder(id).write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
+        self.directory(id).write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
         Ok(settled)
     }
 

@@ -1,10 +1,10 @@
-//! Files that LXC keeps outside the runtime folders.
+//! Files that LXC keeps outside the runtime directories.
 
 use std::path::{Path, PathBuf};
 
 use crate::record::ignore_missing;
 
-/// Folder where LXC keeps a lock file for each container name it was ever given.
+/// Directory where LXC keeps a lock file for each container name it was ever given.
 fn locks(lxc_path: &Path) -> PathBuf {
     Path::new("/run/lxc/lock").join(lxc_path.strip_prefix("/").unwrap_or(lxc_path))
 }

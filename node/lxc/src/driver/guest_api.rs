@@ -1,4 +1,4 @@
-//! The folders `/dev/lxd` and `/dev/incus` of a container, which are the same folder of the host. It has a socket while the
+//! The directories `/dev/lxd` and `/dev/incus` of a container, which are the same directory of the host. It has a socket while the
 //! container may call its host.
 
 use std::fs::{DirBuilder, Permissions, set_permissions};
@@ -15,21 +15,21 @@ use crate::config::API;
 use crate::device_file::root_of;
 use crate::record::ignore_missing;
 
-/// The socket's name in the folder.
+/// The socket's name in the directory.
 const SOCKET: &str = "sock";
 
 impl LxcDriver {
-    /// Makes the folder, with or without the socket. A container that runs sees the change at once.
+    /// Makes the directory, with or without the socket. A container that runs sees the change at once.
     pub(super) fn offer_api(&self, guest: &GuestSpec) -> Result<(), Error> {
         // Without an ID for its root, nobody in the container can connect.
         let root = root_of(guest.container()?).map(Option::unwrap_or_default);
-        let own = self.folder(guest.id);
-        let folder = own.file(API);
-        let socket = folder.join(SOCKET);
+        let own = self.directory(guest.id);
+        let directory = own.file(API);
+        let socket = directory.join(SOCKET);
         let offer = || -> io::Result<()> {
-            DirBuilder::new().recursive(true).create(&folder)?;
+            DirBuilder::new().recursive(true).create(&directory)?;
             // Whatever the umask is: the container's root is another user here.
-            set_permissions(&folder, Permissions::from_mode(0o755))?;
+            set_permissions(&directory, Permissions::from_mode(0o755))?;
             match guest.has_api {
                 true => self.sockets.open(guest.id, own.path(), &socket, root),
                 false => {
@@ -44,7 +44,7 @@ impl LxcDriver {
     /// Listens for the containers that an earlier process has started.
     fn resume_apis(&self) -> Result<(), Error> {
         for id in instances(&self.lxc_path)? {
-            let own = self.folder(id);
+            let own = self.directory(id);
             let socket = own.file(API).join(SOCKET);
             let Ok(found) = socket.symlink_metadata() else { continue };
             let owner = [found.uid(), found.gid()];

@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use super::LxcDriver;
 use crate::mount::Disk;
 use crate::process::Process;
-use crate::record::{Folder, ignore_missing};
+use crate::record::{Directory, ignore_missing};
 use crate::{lxcfs, mount};
 
 /// Lists the files that a guest lacks until lxcfs runs again, after the guest's init: a later one has its own.
@@ -22,9 +22,9 @@ impl LxcDriver {
     pub(super) async fn renew_lxcfs(&self, found: &GuestStatus) {
         let Some(init) = found.pid.filter(|_| found.state == State::Running).and_then(Process::find) else { return };
         let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
-        let (source, folder) = (&self.host.lxcfs, self.folder(found.id));
+        let (source, directory) = (&self.host.lxcfs, self.directory(found.id));
         let ended = ended(&mounts, &device(source));
-        if ended.is_empty() && !(folder.file(LACKING).exists() && lxcfs::runs(source)) {
+        if ended.is_empty() && !(directory.file(LACKING).exists() && lxcfs::runs(source)) {
             return;
         }
         let Some(_lock) = self.locks.try_lock(found.id) else { return };
@@ -38,9 +38,9 @@ impl LxcDriver {
         let failed = |file: &str, error: std::io::Error| {
             tracing::warn!(instance = %found.id, file, %error, "cannot replace a file of an ended lxcfs");
         };
-        let mut files = lacking(&folder, init);
+        let mut files = lacking(&directory, init);
         for file in ended {
-            match mount::detach(init, disk(&file), folder.path()).await {
+            match mount::detach(init, disk(&file), directory.path()).await {
                 Ok(()) => files.push(file),
                 Err(error) => failed(&file, error),
             }
@@ -48,13 +48,13 @@ impl LxcDriver {
         let noted = match lxcfs::runs(source) {
             true => {
                 for file in &files {
-                    if let Err(error) = mount::attach(init, disk(file), folder.path().to_owned()).await {
+                    if let Err(error) = mount::attach(init, disk(file), directory.path().to_owned()).await {
                         failed(file, error);
                     }
                 }
-                ignore_missing(std::fs::remove_file(folder.file(LACKING)))
+                ignore_missing(std::fs::remove_file(directory.file(LACKING)))
             }
-            false => note_lacking(&folder, init, &files),
+            false => note_lacking(&directory, init, &files),
         };
         if let Err(error) = noted {
             failed(LACKING, error);
@@ -63,21 +63,21 @@ impl LxcDriver {
 }
 
 /// Reads which files this run of the guest lacks.
-fn lacking(folder: &Folder, init: Process) -> Vec<String> {
-    let noted = std::fs::read(folder.file(LACKING)).unwrap_or_default();
+fn lacking(directory: &Directory, init: Process) -> Vec<String> {
+    let noted = std::fs::read(directory.file(LACKING)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<String>)>(&noted) {
         Ok((of, files)) if of == init => files,
         Ok(_) | Err(_) => Vec::new(),
     }
 }
 
-fn note_lacking(folder: &Folder, init: Process, files: &[String]) -> std::io::Result<()> {
-    folder.write_if_changed(LACKING, &serde_json::to_string(&(init, files))?)
+fn note_lacking(directory: &Directory, init: Process, files: &[String]) -> std::io::Result<()> {
+    directory.write_if_changed(LACKING, &serde_json::to_string(&(init, files))?)
 }
 
-/// Number of the device that a folder is on, as in a mount table. Asks only the kernel: lxcfs may hang.
-fn device(folder: &Path) -> String {
-    let found = statx(CWD, folder, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
+/// Number of the device that a directory is on, as in a mount table. Asks only the kernel: lxcfs may hang.
+fn device(directory: &Path) -> String {
+    let found = statx(CWD, directory, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS);
     found.map(|found| format!("{}:{}", found.stx_dev_major, found.stx_dev_minor)).unwrap_or_default()
 }
 
@@ -100,13 +100,13 @@ mod tests {
     #[test]
     fn a_guest_gets_back_only_what_its_own_run_had() {
         let place = tempfile::tempdir().unwrap();
-        let folder = Folder::of(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
-        std::fs::create_dir(folder.path()).unwrap();
+        let directory = Directory::of(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
+        std::fs::create_dir(directory.path()).unwrap();
         let (init, other) = (Process::find(std::process::id()).unwrap(), Process::find(1).unwrap());
-        assert!(lacking(&folder, init).is_empty());
-        note_lacking(&folder, init, &["proc/uptime".to_owned()]).unwrap();
-        assert_eq!(lacking(&folder, init), ["proc/uptime"]);
-        assert!(lacking(&folder, other).is_empty());
+        assert!(lacking(&directory, init).is_empty());
+        note_lacking(&directory, init, &["proc/uptime".to_owned()]).unwrap();
+        assert_eq!(lacking(&directory, init), ["proc/uptime"]);
+        assert!(lacking(&directory, other).is_empty());
     }
 
     #[test]

@@ -24,12 +24,12 @@ pub(super) struct Running<'a> {
 #[async_trait]
 impl Hotplug for Running<'_> {
     async fn plug(&self, device: &Device) -> io::Result<()> {
-        let (runner, folder) = (&*self.driver.runner, self.driver.folder(self.id));
+        let (runner, directory) = (&*self.driver.runner, self.driver.directory(self.id));
         let plugged = match device {
             Device::Interface(interface) => self.plug_interface(interface).await.map_err(io::Error::other),
-            Device::Disk(disk) => return mount::attach(self.init, disk.clone(), folder.path().to_owned()).await,
+            Device::Disk(disk) => return mount::attach(self.init, disk.clone(), directory.path().to_owned()).await,
             Device::Rule(rule) => return self.set_rule("devices.allow", rule).await,
-            Device::Proxy(proxy) => proxy.listen()?.serve(runner, folder.path(), self.init).await,
+            Device::Proxy(proxy) => proxy.listen()?.serve(runner, directory.path(), self.init).await,
         };
         if plugged.is_err()
             && let Err(error) = self.unplug(device).await
@@ -40,12 +40,12 @@ impl Hotplug for Running<'_> {
     }
 
     async fn unplug(&self, device: &Device) -> io::Result<()> {
-        let folder = self.driver.folder(self.id);
+        let directory = self.driver.directory(self.id);
         match device {
             Device::Interface(interface) => self.unplug_interface(interface).await,
-            Device::Disk(disk) => mount::detach(self.init, disk.clone(), folder.path()).await,
+            Device::Disk(disk) => mount::detach(self.init, disk.clone(), directory.path()).await,
             Device::Rule(rule) => self.set_rule("devices.deny", rule).await,
-            Device::Proxy(proxy) => proxy.end(folder.path()).await,
+            Device::Proxy(proxy) => proxy.end(directory.path()).await,
         }
     }
 

@@ -28,7 +28,7 @@ impl LxcDriver {
     pub(super) async fn serve(&self, id: InstanceId, init: Process, listening: Vec<Listener>) -> Result<(), Error> {
         for listener in listening {
             let (proxy, side) = (listener.proxy.clone(), listener.side);
-            let served = listener.serve(&*self.runner, self.folder(id).path(), init).await;
+            let served = listener.serve(&*self.runner, self.directory(id).path(), init).await;
             match served.map_err(|error| named(&proxy, &error)) {
                 Err(error) if side == Side::Instance => tracing::info!(instance = %id, %error, "a proxy must wait"),
                 served => served.map_err(step(id, "start its proxies"))?,
@@ -47,13 +47,13 @@ impl LxcDriver {
             return;
         }
         let Some(_lock) = self.locks.try_lock(id) else { return };
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         let mut faults = Vec::new();
         // Again, as they may have changed until the lock was taken.
         for proxy in self.lacking(id, init) {
             let renewed = async {
-                proxy.end(folder.path()).await?;
-                proxy.listen()?.serve(&*self.runner, folder.path(), init).await
+                proxy.end(directory.path()).await?;
+                proxy.listen()?.serve(&*self.runner, directory.path(), init).await
             };
             faults.extend(renewed.await.err().map(|error| named(&proxy, &error).to_string()));
         }
@@ -66,16 +66,16 @@ impl LxcDriver {
     /// Ends the proxies of a guest that has ended: until they notice that themselves, they keep its network and its root.
     pub(super) async fn end_proxies(&self, id: InstanceId) {
         self.faults().remove(&id);
-        if let Err(error) = end_all(self.folder(id).path()).await {
+        if let Err(error) = end_all(self.directory(id).path()).await {
             tracing::warn!(instance = %id, %error, "cannot remove all that the guest's proxies have left");
         }
     }
 
     /// Returns the proxies in the guest's config that no process serves.
     fn lacking(&self, id: InstanceId, init: Process) -> Vec<Proxy> {
-        let folder = self.folder(id);
-        let config = std::fs::read_to_string(folder.file("config")).unwrap_or_default();
-        proxies(&config).filter(|proxy| !proxy.works(folder.path(), init)).collect()
+        let directory = self.directory(id);
+        let config = std::fs::read_to_string(directory.file("config")).unwrap_or_default();
+        proxies(&config).filter(|proxy| !proxy.works(directory.path(), init)).collect()
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<InstanceId, String>> {

@@ -17,7 +17,7 @@ use crate::config::{Config, GuestContext, Section, render};
 use crate::init::Init;
 use crate::made::Made;
 use crate::process::{Process, REBOOT_SCRIPT, init_of};
-use crate::record::{Folder, Stamp, Started, Starting, ignore_missing};
+use crate::record::{Directory, Stamp, Started, Starting, ignore_missing};
 use crate::watch::WatchTarget;
 use crate::{device_file, modules, reboot, seccomp, staged};
 
@@ -31,15 +31,15 @@ const LOG_HEAD: usize = 16 * 1024;
 /// Number of LXC's errors that are logged.
 const MAX_ERRORS: usize = 8;
 /// LXC's programs look for newuidmap in `PATH`, and if they find it they obey /etc/subuid, which limits what users may
-/// map, not what the host's own manager may. Root needs no such helper; it is never in these folders.
+/// map, not what the host's own manager may. Root needs no such helper; it is never in these directories.
 const ENGINE_PATH: &str = "/usr/sbin:/sbin";
 
 impl LxcDriver {
-    /// Writes the runtime folder, after checking the epoch. A running guest first gets what it can take. The files
+    /// Writes the runtime directory, after checking the epoch. A running guest first gets what it can take. The files
     /// match what is in force, also after a reboot.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         let old = self.stamp(id)?;
         if let Some(old) = old.as_ref().filter(|old| old.epoch > guest.epoch) {
             return Err(Error::Epoch { id, found: old.epoch, given: guest.epoch });
@@ -49,7 +49,7 @@ impl LxcDriver {
                 Some(old) => self.discover(old, true).await?,
                 None => Discovered::default(),
             };
-            let config = self.checked_config(guest, &folder).await?;
+            let config = self.checked_config(guest, &directory).await?;
             let Some(init) = seen.init else {
                 break Outcome { config: config.complete()?, has_start: true, failure: None };
             };
@@ -62,14 +62,14 @@ impl LxcDriver {
         let profile = has_start.then_some(profile);
         let is_stamped = old.as_ref() == Some(&stamp);
         let work = move || -> std::io::Result<()> {
-            match std::fs::DirBuilder::new().mode(0o711).create(folder.path()) {
+            match std::fs::DirBuilder::new().mode(0o711).create(directory.path()) {
                 Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(error),
                 Ok(()) | Err(_) => {}
             }
-            write_config(&folder, &config, profile.as_deref())?;
-            forget_change(&folder)?;
-            staged::remove_unused(folder.path(), &config)?;
-            if is_stamped { Ok(()) } else { folder.write_stamp(&stamp) }
+            write_config(&directory, &config, profile.as_deref())?;
+            forget_change(&directory)?;
+            staged::remove_unused(directory.path(), &config)?;
+            if is_stamped { Ok(()) } else { directory.write_stamp(&stamp) }
         };
         let written = match is_stamped {
             // Little or nothing is written, which takes less time than another thread needs to begin.
@@ -85,8 +85,8 @@ impl LxcDriver {
     }
 
     /// Renders the config, and checks what only the host can tell.
-    async fn checked_config(&self, guest: &GuestSpec, folder: &Folder) -> Result<Config, Error> {
-        let mut config = self.config(guest, folder)?;
+    async fn checked_config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
+        let mut config = self.config(guest, directory)?;
         let container = guest.container()?;
         let accepted = match container.raw {
             Some(_) => self.check_config(guest.id, &config.text).await,
@@ -119,7 +119,7 @@ impl LxcDriver {
         }
     }
 
-    fn config(&self, guest: &GuestSpec, folder: &Folder) -> Result<Config, Error> {
+    fn config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
         let init = Init::of_root(&guest.container()?.root.path);
         let bridges = guest.nics.iter().filter_map(|nic| match &nic.attachment {
             Attachment::Bridge(bridge) => Some(bridge),
@@ -133,7 +133,11 @@ impl LxcDriver {
             | Attachment::Routed(_) => None,
         });
         let hidden_bridges = bridges.filter(|bridge| is_hidden(bridge)).cloned().collect();
-        render(guest, &GuestContext { folder: folder.path(), prefix: &self.prefix, init, hidden_bridges }, &self.host)
+        render(
+            guest,
+            &GuestContext { directory: directory.path(), prefix: &self.prefix, init, hidden_bridges },
+            &self.host,
+        )
     }
 
     pub(super) async fn start_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
@@ -152,29 +156,29 @@ impl LxcDriver {
         }
         self.clean_up(&stamp, &seen).await?;
         self.offer_api(guest)?;
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
-        let not_mounted = staged::make_all(folder.path(), guest).await;
-        let failed = device_file::make_all(folder.path(), guest).into_iter().chain(not_mounted).next();
+        let not_mounted = staged::make_all(directory.path(), guest).await;
+        let failed = device_file::make_all(directory.path(), guest).into_iter().chain(not_mounted).next();
         if let Some((_, error)) = failed {
             return Err(error);
         }
         // The root may have been mounted, or its init replaced, since prepare.
-        let config = self.config(guest, &folder)?.complete()?;
+        let config = self.config(guest, &directory)?.complete()?;
         self.keep_modes(id, &config).await?;
         let listening = self.listen(id, &config)?;
         let profile = seccomp::profile(&guest.container()?.low_level);
-        let written = write_config(&folder, &config, Some(&profile)).and_then(|()| forget_change(&folder));
+        let written = write_config(&directory, &config, Some(&profile)).and_then(|()| forget_change(&directory));
         written.map_err(step(id, "write the config"))?;
         let files = guest.device_files.iter().map(|file| file.path.as_str());
         let covered = guest.disks.iter().filter_map(|disk| disk.path.as_deref()).chain(files);
-        let noted = Made::of(folder.path()).add_missing(&guest.container()?.root.path, covered);
+        let noted = Made::of(directory.path()).add_missing(&guest.container()?.root.path, covered);
         noted.map_err(step(id, "write the record"))?;
-        self.write_reboot_script(&folder, id).map_err(step(id, "write the reboot script"))?;
-        folder.write_starting(seen.last.clone(), starting).map_err(step(id, "write the record"))?;
-        let ended = self.run_engine(id, &folder).await;
+        self.write_reboot_script(&directory, id).map_err(step(id, "write the reboot script"))?;
+        directory.write_starting(seen.last.clone(), starting).map_err(step(id, "write the record"))?;
+        let ended = self.run_engine(id, &directory).await;
         // LXC may have failed after the guest was up, or succeeded with a guest that has already ended.
-        let monitor = read_pid(&folder.file("monitor.pid")).and_then(Process::find);
+        let monitor = read_pid(&directory.file("monitor.pid")).and_then(Process::find);
         if let (Err(_), Some(monitor)) = (&ended, monitor) {
             // The monitor is about to end together with its init, unless only `lxc-start` itself failed.
             monitor.ended_within(MONITOR_TIMEOUT).await.map_err(step(id, "wait for the monitor"))?;
@@ -183,14 +187,14 @@ impl LxcDriver {
         let init = monitor.and_then(init_of);
         if let (Err(error), None) = (ended, init) {
             self.undo(&stamp, seen.last, monitor).await?;
-            return Err(start_error(guest, &folder, error));
+            return Err(start_error(guest, &directory, error));
         }
         let last = Some(self.started(guest.start, monitor, init));
         let served = match init {
             Some(init) => self.serve(id, init, listening).await,
             None => Ok(()),
         };
-        folder.write_run(last).map_err(step(id, "write the record"))?;
+        directory.write_run(last).map_err(step(id, "write the record"))?;
         if let Some(process) = monitor {
             self.watcher.watch(WatchTarget { id, process, init });
         }
@@ -198,44 +202,44 @@ impl LxcDriver {
     }
 
     /// Writes the script that starts the guest again when it reboots from inside.
-    pub(super) fn write_reboot_script(&self, folder: &Folder, id: InstanceId) -> std::io::Result<()> {
+    pub(super) fn write_reboot_script(&self, directory: &Directory, id: InstanceId) -> std::io::Result<()> {
         let command = std::iter::once(self.programs.start.to_string_lossy().into_owned());
-        let command: Vec<String> = command.chain(self.engine_args(id, folder)).collect();
-        folder.write_if_changed(REBOOT_SCRIPT, &reboot::script(&command, ENGINE_PATH, &self.group(id)))
+        let command: Vec<String> = command.chain(self.engine_args(id, directory)).collect();
+        directory.write_if_changed(REBOOT_SCRIPT, &reboot::script(&command, ENGINE_PATH, &self.group(id)))
     }
 
-    fn engine_args(&self, id: InstanceId, folder: &Folder) -> Vec<String> {
-        let text = |name: &str| folder.file(name).to_string_lossy().into_owned();
+    fn engine_args(&self, id: InstanceId, directory: &Directory) -> Vec<String> {
+        let text = |name: &str| directory.file(name).to_string_lossy().into_owned();
         let path = self.lxc_path.to_string_lossy().into_owned();
         let (config, pid, log) = (text("config"), text("monitor.pid"), text("lxc.log"));
         let name = id.to_string();
         ["-P", &path, "-n", &name, "-f", &config, "-p", &pid, "-o", &log, "-l", "WARN", "-d"].map(str::to_owned).into()
     }
 
-    async fn run_engine(&self, id: InstanceId, folder: &Folder) -> Result<(), ExecError> {
+    async fn run_engine(&self, id: InstanceId, directory: &Directory) -> Result<(), ExecError> {
         for name in ["monitor.pid", "lxc.log", "attach.log"] {
             // Left by an earlier start. If one cannot be removed, LXC will report why.
-            let _ = ignore_missing(std::fs::remove_file(folder.file(name)));
+            let _ = ignore_missing(std::fs::remove_file(directory.file(name)));
         }
-        let invocation = seccomp::engine(folder, &self.programs.start)
-            .args(self.engine_args(id, folder))
+        let invocation = seccomp::engine(directory, &self.programs.start)
+            .args(self.engine_args(id, directory))
             .env("PATH", ENGINE_PATH)
             .deadline(START_TIMEOUT);
         self.runner.run(invocation).await.map(drop)
     }
 
-    /// Cleans up after a failed start: only the folder stays.
+    /// Cleans up after a failed start: only the directory stays.
     async fn undo(&self, stamp: &Stamp, before: Option<Started>, monitor: Option<Process>) -> Result<(), Error> {
         let seen = Discovered { monitor, ..Discovered::default() };
         self.clean_up(stamp, &seen).await?;
-        self.folder(stamp.id).write_run(before).map_err(step(stamp.id, "write the record"))
+        self.directory(stamp.id).write_run(before).map_err(step(stamp.id, "write the record"))
     }
 
     /// Why a guest that has rebooted from inside did not start again.
     pub(super) fn failed_reboot(&self, id: InstanceId, last: Option<&Started>) -> Option<String> {
         // Other starts are recorded with their monitors, unless the guest ended at once.
         last.filter(|last| last.monitor.is_none() && last.boot == self.boot)?;
-        cause(&log_head(&self.folder(id)), &Terms::default())
+        cause(&log_head(&self.directory(id)), &Terms::default())
     }
 
     pub(super) fn started(&self, start: u64, monitor: Option<Process>, init: Option<Process>) -> Started {
@@ -246,21 +250,21 @@ impl LxcDriver {
 }
 
 /// The user learns the cause, the log of this member everything else.
-fn start_error(guest: &GuestSpec, folder: &Folder, error: ExecError) -> Error {
+fn start_error(guest: &GuestSpec, directory: &Directory, error: ExecError) -> Error {
     if let ExecError::NotFound { .. } = error {
         return Error::Host("lxc-start is not installed: apt-get install lxc".into());
     }
     let id = guest.id;
-    let log = log_head(folder);
+    let log = log_head(directory);
     let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).take(MAX_ERRORS).collect();
     tracing::warn!(instance = %id, %error, errors = errors.join("\n"), "LXC did not start the guest");
-    let terms = guest.container().map(|container| Terms::of(folder.path(), guest, container)).unwrap_or_default();
+    let terms = guest.container().map(|container| Terms::of(directory.path(), guest, container)).unwrap_or_default();
     let detail = cause(&log, &terms).unwrap_or_else(|| error.to_string());
     Error::Step { id, doing: "start", detail, source: Some(Box::new(error)) }
 }
 
-fn log_head(folder: &Folder) -> String {
-    let log = std::fs::read(folder.file("lxc.log")).unwrap_or_default();
+fn log_head(directory: &Directory) -> String {
+    let log = std::fs::read(directory.file("lxc.log")).unwrap_or_default();
     String::from_utf8_lossy(&log[..log.len().min(LOG_HEAD)]).into_owned()
 }
 
@@ -283,11 +287,11 @@ fn stamp(guest: &GuestSpec, old: Option<&Stamp>, has_failed: bool) -> Stamp {
 }
 
 /// Without a `profile`, the guest keeps the one that it has.
-fn write_config(folder: &Folder, config: &str, profile: Option<&str>) -> std::io::Result<()> {
+fn write_config(directory: &Directory, config: &str, profile: Option<&str>) -> std::io::Result<()> {
     if let Some(profile) = profile {
-        folder.write_if_changed("seccomp", profile)?;
+        directory.write_if_changed("seccomp", profile)?;
     }
-    folder.write_if_changed("config", config)
+    directory.write_if_changed("config", config)
 }
 
 fn read_pid(path: &Path) -> Option<u32> {

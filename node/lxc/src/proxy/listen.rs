@@ -75,9 +75,9 @@ fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &Fil
         }
     };
     remove_unused(path, guest)?;
-    let listener = in_folder(path, guest, || UnixListener::bind(path))?;
-    // The container may be able to write to the folder, and put a link to another file in its place meanwhile. Inside,
-    // it may also replace the folder by one of the host that it sees: a socket there must not become its own.
+    let listener = in_directory(path, guest, || UnixListener::bind(path))?;
+    // The container may be able to write to the directory, and put a link to another file in its place meanwhile. Inside,
+    // it may also replace the directory by one of the host that it sees: a socket there must not become its own.
     let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
     let found = file.metadata()?;
     if !found.file_type().is_socket() || guest.is_some_and(|guest| !guest.users.has(found.uid())) {
@@ -89,10 +89,10 @@ fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &Fil
     Ok(listener)
 }
 
-/// Changes the folder of `path`: that of a guest only with the rights of whoever owns it there.
-fn in_folder<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Changes the directory of `path`: that of a guest only with the rights of whoever owns it there.
+fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match guest.zip(Path::new(path).parent()) {
-        Some((guest, folder)) => guest.as_owner(folder, work),
+        Some((guest, directory)) => guest.as_owner(directory, work),
         None => work(),
     }
 }
@@ -101,7 +101,7 @@ fn in_folder<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io::Re
 fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
     let is_socket = Path::new(path).symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
     match is_socket && refuses(path)? {
-        true => ignore_missing(in_folder(path, guest, || std::fs::remove_file(path))),
+        true => ignore_missing(in_directory(path, guest, || std::fs::remove_file(path))),
         false => Ok(()),
     }
 }

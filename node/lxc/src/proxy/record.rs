@@ -16,8 +16,8 @@ use super::{Proxy, TIMEOUT};
 use crate::process::Process;
 use crate::record::ignore_missing;
 
-/// Name of the folder with the records, in the guest's runtime folder.
-pub(super) const FOLDER: &str = "proxies";
+/// Name of the directory with the records, in the guest's runtime directory.
+pub(super) const DIRECTORY: &str = "proxies";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -36,11 +36,11 @@ impl Record {
         Ok(Record { boot: boot_id().map_err(io::Error::other)?, process, init, proxy, file })
     }
 
-    /// `folder` is the guest's runtime folder.
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        let folder = folder.join(FOLDER);
-        std::fs::create_dir_all(&folder)?;
-        std::fs::write(folder.join(self.process.pid.to_string()), serde_json::to_vec(self)?)
+    /// `directory` is the guest's runtime directory.
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+        let directory = directory.join(DIRECTORY);
+        std::fs::create_dir_all(&directory)?;
+        std::fs::write(directory.join(self.process.pid.to_string()), serde_json::to_vec(self)?)
     }
 
     pub(super) fn runs(&self) -> bool {
@@ -70,9 +70,9 @@ impl Record {
     }
 }
 
-/// Returns the records of a guest's proxies, each with its path. `folder` is the guest's runtime folder.
-pub(super) fn records(folder: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
-    let entries = match std::fs::read_dir(folder.join(FOLDER)) {
+/// Returns the records of a guest's proxies, each with its path. `directory` is the guest's runtime directory.
+pub(super) fn records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
+    let entries = match std::fs::read_dir(directory.join(DIRECTORY)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };

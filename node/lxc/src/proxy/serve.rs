@@ -1,4 +1,4 @@
-//! The process behind one proxy: `PROGRAM proxy FOLDER DEVICE INIT SETTINGS`, with its listening sockets as input.
+//! The process behind one proxy: `PROGRAM proxy DIRECTORY DEVICE INIT SETTINGS`, with its listening sockets as input.
 //!
 //! To connect in the guest, it enters the guest's network: all its new sockets are there from then on. As long as it
 //! runs, it keeps the guest's interfaces, so it must end as soon as the guest does. It has the rights of the guest's root
@@ -28,12 +28,12 @@ const NOBODY: u32 = 65_534;
 /// # Errors
 /// The arguments are wrong, or the guest cannot be entered.
 pub fn run(arguments: &[String]) -> io::Result<()> {
-    let [folder, device, init, settings] = arguments else {
+    let [directory, device, init, settings] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "proxy: the agent starts this itself"));
     };
     // The agent starts it by a link whose name, `exe`, would tell administrators nothing in `ss` and `ps`.
     rustix::thread::set_name(c"basalt-proxy")?;
-    let (guest, proxy) = match enter(Path::new(folder), device, init, settings) {
+    let (guest, proxy) = match enter(Path::new(directory), device, init, settings) {
         Ok(entered) => entered,
         Err(error) => {
             writeln!(io::stdout(), "{error}")?;
@@ -53,7 +53,7 @@ pub fn run(arguments: &[String]) -> io::Result<()> {
 }
 
 /// Enters the guest if it connects there, and gives up all rights that the proxy does not need.
-fn enter(folder: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
+fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Result<(PidFd, Proxy)> {
     let init: Process = serde_json::from_str(init)?;
     let proxy: Proxy = serde_json::from_str(settings)?;
     let namespace = |name: &str| File::open(format!("/proc/{}/ns/{name}", init.pid));
@@ -63,7 +63,7 @@ fn enter(folder: &Path, device: &str, init: &str, settings: &str) -> io::Result<
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
     let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc is not that of this host"))?;
     let served = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
-    Record::new(me, init, served)?.write(folder)?;
+    Record::new(me, init, served)?.write(directory)?;
 
     let inside = proxy.bind == Side::Member;
     if inside {

@@ -17,9 +17,9 @@ const APPLETS: [&str; 18] = [
     "reboot", "mount", "tty",
 ];
 
-/// A state folder and a cgroup for guests. Dropping it destroys everything inside.
+/// A state directory and a cgroup for guests. Dropping it destroys everything inside.
 pub(crate) struct TestBed {
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     pub(crate) prefix: String,
 }
 
@@ -41,16 +41,16 @@ impl TestBed {
         }
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let prefix = format!("basalt-test/{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         // The guest's root user must be able to reach its root file system.
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o711);
-        std::fs::set_permissions(folder.path(), open).unwrap();
-        Some(TestBed { folder, prefix })
+        std::fs::set_permissions(directory.path(), open).unwrap();
+        Some(TestBed { directory, prefix })
     }
 
     fn options(&self) -> LxcOptions {
         LxcOptions {
-            state_dir: self.folder.path().join("state"),
+            state_dir: self.directory.path().join("state"),
             cgroup_prefix: self.prefix.clone(),
             runner: Arc::new(HostRunner),
             supervisor: Supervisor::new(Shutdown::new()),
@@ -64,7 +64,7 @@ impl TestBed {
     /// A new guest with a root file system of its own.
     pub(crate) fn guest(&self, kind: RootKind) -> GuestSpec {
         let id = InstanceId(uuid::Uuid::new_v4());
-        let root = self.folder.path().join("roots").join(id.to_string());
+        let root = self.directory.path().join("roots").join(id.to_string());
         make_root(&root);
         if kind == RootKind::Shifted {
             shift(&root);
@@ -150,8 +150,8 @@ pub(crate) fn guest(id: InstanceId, root: PathBuf, kind: RootKind) -> GuestSpec 
 }
 
 fn make_root(root: &Path) {
-    for folder in ["bin", "sbin", "etc", "dev", "proc", "sys", "tmp", "root"] {
-        std::fs::create_dir_all(root.join(folder)).unwrap();
+    for directory in ["bin", "sbin", "etc", "dev", "proc", "sys", "tmp", "root"] {
+        std::fs::create_dir_all(root.join(directory)).unwrap();
     }
     std::fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
     for applet in APPLETS {
@@ -202,7 +202,7 @@ fn control_of(group: &str, one: &str, two: &str) -> String {
 }
 
 pub(crate) fn driver_file(bed: &TestBed, id: InstanceId, name: &str) -> PathBuf {
-    bed.folder.path().join("state/lxc").join(id.to_string()).join(name)
+    bed.directory.path().join("state/lxc").join(id.to_string()).join(name)
 }
 
 /// The record of the last start.

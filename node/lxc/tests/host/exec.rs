@@ -33,7 +33,7 @@ async fn exec_passes_all_data_and_exit_codes() {
         ..testing::request(&["sh", "-c", "pwd; id -u; id -g; id -G; echo \"$A\"; env | wc -l"])
     };
     let output = testing::run(access(&driver), guest.id, request, Vec::new()).await;
-    // A, PATH, container, and what the shell adds: PWD, OLDPWD (from the change of folder), SHLVL.
+    // A, PATH, container, and what the shell adds: PWD, OLDPWD (from the change of directory), SHLVL.
     let lines: Vec<String> = text(&output).lines().map(str::to_owned).collect();
     assert_eq!(lines[..5], ["/tmp", "1234", "5678", "5678", "b c"].map(String::from), "{output:?}");
     assert!(lines[5].trim().parse::<u32>().unwrap() <= 7, "{output:?}");

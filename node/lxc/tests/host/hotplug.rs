@@ -175,7 +175,7 @@ async fn disks_are_plugged_in_changed_and_unplugged() {
         let Some(bed) = TestBed::new() else { return };
         let driver = bed.driver();
         let mut guest = bed.guest(kind);
-        let data = bed.folder.path().join("my data");
+        let data = bed.directory.path().join("my data");
         std::fs::create_dir(&data).unwrap();
         std::fs::write(data.join("file"), "of the host").unwrap();
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o777);
@@ -222,7 +222,7 @@ async fn disks_are_plugged_in_changed_and_unplugged() {
         reboot(&driver, id).await;
         assert_eq!(output(&driver, id, others).await, "of the hostof the host");
 
-        for (source, path, why) in [(".", "/etc/passwd", "a file there"), ("file", "/tmp", "a folder there")] {
+        for (source, path, why) in [(".", "/etc/passwd", "a file there"), ("file", "/tmp", "a directory there")] {
             let wrong = Disk { device: "wrong".into(), ..disk(&data.join(source), path, false) };
             let disks = guest.disks.iter().cloned().chain([wrong]).collect();
             let error = driver.prepare(&GuestSpec { disks, ..guest.clone() }).await.unwrap_err().to_string();
@@ -241,7 +241,7 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let data = bed.folder.path().join("data");
+    let data = bed.directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     guest.disks = vec![disk(&data, "/data", false)];
     launch(&driver, &guest).await;
@@ -256,11 +256,11 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folders_of_the_guest_outlive_the_disks_on_them() {
+async fn directories_of_the_guest_outlive_the_disks_on_them() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let data = bed.folder.path().join("data");
+    let data = bed.directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     std::fs::write(data.join("of-the-host"), "").unwrap();
     guest.disks = vec![disk(&data, "/tmp", false), disk(&data, "/made", false)];
@@ -280,14 +280,14 @@ async fn an_interrupted_change_is_repaired() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let data = bed.folder.path().join("data");
+    let data = bed.directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let file = |name: &str| driver_file(&bed, guest.id, name);
     let [config, begun] = [file("config"), file("config.begun")];
     guest.disks = vec![disk(&data, "/old", false)];
     launch(&driver, &guest).await;
     let old = std::fs::read(&config).unwrap();
-    let folders = "ls -d /old /new 2>/dev/null; busybox grep -c -e ' /old ' -e ' /new ' /proc/1/mountinfo";
+    let directories = "ls -d /old /new 2>/dev/null; busybox grep -c -e ' /old ' -e ' /new ' /proc/1/mountinfo";
     let changed = GuestSpec { disks: vec![disk(&data, "/new", false)], ..guest.clone() };
     for after in [&guest, &changed, &GuestSpec { disks: Vec::new(), ..guest.clone() }] {
         driver.prepare(&changed).await.unwrap();
@@ -298,7 +298,7 @@ async fn an_interrupted_change_is_repaired() {
         let next = bed.driver();
         next.prepare(after).await.unwrap();
         let expected = after.disks.iter().map(|disk| format!("{}\n1", disk.path.as_ref().unwrap())).next();
-        assert_eq!(output(&next, guest.id, folders).await, expected.unwrap_or("0".into()));
+        assert_eq!(output(&next, guest.id, directories).await, expected.unwrap_or("0".into()));
         assert!(!begun.exists());
     }
     assert!(testing::status(&driver, guest.id).await.pid.is_some());
@@ -327,7 +327,7 @@ async fn lxc_checks_the_lines_of_a_user() {
     }
     testing::container(&mut guest).raw = Some("lxc.tty.max = 2".into());
     driver.prepare(&guest).await.unwrap();
-    let left = std::fs::read_dir(bed.folder.path().join("state/lxc")).unwrap().count();
-    assert_eq!(left, 1, "only the guest's own folder");
+    let left = std::fs::read_dir(bed.directory.path().join("state/lxc")).unwrap().count();
+    assert_eq!(left, 1, "only the guest's own directory");
     driver.destroy(guest.id).await.unwrap();
 }

@@ -11,7 +11,7 @@ async fn a_disk_can_be_behind_links_of_the_guest() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let data = bed.folder.path().join("data");
+    let data = bed.directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     std::fs::write(data.join("file"), "x").unwrap();
     let root = testing::container(&mut guest).root.path.clone();

@@ -26,7 +26,7 @@ fn has_mounts(id: InstanceId) -> bool {
 async fn a_disk_has_mount_options_of_its_own() {
     for kind in [RootKind::Mapped, RootKind::Privileged] {
         let Some(bed) = TestBed::new() else { return };
-        let data = bed.folder.path().join("my data");
+        let data = bed.directory.path().join("my data");
         let below = data.join("below");
         for place in [&data, &below] {
             std::fs::create_dir(place).unwrap();
@@ -74,7 +74,7 @@ async fn a_start_that_fails_early_leaves_no_mounts() {
     let single = MountOptions { is_single: true, ..MountOptions::default() };
     let missing = disk(Path::new("/no/such"), single.clone());
     let missing = Disk { device: "more".into(), path: Some("/more".into()), ..missing };
-    guest.disks = vec![disk(bed.folder.path(), single), missing];
+    guest.disks = vec![disk(bed.directory.path(), single), missing];
     driver.prepare(&guest).await.unwrap();
     let error = driver.start(&guest).await.unwrap_err().to_string();
     assert!(error.starts_with("device more: source: /no/such: "), "{error}");
@@ -88,7 +88,7 @@ async fn a_start_that_fails_early_leaves_no_mounts() {
 async fn files_keep_the_numbers_of_their_owners() {
     for kind in [RootKind::Mapped, RootKind::Shifted, RootKind::Privileged] {
         let Some(bed) = TestBed::new() else { return };
-        let data = bed.folder.path().join("data");
+        let data = bed.directory.path().join("data");
         std::fs::create_dir(&data).unwrap();
         std::fs::write(data.join("file"), "").unwrap();
         std::os::unix::fs::chown(data.join("file"), Some(1000), Some(1001)).unwrap();

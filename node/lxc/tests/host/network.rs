@@ -56,7 +56,7 @@ async fn with_nic() {
         host_name: "vtest8".into(),
         // No switch listens there: the guest must start nevertheless.
         attachment: Attachment::Userspace(SwitchPort {
-            database: bed.folder.path().join("db.sock"),
+            database: bed.directory.path().join("db.sock"),
             bridge: "br-int".into(),
             port: "port".into(),
             keys: vec!["iface-id"],

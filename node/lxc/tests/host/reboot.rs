@@ -36,7 +36,7 @@ async fn a_reboot_from_inside_is_the_same_run() {
         let Some(bed) = TestBed::new() else { return };
         let driver = bed.driver();
         let mut guest = bed.guest(kind);
-        let data = bed.folder.path().join("data");
+        let data = bed.directory.path().join("data");
         std::fs::create_dir(&data).unwrap();
         std::fs::write(data.join("file"), "of the host").unwrap();
         let path = Some("/data".into());
@@ -97,7 +97,7 @@ async fn a_reboot_that_fails_says_why() {
     let Some(bed) = TestBed::new() else { return };
     let driver = bed.driver();
     let mut guest = bed.guest(RootKind::Mapped);
-    let data = bed.folder.path().join("data");
+    let data = bed.directory.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let path = Some("/data".into());
     guest.disks = vec![Disk { device: "data".into(), source: data.clone(), path, ..Disk::default() }];

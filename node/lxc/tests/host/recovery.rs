@@ -45,11 +45,11 @@ async fn a_start_in_flight_when_the_agent_dies_is_waited_for() {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let cut = format!(r#"{{"last":null,"starting":{{"start":1,"boot":"{}"}}}}"#, boot.trim());
     std::fs::write(run_file(&bed, &guest), &cut).unwrap();
-    let lxc = std::fs::canonicalize(bed.folder.path().join("state/lxc")).unwrap();
-    let folder = lxc.join(guest.id.to_string());
+    let lxc = std::fs::canonicalize(bed.directory.path().join("state/lxc")).unwrap();
+    let directory = lxc.join(guest.id.to_string());
     let start = Invocation::new("/usr/bin/lxc-start")
         .args(["-P".to_owned(), lxc.to_string_lossy().into_owned(), "-n".to_owned(), guest.id.to_string()])
-        .args(["-f".to_owned(), folder.join("config").to_string_lossy().into_owned(), "-d".to_owned()])
+        .args(["-f".to_owned(), directory.join("config").to_string_lossy().into_owned(), "-d".to_owned()])
         .env("PATH", "/usr/sbin:/sbin");
     let started = basalt_runtime::spawn("start", async move { HostRunner.run(start).await });
     tokio::time::sleep(Duration::from_millis(3)).await;
@@ -140,7 +140,7 @@ async fn the_agent_may_be_killed_at_any_moment() {
     for round in 0..25 {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "recovery::child_agent"])
-            .env("CHILD_STATE", bed.folder.path().join("state"))
+            .env("CHILD_STATE", bed.directory.path().join("state"))
             .env("CHILD_PREFIX", &bed.prefix)
             .env("CHILD_ID", spec.id.to_string())
             .env("CHILD_ROOT", &spec.container().unwrap().root.path)

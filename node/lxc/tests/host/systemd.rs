@@ -25,7 +25,7 @@ mmdebstrap --quiet --mode=root --variant=essential --dpkgopt=force-unsafe-io --i
 async fn systemd_boots_and_shuts_down() {
     basalt_facility::require!(find_program("mmdebstrap").is_none().then_some("mmdebstrap is not installed".to_owned()));
     let Some(bed) = TestBed::new() else { return };
-    let root = bed.folder.path().join("debian");
+    let root = bed.directory.path().join("debian");
     let make = Invocation::new("bash").args(["-euo", "pipefail", "-c", MAKE_ROOT, "bash", root.to_str().unwrap()]);
     HostRunner.run(make.deadline(Duration::from_secs(480))).await.unwrap();
     let driver = bed.driver();

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use basalt_driver::host::record::Folder;
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::{instances, step};
 use basalt_driver::{
     ByteStream, Call, Error, ExecRequest, GuestAccess, GuestCalls, GuestFiles, GuestIo, GuestProcess, GuestScreen,
@@ -12,11 +12,11 @@ use basalt_driver::{
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
-use basalt_model::micro::REMEDY;
+use basalt_model::microvm::REMEDY;
 use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
 use basalt_vm::console;
 use basalt_vm::process::user;
-use basalt_vmm::protocol::{VSOCK_FOLDER, VSOCK_SOCKET};
+use basalt_vmm::protocol::{VSOCK_DIRECTORY, VSOCK_SOCKET};
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
@@ -29,8 +29,8 @@ fn no_screen() -> Error {
 }
 
 impl MicroDriver {
-    fn known(&self, id: InstanceId) -> Result<Folder, Error> {
-        self.host.stamp(id)?.map(|_| self.host.folder(id)).ok_or(Error::NotFound { id })
+    fn known(&self, id: InstanceId) -> Result<Directory, Error> {
+        self.host.stamp(id)?.map(|_| self.host.directory(id)).ok_or(Error::NotFound { id })
     }
 
     /// Client of the agent in a guest that runs. `None` while that is paused.
@@ -59,7 +59,7 @@ impl MicroDriver {
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
         let path = self.host.vsock(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
         self.sockets
-            .open(id, self.host.folder(id).path(), &path, [user(id); 2])
+            .open(id, self.host.directory(id).path(), &path, [user(id); 2])
             .map_err(step(id, "make the socket of the guest API"))
     }
 }
@@ -71,7 +71,7 @@ impl GuestAccess for MicroDriver {
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        console::attach(id, &self.host.folder(id), self.running(id).await?).await
+        console::attach(id, &self.host.directory(id), self.running(id).await?).await
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
@@ -117,7 +117,7 @@ impl GuestCalls for MicroDriver {
     fn calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.sockets.calls()?;
         let all = instances(&self.host.root).unwrap_or_default();
-        for id in all.into_iter().filter(|id| self.host.folder(*id).file(VSOCK_FOLDER).exists()) {
+        for id in all.into_iter().filter(|id| self.host.directory(*id).file(VSOCK_DIRECTORY).exists()) {
             if let Err(error) = self.open_calls(id) {
                 tracing::error!(%error, "a guest cannot use its API until it starts again");
             }

@@ -1,4 +1,4 @@
-//! Changes to a running machine. It keeps its processors and devices until it stops.
+//! Changes to a running VM. It keeps its processors and devices until it stops.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const BALLOON_TIMEOUT: Duration = Duration::from_secs(8);
 const PROGRESS: u64 = 8 << 20;
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Limits of the monitor's process, as opposed to those of the machine.
+/// Limits of the monitor's process, as opposed to those of the VM.
 pub(super) fn processor_limits(guest: &GuestSpec) -> Limits {
     Limits { memory: None, processes: None, no_swap: false, hugepages: Default::default(), ..guest.limits.clone() }
 }
@@ -33,8 +33,8 @@ fn refused(id: InstanceId, detail: String) -> Error {
 impl MicroDriver {
     /// Gives a running guest what it can take, each limit by itself. Returns why the rest failed.
     pub(super) async fn change_guest(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
-        let (id, machine) = (guest.id, guest.machine()?);
-        let record = Record { ignores_agent: machine.ignores_agent, ..self.host.record(id)? };
+        let (id, vm) = (guest.id, guest.vm()?);
+        let record = Record { ignores_agent: vm.ignores_agent, ..self.host.record(id)? };
         self.host.write_record(id, &record)?;
         let group = self.host.group(id);
         let mut failed: Vec<Error> = match live_settings(&processor_limits(guest), &self.host.layout, &group.all_cpus())
@@ -48,7 +48,7 @@ impl MicroDriver {
         match self.hardware(guest).await {
             Ok(wanted) => failed.extend(self.change_hardware(id, &record.hardware, &wanted).await),
             // QEMU is to run it next, and can.
-            Err(error) if machine.micro.is_none() => failed.push(refused(id, error.user_message())),
+            Err(error) if vm.micro.is_none() => failed.push(refused(id, error.user_message())),
             Err(error) => failed.push(error),
         }
         Ok(failed)

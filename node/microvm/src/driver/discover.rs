@@ -28,7 +28,7 @@ impl MicroDriver {
         id: InstanceId,
         resolve: bool,
     ) -> Result<(Option<Started>, Option<Process>), Error> {
-        let last = match self.host.folder(id).run().map_err(step(id, "read the record"))? {
+        let last = match self.host.directory(id).run().map_err(step(id, "read the record"))? {
             Some(Run { last, starting: None }) => last,
             run if resolve => self.resolve_start(id, run.unwrap_or_default()).await?,
             run => run.and_then(|run| run.last),
@@ -42,24 +42,24 @@ impl MicroDriver {
         Ok((last, process))
     }
 
-    /// Finds out how a start ended that a crash has interrupted. A machine that has run, or has its memory, is adopted; any other
+    /// Finds out how a start ended that a crash has interrupted. A VM that has run, or has its memory, is adopted; any other
     /// is removed. One whose monitor does not answer counts as running until that does, so that it can be killed.
     async fn resolve_start(&self, id: InstanceId, Run { mut last, starting }: Run) -> Result<Option<Started>, Error> {
-        let folder = self.host.folder(id);
+        let directory = self.host.directory(id);
         let start = starting.map(|starting| starting.start).or(last.as_ref().map(|last| last.start)).unwrap_or(0);
-        let found = process_of(&folder).map(|process| started(&folder, (start, &self.boot), process));
+        let found = process_of(&directory).map(|process| started(&directory, (start, &self.boot), process));
         match (found, self.host.monitor(id).status().await.map(|status| status.stage)) {
             (Some(found), Err(_)) => return Ok(Some(found)),
             (Some(found), Ok(Stage::Running | Stage::Paused)) => last = Some(found),
             (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
         }
-        folder.write_run(last.clone()).map_err(step(id, "write the record"))?;
+        directory.write_run(last.clone()).map_err(step(id, "write the record"))?;
         Ok(last)
     }
 
     /// Like [`Self::discover`], for callers that do not hold the lock of the instance.
     async fn look(&self, id: InstanceId) -> Result<(Option<Started>, Option<Process>), Error> {
-        let is_starting = self.host.folder(id).run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
+        let is_starting = self.host.directory(id).run().is_ok_and(|run| run.is_none_or(|run| run.starting.is_some()));
         let lock = is_starting.then(|| self.locks.try_lock(id)).flatten();
         self.discover(id, lock.is_some()).await
     }
@@ -74,7 +74,7 @@ impl MicroDriver {
     pub(super) async fn state(&self, id: InstanceId, process: Process) -> (State, Option<String>) {
         match self.host.monitor(id).status().await {
             Ok(status) if status.stage == Stage::Running => {
-                let crash = || with_last_words(&self.host.folder(id), format!("{CRASHED} (panic)"));
+                let crash = || with_last_words(&self.host.directory(id), format!("{CRASHED} (panic)"));
                 (State::Running, status.has_panicked.then(crash))
             }
             Ok(status) => (State::Frozen, status.problem.as_deref().map(printable)),
@@ -98,9 +98,10 @@ impl MicroDriver {
             if let Some(shell) = last.monitor {
                 shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
             }
-            let folder = self.host.folder(id);
-            let of_monitor = || failure(PROGRAM, &folder.file("status"), &folder.file(LOG)).as_deref().map(printable);
-            problem = identity::failure(&folder).or_else(of_monitor);
+            let directory = self.host.directory(id);
+            let of_monitor =
+                || failure(PROGRAM, &directory.file("status"), &directory.file(LOG)).as_deref().map(printable);
+            problem = identity::failure(&directory).or_else(of_monitor);
         }
         Ok(GuestStatus {
             id,

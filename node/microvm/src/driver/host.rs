@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use basalt_driver::Error;
 use basalt_driver::host::cgroup::{Group, Layout};
-use basalt_driver::host::record::{Folder, Stamp};
+use basalt_driver::host::record::{Directory, Stamp};
 use basalt_driver::host::step;
 use basalt_model::InstanceId;
 use basalt_runtime::{CommandRunner, spawn_blocking};
 use basalt_vm::agent::{Agent, Keys, Transport};
-use basalt_vmm::protocol::{VSOCK_FOLDER, VSOCK_SOCKET};
+use basalt_vmm::protocol::{VSOCK_DIRECTORY, VSOCK_SOCKET};
 use serde::{Deserialize, Serialize};
 
 use crate::hardware::Hardware;
@@ -20,11 +20,11 @@ use crate::saved::Shared;
 
 const RECORD: &str = "machine.json";
 
-/// Facts about a started machine that a later driver needs.
+/// Facts about a started VM that a later driver needs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) hardware: Hardware,
-    /// The folder for its state, on its volume.
+    /// The directory for its state, on its volume.
     pub(super) state: PathBuf,
     /// Whether its agent is not asked for what it measures.
     pub(super) ignores_agent: bool,
@@ -50,8 +50,8 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 impl Host {
-    pub(super) fn folder(&self, id: InstanceId) -> Folder {
-        Folder::of(&self.root, id)
+    pub(super) fn directory(&self, id: InstanceId) -> Directory {
+        Directory::of(&self.root, id)
     }
 
     pub(super) fn group(&self, id: InstanceId) -> Group<'_> {
@@ -59,27 +59,27 @@ impl Host {
     }
 
     pub(super) fn monitor(&self, id: InstanceId) -> Monitor {
-        Monitor { id, folder: self.folder(id) }
+        Monitor { id, directory: self.directory(id) }
     }
 
     pub(super) fn stamp(&self, id: InstanceId) -> Result<Option<Stamp>, Error> {
-        self.folder(id).stamp().map_err(step(id, "read the record"))
+        self.directory(id).stamp().map_err(step(id, "read the record"))
     }
 
     pub(super) fn record(&self, id: InstanceId) -> Result<Record, Error> {
-        let read = std::fs::read(self.folder(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-        read.map_err(step(id, "read the machine's record"))
+        let read = std::fs::read(self.directory(id).file(RECORD)).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+        read.map_err(step(id, "read the VM's record"))
     }
 
     pub(super) fn write_record(&self, id: InstanceId, record: &Record) -> Result<(), Error> {
         let text = serde_json::to_string(record).map_err(io::Error::from);
-        text.and_then(|text| self.folder(id).write_if_changed(RECORD, &text))
-            .map_err(step(id, "write the machine's record"))
+        text.and_then(|text| self.directory(id).write_if_changed(RECORD, &text))
+            .map_err(step(id, "write the VM's record"))
     }
 
     /// A socket of the guest's vsock(7).
     pub(super) fn vsock(&self, id: InstanceId, name: &str) -> PathBuf {
-        self.folder(id).file(VSOCK_FOLDER).join(name)
+        self.directory(id).file(VSOCK_DIRECTORY).join(name)
     }
 
     /// Client of a guest's agent, which may not be running.

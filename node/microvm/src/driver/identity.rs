@@ -1,14 +1,14 @@
 //! A copy that goes on with the memory of its source has to learn who it is. Its monitor gives it a new generation ID, and keeps
 //! its links down until its drivers have read their new addresses. The rest is done by a script in the guest.
 //!
-//! A file in the runtime folder holds the script's arguments until that has run, also for a later driver. A copy that cannot
+//! A file in the runtime directory holds the script's arguments until that has run, also for a later driver. A copy that cannot
 //! learn who it is does not run on as its source: it is stopped, and another file says why.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Folder, ignore_missing};
+use basalt_driver::host::record::{Directory, ignore_missing};
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_runtime::Backoff;
@@ -31,29 +31,29 @@ const RETRY: Duration = Duration::from_millis(5);
 const MAX_RETRY: Duration = Duration::from_secs(1);
 
 /// Writes down whether the guest that is about to start is a `copy`.
-pub(super) fn note(folder: &Folder, copy: Option<&GuestSpec>) -> io::Result<()> {
-    ignore_missing(std::fs::remove_file(folder.file(FAILURE)))?;
-    let Some(guest) = copy else { return ignore_missing(std::fs::remove_file(folder.file(FILE))) };
-    let machine_id = guest.machine().map_err(io::Error::other)?.uuid.simple();
-    folder.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
+pub(super) fn note(directory: &Directory, copy: Option<&GuestSpec>) -> io::Result<()> {
+    ignore_missing(std::fs::remove_file(directory.file(FAILURE)))?;
+    let Some(guest) = copy else { return ignore_missing(std::fs::remove_file(directory.file(FILE))) };
+    let machine_id = guest.vm().map_err(io::Error::other)?.uuid.simple();
+    directory.write_if_changed(FILE, &format!("{}\n{machine_id}", guest.hostname))
 }
 
 /// Whether the guest still takes itself for its source.
-pub(super) fn is_pending(folder: &Folder) -> bool {
-    folder.file(FILE).exists()
+pub(super) fn is_pending(directory: &Directory) -> bool {
+    directory.file(FILE).exists()
 }
 
 /// Why the last run was ended, if for lack of an identity.
-pub(super) fn failure(folder: &Folder) -> Option<String> {
-    std::fs::read_to_string(folder.file(FAILURE)).ok()
+pub(super) fn failure(directory: &Directory) -> Option<String> {
+    std::fs::read_to_string(directory.file(FAILURE)).ok()
 }
 
 /// Tells a copy who it is, as soon as its agent answers, or else stops it.
 pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
-    let folder = host.folder(id);
-    let Ok(arguments) = std::fs::read_to_string(folder.file(FILE)) else { return };
+    let directory = host.directory(id);
+    let Ok(arguments) = std::fs::read_to_string(directory.file(FILE)) else { return };
     let why = match run(host, id, &arguments).await {
-        Some(0) => match note(&folder, None) {
+        Some(0) => match note(&directory, None) {
             Ok(()) => return,
             Err(error) => error.to_string(),
         },
@@ -63,7 +63,7 @@ pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
     let why =
         format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
     // Even without the reason, it has to stop.
-    let _ = folder.write_if_changed(FAILURE, &why);
+    let _ = directory.write_if_changed(FAILURE, &why);
     if let Err(error) = kill(id, process).await {
         tracing::error!(instance = %id, %error, "cannot stop a fork that has the identity of its source");
     }
@@ -88,12 +88,12 @@ async fn run(host: &Host, id: InstanceId, arguments: &str) -> Option<i32> {
 }
 
 /// Waits until a guest that runs knows who it is, or has ended. Nothing else can be done with it meanwhile, hence the `limit`.
-pub(super) async fn wait(folder: &Folder, process: Process, limit: Duration) -> Result<(), Error> {
+pub(super) async fn wait(directory: &Directory, process: Process, limit: Duration) -> Result<(), Error> {
     let begun = Instant::now();
-    while is_pending(folder) {
+    while is_pending(directory) {
         if !process.alive() {
             let ended = || "the fork ended before it had its own identity".to_owned();
-            return Err(Error::Host(failure(folder).unwrap_or_else(ended)));
+            return Err(Error::Host(failure(directory).unwrap_or_else(ended)));
         }
         if begun.elapsed() > limit {
             let why = "the fork was paused before it had its own identity, and gets that once it runs again";
@@ -111,13 +111,13 @@ mod tests {
     #[tokio::test]
     async fn a_start_does_not_wait_for_ever_for_a_fork_that_is_paused() {
         let root = tempfile::tempdir().unwrap();
-        let folder = Folder::of(root.path(), InstanceId(Uuid::nil()));
-        std::fs::create_dir(folder.path()).unwrap();
-        std::fs::write(folder.file(FILE), "v1").unwrap();
+        let directory = Directory::of(root.path(), InstanceId(Uuid::nil()));
+        std::fs::create_dir(directory.path()).unwrap();
+        std::fs::write(directory.file(FILE), "v1").unwrap();
         let alive = Process::find(std::process::id()).unwrap();
-        let error = wait(&folder, alive, RETRY).await.unwrap_err().user_message();
+        let error = wait(&directory, alive, RETRY).await.unwrap_err().user_message();
         assert!(error.contains("was paused before it had its own identity"), "{error}");
-        note(&folder, None).unwrap();
-        wait(&folder, alive, RETRY).await.unwrap();
+        note(&directory, None).unwrap();
+        wait(&directory, alive, RETRY).await.unwrap();
     }
 }

@@ -41,7 +41,7 @@ type DiskLine = (String, File, Box<dyn ByteStream>);
 
 fn parse(description: &str) -> Result<Description, Error> {
     serde_json::from_str(description)
-        .map_err(|error| Error::Unsupported(format!("the machine's description is not understood: {error}")))
+        .map_err(|error| Error::Unsupported(format!("the VM's description is not understood: {error}")))
 }
 
 /// Returns a socket for the monitor, and the task that connects it to the line.
@@ -66,7 +66,7 @@ impl MicroDriver {
         let disks = self.host.record(id)?.hardware.disks;
         let open = |(name, line): (String, Box<dyn ByteStream>)| {
             let disk = disks.iter().find(|disk| disk.name == name);
-            let path = &disk.ok_or_else(|| Error::Unsupported(format!("the machine's disk {name} is not known")))?.path;
+            let path = &disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {name} is not known")))?.path;
             Ok((name, File::options().read(true).write(writes).open(path).map_err(step(id, "open its disk"))?, line))
         };
         let all = std::iter::once((ROOT.to_owned(), lines.disk)).chain(lines.volumes);
@@ -105,9 +105,8 @@ impl Migratable for MicroDriver {
         let is_it = |own: &&basalt_vmm::protocol::Disk| {
             own.name == name && volume.is_none_or(|disk| own.path == disk.source && (own.readonly || !disk.readonly))
         };
-        let why = || {
-            format!("device {name} was added or changed, and the machine does not have it like that: restart it first")
-        };
+        let why =
+            || format!("device {name} was added or changed, and the VM does not have it like that: restart it first");
         disks.iter().find(is_it).ok_or_else(|| Error::Unsupported(why()))?;
         self.host.monitor(id).tell("follow its disk", Request::Track { name }).await
     }
@@ -119,7 +118,7 @@ impl Migratable for MicroDriver {
         let hardware = self.hardware(guest).await?.like(&there.hardware, is_copy);
         let hardware = hardware.map_err(|why| Error::Unsupported(format!("{why}: restart it first")))?;
         self.make(guest, Plan { hardware, source: Source::Move, is_copy }, None).await?;
-        // Most of the disk was just copied. Later, the machine would be paused for as long as this takes.
+        // Most of the disk was just copied. Later, the VM would be paused for as long as this takes.
         self.sync_disks(guest.id).await
     }
 

@@ -1,10 +1,10 @@
-//! Preparing and starting machines. The order of steps lets a later driver recover from a crash at any point.
+//! Preparing and starting VMs. The order of steps lets a later driver recover from a crash at any point.
 //!
 //! ```text
 //!   starting.json -> cgroup -> monitor -> kernel loaded, interfaces attached -> resume -> run.json
 //!   '-------------- a later driver removes it ------------------------------'  '-- and adopts it
 //! ```
-//! A machine with saved memory gets that in place of a kernel. From then on, a later driver adopts it, too, and it is resumed.
+//! A VM with saved memory gets that in place of a kernel. From then on, a later driver adopts it, too, and it is resumed.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -25,11 +25,11 @@ use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, with_status_file};
 use basalt_vm::process::{process_of, started};
 use basalt_vm::share;
-use basalt_vmm::protocol::{Request, VSOCK_FOLDER, VSOCK_SOCKET};
+use basalt_vmm::protocol::{Request, VSOCK_DIRECTORY, VSOCK_SOCKET};
 
-use super::care::BEHIND;
 use super::change::processor_limits;
 use super::host::{Record, blocking};
+use super::supervise::BEHIND;
 use super::{MicroDriver, identity};
 use crate::hardware::Hardware;
 use crate::monitor::{LOG, SOCKET};
@@ -39,7 +39,7 @@ use crate::saved;
 const SOCKET_PATH: usize = 107;
 const CONFIG: &str = "vmm.json";
 
-/// Where the memory of a new machine comes from.
+/// Where the memory of a new VM comes from.
 #[derive(Debug)]
 pub(super) enum Source {
     /// It boots.
@@ -49,7 +49,7 @@ pub(super) enum Source {
     Move,
 }
 
-/// How a machine begins.
+/// How a VM begins.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) hardware: Hardware,
@@ -59,7 +59,7 @@ pub(super) struct Plan {
 }
 
 impl MicroDriver {
-    /// Writes the runtime folder, after checking the epoch and whether the guest could be started. A running guest gets what it
+    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. A running guest gets what it
     /// can take.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
@@ -83,29 +83,29 @@ impl MicroDriver {
     }
 
     async fn write_stamp(&self, stamp: Stamp) -> Result<(), Error> {
-        let (id, folder) = (stamp.id, self.host.folder(stamp.id));
+        let (id, directory) = (stamp.id, self.host.directory(stamp.id));
         let write = move || {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(folder.path())
-                .and_then(|()| folder.write_stamp(&stamp))
+                .create(directory.path())
+                .and_then(|()| directory.write_stamp(&stamp))
         };
         blocking(write).await.map_err(step(id, "write the record"))
     }
 
     /// What a guest would boot with; the error says what this host lacks for that.
     pub(super) async fn hardware(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
-        let (hardware, machine) = (Hardware::of(guest)?, guest.machine()?);
+        let (hardware, vm) = (Hardware::of(guest)?, guest.vm()?);
         self.offer().await?;
         if hardware.memory > host::memory() {
             let (wanted, all) = (hardware.memory >> 20, host::memory() >> 20);
             return Err(Error::Host(format!("limits.memory is {wanted} MiB, and this host has {all} MiB")));
         }
-        if machine.agent_cd.is_some() {
+        if vm.agent_cd.is_some() {
             cd::check().map_err(Error::Host)?;
         }
-        let files = machine.micro.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
+        let files = vm.micro.iter().flat_map(|micro| [(VM_KERNEL, &micro.kernel), (VM_INITRD, &micro.initrd)]);
         for (key, path) in files {
             if let Some(path) = path.as_ref().filter(|path| !path.is_file()) {
                 return Err(Error::Host(format!("{key}: this member has no file {}", path.display())));
@@ -114,7 +114,7 @@ impl MicroDriver {
         let longest = self.host.vsock(guest.id, VSOCK_SOCKET);
         if longest.as_os_str().len() >= SOCKET_PATH {
             return Err(Error::Host(format!(
-                "{} is too long for a socket: choose a shorter state folder",
+                "{} is too long for a socket: choose a shorter state directory",
                 longest.display()
             )));
         }
@@ -143,18 +143,18 @@ impl MicroDriver {
         self.make(guest, plan, last).await?;
         self.resume_guest(id).await?;
         match self.discover(id, true).await?.1 {
-            Some(process) => identity::wait(&self.host.folder(id), process, identity::START_TIMEOUT).await,
-            None => Err(identity::failure(&self.host.folder(id)).map_or(Error::NotRunning { id }, Error::Host)),
+            Some(process) => identity::wait(&self.host.directory(id), process, identity::START_TIMEOUT).await,
+            None => Err(identity::failure(&self.host.directory(id)).map_or(Error::NotRunning { id }, Error::Host)),
         }
     }
 
-    /// Makes a machine, and lets it run if it boots. `last` is the start before.
+    /// Makes a VM, and lets it run if it boots. `last` is the start before.
     pub(super) async fn make(&self, guest: &GuestSpec, plan: Plan, last: Option<Started>) -> Result<(), Error> {
-        let (id, folder) = (guest.id, self.host.folder(guest.id));
+        let (id, directory) = (guest.id, self.host.directory(guest.id));
         self.host.clean_up(id).await?;
         share::prepare(&*self.host.runner, guest, Vec::new()).await?;
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
-        folder.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
+        directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let made = async {
             self.launch(guest, &plan).await?;
             self.fill(id, &plan).await
@@ -163,7 +163,7 @@ impl MicroDriver {
             Ok(process) => process,
             Err(error) => {
                 self.kill_guest(id).await?;
-                folder.write_run(last).map_err(step(id, "write the record"))?;
+                directory.write_run(last).map_err(step(id, "write the record"))?;
                 return Err(error);
             }
         };
@@ -172,50 +172,50 @@ impl MicroDriver {
             Source::Kernel | Source::Move => None,
         };
         self.carers.look_after(id, process, memory);
-        folder
-            .write_run(Some(started(&folder, (guest.start, &self.boot), process)))
+        directory
+            .write_run(Some(started(&directory, (guest.start, &self.boot), process)))
             .map_err(step(id, "write the record"))?;
         self.discover(id, true).await.map(drop)
     }
 
-    /// Starts the monitor of an empty machine.
+    /// Starts the monitor of an empty VM.
     async fn launch(&self, guest: &GuestSpec, plan: &Plan) -> Result<(), Error> {
-        let (id, machine, folder) = (guest.id, guest.machine()?, self.host.folder(guest.id));
+        let (id, vm, directory) = (guest.id, guest.vm()?, self.host.directory(guest.id));
         let groups = self.make_group(guest)?;
         let (hardware, arrives) = (plan.hardware.clone(), !matches!(plan.source, Source::Kernel));
-        let record = Record { hardware, state: machine.state.clone(), ignores_agent: machine.ignores_agent, arrives };
+        let record = Record { hardware, state: vm.state.clone(), ignores_agent: vm.ignores_agent, arrives };
         self.host.write_record(id, &record)?;
-        let config = plan.hardware.config(guest, folder.path())?;
+        let config = plan.hardware.config(guest, directory.path())?;
         let write = || {
             for name in [SOCKET, "pid", "status", CONFIG, BEHIND] {
-                ignore_missing(std::fs::remove_file(folder.file(name)))?;
+                ignore_missing(std::fs::remove_file(directory.file(name)))?;
             }
             // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
-            ignore_missing(std::fs::rename(folder.file(LOG), folder.file("vmm.log.old")))?;
-            std::fs::create_dir_all(folder.file(VSOCK_FOLDER))?;
+            ignore_missing(std::fs::rename(directory.file(LOG), directory.file("vmm.log.old")))?;
+            std::fs::create_dir_all(directory.file(VSOCK_DIRECTORY))?;
             if matches!(plan.source, Source::File(_)) {
-                File::create(folder.file(BEHIND))?;
+                File::create(directory.file(BEHIND))?;
             }
-            identity::note(&folder, Some(guest).filter(|_| plan.is_copy))?;
-            std::fs::write(folder.file(CONFIG), serde_json::to_vec(&config)?)?;
+            identity::note(&directory, Some(guest).filter(|_| plan.is_copy))?;
+            std::fs::write(directory.file(CONFIG), serde_json::to_vec(&config)?)?;
             // The monitor inherits it: we can connect at once, and notice if that ends before it answers.
-            UnixListener::bind(folder.file(SOCKET))
+            UnixListener::bind(directory.file(SOCKET))
         };
-        let socket = write().map_err(step(id, "write the runtime folder"))?.into();
+        let socket = write().map_err(step(id, "write the runtime directory"))?.into();
         self.open_calls(id)?;
-        let words = [self.offer().await?.0.clone(), "run".into(), folder.file(CONFIG), folder.file("pid")];
+        let words = [self.offer().await?.0.clone(), "run".into(), directory.file(CONFIG), directory.file("pid")];
         let command =
-            with_status_file(&folder.file("status"), words.map(|word| word.to_string_lossy().into_owned()).into());
-        let launch = Launch { groups: &groups, log: &folder.file(LOG), socket, command };
+            with_status_file(&directory.file("status"), words.map(|word| word.to_string_lossy().into_owned()).into());
+        let launch = Launch { groups: &groups, log: &directory.file(LOG), socket, command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))
     }
 
-    /// Gives an empty machine its guest, and its networks.
+    /// Gives an empty VM its guest, and its networks.
     async fn fill(&self, id: InstanceId, plan: &Plan) -> Result<Process, Error> {
         let (monitor, runner) = (self.host.monitor(id), &*self.host.runner);
         // Its taps exist once it answers.
         monitor.ask::<serde::de::IgnoredAny>("start", Request::Status).await?;
-        let process = process_of(&monitor.folder).ok_or(Error::NotRunning { id })?;
+        let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;
         for card in &plan.hardware.cards {
             match plan.source {
                 // Its network needs a moment to learn of it, and does so while the guest runs on at its old home.
@@ -250,7 +250,7 @@ impl MicroDriver {
         group.apply_all(&wanted).map(|()| entries).map_err(step(guest.id, "apply the limits"))
     }
 
-    /// Lets a paused machine run: after a pause, with saved memory, at its new home, or at the old one.
+    /// Lets a paused VM run: after a pause, with saved memory, at its new home, or at the old one.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.record(id)?;
         // It would not match the disk any more.

@@ -1,7 +1,7 @@
-//! Memory of machines on their volumes: see [`basalt_driver::Stateful`], and [`crate::saved`] for the files.
+//! Memory of VMs on their volumes: see [`basalt_driver::Stateful`], and [`crate::saved`] for the files.
 //!
 //! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next one resumes it, and the
-//! file never counts. A machine that cannot use its file has not run, and keeps it.
+//! file never counts. A VM that cannot use its file has not run, and keeps it.
 
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -22,21 +22,21 @@ use crate::hardware::Hardware;
 use crate::saved::{self, Description, Head};
 
 const SAVE: &str = "save its memory";
-/// What to do if a machine cannot use its memory.
+/// What to do if a VM cannot use its memory.
 pub(super) const REMEDY: &str = "`start --stateless` gives up what it had in memory";
 
-async fn head(folder: &Path) -> std::io::Result<Option<Head>> {
-    let folder = folder.to_owned();
-    blocking(move || saved::head(&folder)).await
+async fn head(directory: &Path) -> std::io::Result<Option<Head>> {
+    let directory = directory.to_owned();
+    blocking(move || saved::head(&directory)).await
 }
 
 impl MicroDriver {
-    /// Describes a machine that runs, or is paused.
+    /// Describes a VM that runs, or is paused.
     pub(super) async fn description(&self, id: InstanceId) -> Result<Description, Error> {
         self.running(id).await?;
         Ok(Description {
             engine: Engine::Vmm.as_str().to_owned(),
-            identity: Some(id).filter(|_| !identity::is_pending(&self.host.folder(id))),
+            identity: Some(id).filter(|_| !identity::is_pending(&self.host.directory(id))),
             processor: self.host.monitor(id).ask("describe it", Request::Processor).await?,
             hardware: self.host.record(id)?.hardware,
         })
@@ -44,27 +44,28 @@ impl MicroDriver {
 
     /// How a guest begins whose memory was saved, and that would otherwise boot with this hardware. `None` if there is none.
     pub(super) async fn saved_plan(&self, guest: &GuestSpec, now: &Hardware) -> Result<Option<Plan>, Error> {
-        let folder = guest.machine()?.state.clone();
+        let directory = guest.vm()?.state.clone();
         let refuse = |why: String| format!("it cannot go on with its saved memory: {why}. {REMEDY}");
         let unread = |error: std::io::Error| Error::Unsupported(refuse(error.to_string()));
-        let Some(Head { content, machine, .. }) = head(&folder).await.map_err(unread)? else { return Ok(None) };
-        if let Some(why) = machine.processor.lacking(&self.offer().await?.1.processor) {
+        let Some(Head { content, vm, .. }) = head(&directory).await.map_err(unread)? else { return Ok(None) };
+        if let Some(why) = vm.processor.lacking(&self.offer().await?.1.processor) {
             // Another member may have what this one lacks.
             return Err(Error::Host(refuse(format!("on this member, {why}"))));
         }
-        let is_copy = machine.identity != Some(guest.id);
-        let hardware = now.like(&machine.hardware, is_copy).map_err(|why| Error::Unsupported(refuse(why)))?;
+        let is_copy = vm.identity != Some(guest.id);
+        let hardware = now.like(&vm.hardware, is_copy).map_err(|why| Error::Unsupported(refuse(why)))?;
         let shared = Arc::clone(&self.host.shared);
-        let open = move || if is_copy { shared.open(&folder, content) } else { saved::open(&folder).map(Arc::new) };
+        let open =
+            move || if is_copy { shared.open(&directory, content) } else { saved::open(&directory).map(Arc::new) };
         Ok(Some(Plan { hardware, source: Source::File(blocking(open).await.map_err(unread)?), is_copy }))
     }
 
     async fn write_memory(&self, id: InstanceId, head: Head, limit: Option<u64>) -> Result<(), Error> {
-        let folder = self.host.record(id)?.state;
-        let place = folder.clone();
+        let directory = self.host.record(id)?.state;
+        let place = directory.clone();
         let file = blocking(move || saved::begin(&place)).await.map_err(step(id, SAVE))?;
         self.host.monitor(id).ask_with::<()>(SAVE, Request::Save { limit }, Some(file.as_fd())).await?;
-        blocking(move || saved::commit(&folder, &head)).await.map_err(step(id, SAVE))
+        blocking(move || saved::commit(&directory, &head)).await.map_err(step(id, SAVE))
     }
 }
 
@@ -75,28 +76,28 @@ impl Stateful for MicroDriver {
         if self.state(id, self.running(id).await?).await.0 == State::Frozen {
             return cannot("it is paused: resume it first".into());
         }
-        let machine = self.description(id).await?;
-        if let Some(disk) = machine.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
+        let vm = self.description(id).await?;
+        if let Some(disk) = vm.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
             return cannot(format!("disk {} would not match it any more: make it read-only, or remove it", disk.name));
         }
-        let saved = self.write_memory(id, Head { name, content: Uuid::new_v4(), machine }, limit).await;
+        let saved = self.write_memory(id, Head { name, content: Uuid::new_v4(), vm }, limit).await;
         if saved.is_err()
             && let Err(error) = self.resume_guest(id).await
         {
-            tracing::error!(instance = %id, %error, "cannot resume the machine, whose memory could not be saved");
+            tracing::error!(instance = %id, %error, "cannot resume the VM, whose memory could not be saved");
         }
         saved
     }
 
-    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error> {
+    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
         let found =
-            head(folder).await.map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
+            head(directory).await.map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
         Ok(found.map(|head| head.name))
     }
 
-    async fn forget(&self, folder: &Path) -> Result<(), Error> {
-        let folder = folder.to_owned();
-        blocking(move || saved::remove(&folder))
+    async fn forget(&self, directory: &Path) -> Result<(), Error> {
+        let directory = directory.to_owned();
+        blocking(move || saved::remove(&directory))
             .await
             .map_err(|error| Error::Host(format!("cannot delete its saved memory: {error}")))
     }

@@ -33,7 +33,7 @@ pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: 
     }
     if state.read(BLAMED)?.as_deref() == Some(given) {
         if state.age(BLAMED).is_some_and(|age| age < AGAIN) {
-            return Err(not_in_force(spec, "dnsmasq does not start with it"));
+            return Err(not_applied(spec, "dnsmasq does not start with it"));
         }
         state.forget(BLAMED)?;
     }
@@ -42,7 +42,7 @@ pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: 
     if let Err(error) = runner.run(Invocation::new(argv::PROGRAM).args(args).arg("--test")).await {
         // dnsmasq names the line, and then our file.
         let why = error.stderr().trim().split(" of /").next().filter(|why| !why.is_empty()).map(str::to_owned);
-        return Err(not_in_force(spec, &why.unwrap_or_else(|| error.to_string())));
+        return Err(not_applied(spec, &why.unwrap_or_else(|| error.to_string())));
     }
     state.write(TAKEN, given)
 }
@@ -50,12 +50,12 @@ pub(crate) async fn take_lines(runner: &dyn CommandRunner, state: &State, spec: 
 /// Records that dnsmasq started only without these lines.
 pub(super) fn blame(state: &State, spec: &BridgeSpec, lines: &str) -> Error {
     match state.write(BLAMED, lines) {
-        Ok(()) => not_in_force(spec, "dnsmasq does not start with it"),
+        Ok(()) => not_applied(spec, "dnsmasq does not start with it"),
         Err(error) => error,
     }
 }
 
-fn not_in_force(spec: &BridgeSpec, why: &str) -> Error {
+fn not_applied(spec: &BridgeSpec, why: &str) -> Error {
     Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not in force: {why}") }
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use crate::IfName;
 
     #[tokio::test]
-    async fn a_bad_line_leaves_the_earlier_ones_in_force() {
+    async fn a_bad_line_leaves_the_earlier_ones_applied() {
         let root = tempfile::tempdir().unwrap();
         let spec = |lines: &str| BridgeSpec { dnsmasq: lines.into(), ..BridgeSpec::new(IfName::new("br0").unwrap()) };
         let state = State::new(root.path(), &spec("").name);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_driver::host::record::Folder;
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::step;
 use basalt_driver::{
     ByteStream, Error, ExecRequest, GuestAccess, GuestFiles, GuestIo, GuestProcess, Links, Quiesced, State,
@@ -26,9 +26,9 @@ impl Host {
         if self.sought.contains(id) {
             return Err(Error::NoAgent { id });
         }
-        let (record, folder) = (self.machine_record(id)?, self.folder(id));
-        let transport = match vsock::has_program(folder.path()) {
-            true => Transport::Program(vsock::guest(folder.path())),
+        let (record, directory) = (self.vm_record(id)?, self.directory(id));
+        let transport = match vsock::has_program(directory.path()) {
+            true => Transport::Program(vsock::guest(directory.path())),
             false => Transport::Kernel(record.vsock_id),
         };
         let keys = Keys::of(id, &record.state)?;
@@ -42,15 +42,15 @@ impl Host {
 }
 
 impl QemuDriver {
-    fn known(&self, id: InstanceId) -> Result<Folder, Error> {
+    fn known(&self, id: InstanceId) -> Result<Directory, Error> {
         self.stamp(id)?.ok_or(Error::NotFound { id })?;
-        Ok(self.folder(id))
+        Ok(self.directory(id))
     }
 
     /// Client of the agent in a guest that runs and is not paused.
     pub(super) async fn agent(&self, id: InstanceId) -> Result<Agent, Error> {
-        let machine = self.running(id).await?;
-        if self.state(id, machine).await.0 == State::Frozen {
+        let vm = self.running(id).await?;
+        if self.state(id, vm).await.0 == State::Frozen {
             let detail = "it is frozen; resume it first".into();
             return Err(Error::Step { id, doing: "enter", detail, source: None });
         }
@@ -61,7 +61,7 @@ impl QemuDriver {
     pub(super) async fn reported_links(&self, id: InstanceId) -> Result<Links, Error> {
         self.running(id).await?;
         let as_seen = || Links::Reported { links: self.host_links(id), processes: 0, measured: None };
-        if self.host.machine_record(id)?.ignores_agent {
+        if self.host.vm_record(id)?.ignores_agent {
             return Ok(as_seen());
         }
         let ready = async {
@@ -94,7 +94,7 @@ impl GuestAccess for QemuDriver {
     }
 
     async fn console(&self, id: InstanceId) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        console::attach(id, &self.folder(id), self.running(id).await?).await
+        console::attach(id, &self.directory(id), self.running(id).await?).await
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {

@@ -1,7 +1,7 @@
 //! Contact with the agent of a guest whose vsock(7) a program carries.
 //!
 //! vhost-device-vsock stops serving its guest, without a word, if somebody connects while the guest's driver begins to use the
-//! device, or while the machine is paused. All later connections wait for nothing. So one task for each machine connects first,
+//! device, or while the VM is paused. All later connections wait for nothing. So one task for each VM connects first,
 //! and everybody else only once the agent listens. To a new device, that task connects when the agent writes to its serial port:
 //!
 //! ```text
@@ -28,7 +28,7 @@ use crate::qmp::{ChardevAdd, ChardevRemove, DeviceAdd, DeviceDel, Qmp, QmpError,
 use crate::vsock::{self, Backend, Vsock};
 
 /// How long a guest may take to answer. It may be short of CPU time.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between two looks at a guest that has just begun to boot, and how long that takes.
 const BOOTING: Duration = Duration::from_millis(500);
 const BOOTING_FOR: Duration = Duration::from_secs(300);
@@ -82,23 +82,23 @@ pub(super) async fn find(host: &Host, id: InstanceId, device: Device) {
     if device == Device::Unknown {
         until_runs(host, id).await;
     }
-    if vsock::has_program(host.folder(id).path()) {
-        seek(host, id, device, PATIENCE).await;
+    if vsock::has_program(host.directory(id).path()) {
+        seek(host, id, device, TIMEOUT).await;
     }
 }
 
 /// Finds contact again whenever it is lost.
 pub(super) async fn keep(host: &Host, id: InstanceId) {
-    let folder = host.folder(id);
-    while vsock::has_program(folder.path()) {
+    let directory = host.directory(id);
+    while vsock::has_program(directory.path()) {
         tokio::time::sleep(PERIOD).await;
-        if probe(host, id, PATIENCE).await == Some(Port::Silent) {
-            seek(host, id, Device::Dead, PATIENCE).await;
+        if probe(host, id, TIMEOUT).await == Some(Port::Silent) {
+            seek(host, id, Device::Dead, TIMEOUT).await;
         }
     }
 }
 
-async fn seek(host: &Host, id: InstanceId, mut device: Device, patience: Duration) {
+async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Duration) {
     let begun = Instant::now();
     let (mut held, mut writes, mut missed_after) = (None, 0, MISSED_AFTER);
     loop {
@@ -108,17 +108,17 @@ async fn seek(host: &Host, id: InstanceId, mut device: Device, patience: Duratio
         if device == Device::Dead {
             replace(host, id).await;
             // What the agent has written so far says nothing about the driver of this device.
-            let _ = agent_status::has_written(&host.folder(id)).await;
+            let _ = agent_status::has_written(&host.directory(id)).await;
             writes = 0;
         }
         match device {
             // An agent that never writes is found, too, by attempts that are too rare to be likely to do harm.
-            Device::New | Device::Dead => writes += u32::from(agent_writes(host, id, begun, 2 * patience).await),
+            Device::New | Device::Dead => writes += u32::from(agent_writes(host, id, begun, 2 * time_limit).await),
             Device::InUse => tokio::time::sleep(delay(begun)).await,
             Device::Unknown => {}
         }
         let port = loop {
-            match probe(host, id, patience).await {
+            match probe(host, id, time_limit).await {
                 Some(port) => break port,
                 None => tokio::time::sleep(RETRY).await,
             }
@@ -153,7 +153,7 @@ async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Durati
     let end = Instant::now() + limit;
     while Instant::now() < end {
         tokio::time::sleep(delay(begun)).await;
-        if matches!(agent_status::has_written(&host.folder(id)).await, Ok(true)) {
+        if matches!(agent_status::has_written(&host.directory(id)).await, Ok(true)) {
             return true;
         }
     }
@@ -161,10 +161,10 @@ async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Durati
 }
 
 /// Connects to the agent's port, unless the guest is paused.
-async fn probe(host: &Host, id: InstanceId, patience: Duration) -> Option<Port> {
+async fn probe(host: &Host, id: InstanceId, time_limit: Duration) -> Option<Port> {
     let _call = host.calls.begin(id).await;
     match runs(host, id).await {
-        true => Some(probe_port(&vsock::guest(host.folder(id).path()), patience).await),
+        true => Some(probe_port(&vsock::guest(host.directory(id).path()), time_limit).await),
         false => None,
     }
 }
@@ -178,7 +178,7 @@ async fn until_runs(host: &Host, id: InstanceId) {
 /// Whether the guest runs, and is not paused.
 async fn runs(host: &Host, id: InstanceId) -> bool {
     let asked = async {
-        let mut qmp = Qmp::connect(&host.folder(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
+        let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
         qmp.run(&QueryStatus {}).await
     };
     matches!(asked.await, Ok(found) if found.status == RunState::Running)
@@ -202,7 +202,7 @@ async fn replace(host: &Host, id: InstanceId) {
 }
 
 async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
-    let mut qmp = Qmp::connect(&host.folder(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
+    let mut qmp = Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?;
     // QEMU refuses each of these if it was already done, and the next one until it is.
     for refused in
         [qmp.run(&DeviceDel { id: "vsock".to_owned() }).await, qmp.run(&ChardevRemove { id: "vsock".to_owned() }).await]
@@ -212,7 +212,7 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
             Err(error) => return Err(error),
         }
     }
-    let address = json!({ "type": "unix", "data": { "path": vsock::control(host.folder(id).path()) } });
+    let address = json!({ "type": "unix", "data": { "path": vsock::control(host.directory(id).path()) } });
     let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
     qmp.run(&ChardevAdd { id: "vsock".to_owned(), backend }).await?;
     let device = json!({ "driver": "vhost-user-vsock-pci", "id": "vsock", "bus": VSOCK_PORT, "chardev": "vsock" });
@@ -222,9 +222,9 @@ async fn try_to_replace(host: &Host, id: InstanceId) -> Result<(), QmpError> {
 /// Starts the program once more: it ends when its device is taken out after it has failed.
 async fn start_program(host: &Host, id: InstanceId) -> Result<(), BoxError> {
     let Vsock::Program(program) = Vsock::of_host() else { return Ok(()) };
-    let (folder, groups, record) = (host.folder(id), host.group(id).create()?, host.machine_record(id)?);
-    let (folder, user, id) = (folder.path(), user(id), record.vsock_id);
-    Ok(Backend { program: &program, folder, groups: &groups, user, id }.start(&*host.runner).await?)
+    let (directory, groups, record) = (host.directory(id), host.group(id).create()?, host.vm_record(id)?);
+    let (directory, user, id) = (directory.path(), user(id), record.vsock_id);
+    Ok(Backend { program: &program, directory, groups: &groups, user, id }.start(&*host.runner).await?)
 }
 
 #[cfg(test)]

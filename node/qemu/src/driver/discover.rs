@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Folder, Run, Stamp, Started};
+use basalt_driver::host::record::{Directory, Run, Stamp, Started};
 use basalt_driver::host::step;
 use basalt_driver::host::watch::WatchTarget;
 use basalt_driver::{Error, FirmwareKind};
@@ -34,9 +34,9 @@ pub(super) struct Discovered {
     pub(super) process: Option<Process>,
 }
 
-/// Facts about a started machine that a later driver needs.
+/// Facts about a started VM that a later driver needs.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct MachineRecord {
+pub(crate) struct VmRecord {
     /// Bytes.
     pub(crate) memory: u64,
     pub(crate) processors: u32,
@@ -45,7 +45,7 @@ pub(crate) struct MachineRecord {
     pub(crate) firmware: Option<FirmwareKind>,
     #[serde(default)]
     pub(crate) huge_pages: bool,
-    /// The guest's address on vsock(7), and the folder with the certificates of its agent.
+    /// The guest's address on vsock(7), and the directory with the certificates of its agent.
     pub(crate) vsock_id: u32,
     pub(crate) state: PathBuf,
     /// Those that it can gain and lose. `None` if it was started before they were listed.
@@ -65,7 +65,7 @@ pub(crate) struct MachineRecord {
     pub(crate) usb: BTreeMap<String, UsbFilter>,
 }
 
-impl MachineRecord {
+impl VmRecord {
     /// The CD with its agent, if it has one.
     pub(crate) fn agent_cd(&self) -> Option<&Plugged> {
         let image = cd::image(&self.state);
@@ -73,8 +73,8 @@ impl MachineRecord {
         plugged.find(|held| matches!(&held.device, Device::Drive(drive) if drive.path == image))
     }
 
-    pub(crate) fn write(&self, folder: &Folder) -> std::io::Result<()> {
-        folder.write_if_changed("machine.json", &serde_json::to_string(self)?)
+    pub(crate) fn write(&self, directory: &Directory) -> std::io::Result<()> {
+        directory.write_if_changed("machine.json", &serde_json::to_string(self)?)
     }
 }
 
@@ -83,7 +83,7 @@ impl QemuDriver {
     /// reported as it is.
     pub(super) async fn discover(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
         let id = stamp.id;
-        let mut run = self.folder(id).run().map_err(step(id, "read the record"))?;
+        let mut run = self.directory(id).run().map_err(step(id, "read the record"))?;
         if wait && run.as_ref().is_none_or(|run| run.starting.is_some()) {
             run = Some(self.resolve_start(id, run).await?);
         }
@@ -101,19 +101,19 @@ impl QemuDriver {
         self.watcher.watch(WatchTarget { id, process: last.monitor.unwrap_or(process), init: Some(process) });
     }
 
-    /// Finds out how a start that a crash interrupted ended: a machine that was already running is adopted, any other
+    /// Finds out how a start that a crash interrupted ended: a VM that was already running is adopted, any other
     /// is removed, as if nothing had happened. A QEMU that does not answer counts as running until it does, so that it
     /// can be killed.
     async fn resolve_start(&self, id: InstanceId, run: Option<Run>) -> Result<Run, Error> {
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         let Run { last, starting } = run.unwrap_or_default();
         let start = starting.as_ref().map(|starting| starting.start);
         let start = start.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
         let mut settled = Run { last, starting: None };
-        if let Some(process) = process_of(&folder) {
+        if let Some(process) = process_of(&directory) {
             // QEMU may still be creating the machine: then the guest has not run.
             let asked =
-                async { Qmp::connect(&folder.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
+                async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
             match asked.await {
                 // Nor has one whose memory was on its way: this agent cannot receive the rest.
                 Ok(status) if matches!(status.status, RunState::Prelaunch | RunState::Inmigrate) => {
@@ -121,17 +121,17 @@ impl QemuDriver {
                 }
                 Ok(_) => {
                     tracing::info!(instance = %id, start, pid = process.pid, "adopted a guest after an interrupted start");
-                    settled.last = Some(started(&folder, (start, &self.boot), process));
+                    settled.last = Some(started(&directory, (start, &self.boot), process));
                 }
                 Err(error) => {
                     tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU whether its guest started");
-                    return Ok(Run { last: Some(started(&folder, (start, &self.boot), process)), starting });
+                    return Ok(Run { last: Some(started(&directory, (start, &self.boot), process)), starting });
                 }
             }
         } else {
             self.clean_up(id).await?;
         }
-        folder.write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
+        directory.write_run(settled.last.clone()).map_err(step(id, "write the record"))?;
         Ok(settled)
     }
 
@@ -144,8 +144,8 @@ impl QemuDriver {
             // The shell may be about to write the status.
             shell.ended_within(STATUS_TIMEOUT).await.map_err(step(id, "wait for the exit status"))?;
         }
-        let folder = self.folder(id);
-        let failure = failure("QEMU", &folder.file("status"), &folder.file("qemu.log"));
-        Ok(failure.map(|why| with_last_words(&folder, why)))
+        let directory = self.directory(id);
+        let failure = failure("QEMU", &directory.file("status"), &directory.file("qemu.log"));
+        Ok(failure.map(|why| with_last_words(&directory, why)))
     }
 }

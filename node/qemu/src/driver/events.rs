@@ -1,7 +1,7 @@
-//! QEMU's events while a machine runs, on a socket that only the agent listens to.
+//! QEMU's events while a VM runs, on a socket that only the agent listens to.
 //!
 //! ```text
-//!   STOP, RESUME    the agent inspects the instance again: QEMU pauses a machine whose disk is full
+//!   STOP, RESUME    the agent inspects the instance again: QEMU pauses a VM whose disk is full
 //!   GUEST_PANICKED  its system has crashed: the agent tells that until it reboots
 //!   RESET           the guest reboots: its agent must not take the files of this start for new ones, and the
 //!                   program that carries its vsock needs a new device. Its kernel must be told to use all memory
@@ -31,7 +31,7 @@ use crate::qmp::{BlockInfo, BlockdevRemoveMedium, Qmp, QmpError, QueryBlock};
 /// Delay between attempts to connect.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// From when on a machine's events are received.
+/// From when on a VM's events are received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EventsSince {
     Start,
@@ -41,7 +41,7 @@ pub(super) enum EventsSince {
     Save,
 }
 
-/// One task for each running machine.
+/// One task for each running VM.
 #[derive(Debug)]
 pub(super) struct Listeners {
     host: Arc<Host>,
@@ -98,7 +98,7 @@ async fn receive(
     id: InstanceId,
     since: &mut EventsSince,
 ) -> Result<(), QmpError> {
-    let mut events = Qmp::connect(&host.folder(id).file("events.sock"), CONNECT_TIMEOUT).await?;
+    let mut events = Qmp::connect(&host.directory(id).file("events.sock"), CONNECT_TIMEOUT).await?;
     let begin = std::mem::replace(since, EventsSince::Now);
     if begin != EventsSince::Start {
         empty_drives(host, id).await;
@@ -111,14 +111,14 @@ async fn receive(
             // Without a receiver, no one needs the event.
             "STOP" | "RESUME" => drop(wakeups.send(Event { id }).await),
             // A guest can say so again and again.
-            "GUEST_PANICKED" if crash::told(&host.folder(id)).is_none() => {
-                if let Err(error) = crash::begin(&host.folder(id)) {
+            "GUEST_PANICKED" if crash::told(&host.directory(id)).is_none() => {
+                if let Err(error) = crash::begin(&host.directory(id)) {
                     tracing::warn!(instance = %id, %error, "cannot write down that the guest has crashed");
                 }
                 let _ = wakeups.send(Event { id }).await;
             }
             "RESET" => {
-                if crash::end(&host.folder(id)).unwrap_or(false) {
+                if crash::end(&host.directory(id)).unwrap_or(false) {
                     let _ = wakeups.send(Event { id }).await;
                 }
                 update_share(host, id).await;
@@ -146,8 +146,8 @@ fn care(host: &Arc<Host>, id: InstanceId, device: Device, is_saved: bool) -> Tas
 /// Takes CDs out of the drives that the guest has opened. QEMU closes these when the guest reboots.
 async fn empty_drives(host: &Host, id: InstanceId) {
     // Guests eject the CD with their agent at each boot, and need it at the next one.
-    let stays = host.machine_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
-    if let Err(error) = take_ejected(&host.folder(id).file("qmp.sock"), stays).await {
+    let stays = host.vm_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
+    if let Err(error) = take_ejected(&host.directory(id).file("qmp.sock"), stays).await {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may find an ejected CD again when it reboots");
     }
 }
@@ -166,9 +166,9 @@ async fn take_ejected(socket: &Path, stays: Option<String>) -> Result<(), QmpErr
 }
 
 async fn update_share(host: &Host, id: InstanceId) {
-    let Ok(record) = host.machine_record(id) else { return };
+    let Ok(record) = host.vm_record(id) else { return };
     let share = record.state.join("config");
-    let began = agent_status::end(&host.folder(id)).await;
+    let began = agent_status::end(&host.directory(id)).await;
     let written = spawn_blocking("qemu share", move || mark_templates_written(&share, began)).await;
     if let Ok(Err(error)) = written {
         tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files once more");
@@ -197,8 +197,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_ejected_cd_is_taken_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("qmp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let serve = async {
             let (stream, _) = listener.accept().await.unwrap();

@@ -1,4 +1,4 @@
-//! Mounts folders in running guests, through their agents. An agent that starts later mounts them by itself: see the list
+//! Mounts directories in running guests, through their agents. An agent that starts later mounts them by itself: see the list
 //! in its share.
 
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use basalt_model::InstanceId;
 use basalt_vm::agent::{Mount, run_script, write_mounts};
 
 use super::QemuDriver;
-use super::discover::MachineRecord;
+use super::discover::VmRecord;
 use crate::hardware::{Device, FileSystem, guest_name};
 
 /// A script that takes longer is killed, and nothing repeats it. On a busy host, loading the guest's driver takes many seconds.
@@ -20,10 +20,10 @@ const MOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && exit
     mkdir -p "$2" || exit
     for try in 1 2 3 4 5 6 7 8 9 10; do mount -t virtiofs -o "$3" "$1" "$2" && exit; sleep 1; done
     mount -t virtiofs -o "$3" "$1" "$2""#;
-/// Something else may be mounted there, if the guest could not mount the folder.
+/// Something else may be mounted there, if the guest could not mount the directory.
 const UNMOUNT: &str = r#"grep -qF -- "$1 /" /proc/self/mounts && umount -l "$2""#;
 
-/// Returns the folders that a guest's agent mounts when it starts. Those below others come after them.
+/// Returns the directories that a guest's agent mounts when it starts. Those below others come after them.
 pub(super) fn mounts(guest: &GuestSpec) -> Vec<Mount> {
     let mut mounted: Vec<&Disk> = guest.disks.iter().filter(|disk| disk.path.is_some()).collect();
     mounted.sort_by(|one, other| one.path.cmp(&other.path));
@@ -36,13 +36,13 @@ pub(super) fn mounts(guest: &GuestSpec) -> Vec<Mount> {
     mounted.into_iter().map(mount).collect()
 }
 
-/// Returns the folders among some devices.
-fn folders<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
-    let folders = devices.filter_map(|device| match device {
-        Device::FileSystem(folder) => Some(folder.clone()),
+/// Returns the directories among some devices.
+fn directories<'a>(devices: impl Iterator<Item = &'a Device>) -> Vec<FileSystem> {
+    let directories = devices.filter_map(|device| match device {
+        Device::FileSystem(directory) => Some(directory.clone()),
         Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
     });
-    folders.collect()
+    directories.collect()
 }
 
 fn options(readonly: bool) -> &'static str {
@@ -50,37 +50,40 @@ fn options(readonly: bool) -> &'static str {
 }
 
 impl QemuDriver {
-    /// Unmounts the folders that a running guest is about to lose: those of its devices that are neither `wanted` nor
-    /// `unknown`. Updates the list for its agent. Returns the folders that it is to have.
-    pub(super) async fn leave_folders(
+    /// Unmounts the directories that a running guest is about to lose: those of its devices that are neither `wanted` nor
+    /// `unknown`. Updates the list for its agent. Returns the directories that it is to have.
+    pub(super) async fn leave_directories(
         &self,
         guest: &GuestSpec,
-        record: &MachineRecord,
+        record: &VmRecord,
         (wanted, unknown): (&[Device], &BTreeSet<&str>),
     ) -> Vec<FileSystem> {
         let plugged = record.devices.iter().flat_map(|devices| &devices.plugged);
-        let (held, wanted) = (folders(plugged.map(|held| &held.device)), folders(wanted.iter()));
+        let (held, wanted) = (directories(plugged.map(|held| &held.device)), directories(wanted.iter()));
         if held.is_empty() && wanted.is_empty() {
             return wanted;
         }
         if let Err(error) = write_mounts(&record.state.join("config"), &mounts(guest)) {
-            tracing::warn!(instance = %guest.id, %error, "the guest may not mount its folders when it reboots");
+            tracing::warn!(instance = %guest.id, %error, "the guest may not mount its directories when it reboots");
         }
-        let is_gone = |folder: &&FileSystem| !wanted.contains(folder) && !unknown.contains(folder.name.as_str());
-        for folder in held.iter().filter(is_gone) {
-            let code = self.in_guest(guest.id, UNMOUNT, folder).await;
-            tracing::debug!(instance = %guest.id, device = folder.name, ?code, "unmounted a folder in the guest");
+        let is_gone =
+            |directory: &&FileSystem| !wanted.contains(directory) && !unknown.contains(directory.name.as_str());
+        for directory in held.iter().filter(is_gone) {
+            let code = self.in_guest(guest.id, UNMOUNT, directory).await;
+            tracing::debug!(instance = %guest.id, device = directory.name, ?code, "unmounted a directory in the guest");
         }
         wanted
     }
 
-    /// Mounts the folders of a running guest that are not mounted yet. Returns which it could not.
-    pub(super) async fn mount_folders(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
+    /// Mounts the directories of a running guest that are not mounted yet. Returns which it could not.
+    pub(super) async fn mount_directories(&self, id: InstanceId, all: &[FileSystem]) -> Vec<Error> {
         let mut errors = Vec::new();
-        for folder in all {
-            if let Some(code) = self.in_guest(id, MOUNT, folder).await.filter(|code| *code != 0) {
-                let detail =
-                    format!("device {}: path: the guest could not mount it at {} ({code})", folder.name, folder.path);
+        for directory in all {
+            if let Some(code) = self.in_guest(id, MOUNT, directory).await.filter(|code| *code != 0) {
+                let detail = format!(
+                    "device {}: path: the guest could not mount it at {} ({code})",
+                    directory.name, directory.path
+                );
                 errors.push(Error::Step { id, doing: CHANGE, detail, source: None });
             }
         }
@@ -88,8 +91,8 @@ impl QemuDriver {
     }
 
     /// Runs one of the scripts above in the guest. Returns its exit code, or `None` if no agent answers.
-    async fn in_guest(&self, id: InstanceId, script: &str, folder: &FileSystem) -> Option<i32> {
-        let arguments = [&folder.tag(), &folder.path, options(folder.readonly)];
+    async fn in_guest(&self, id: InstanceId, script: &str, directory: &FileSystem) -> Option<i32> {
+        let arguments = [&directory.tag(), &directory.path, options(directory.readonly)];
         run_script(&self.host.agent(id).ok()?, script, &arguments, TIMEOUT).await
     }
 }

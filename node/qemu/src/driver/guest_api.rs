@@ -29,15 +29,15 @@ const RETRY: Duration = Duration::from_secs(1);
 impl QemuDriver {
     /// Listens where the program for a guest's vsock passes on its calls.
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
-        let (folder, user) = (self.folder(id), hardware::user(id));
-        let opened = self.sockets.open(id, folder.path(), &vsock::host(folder.path(), HOST_PORT), [user; 2]);
+        let (directory, user) = (self.directory(id), hardware::user(id));
+        let opened = self.sockets.open(id, directory.path(), &vsock::host(directory.path(), HOST_PORT), [user; 2]);
         opened.map_err(step(id, "make the socket of the guest API"))
     }
 
     /// Lets programs in a running guest call, or no longer. An agent that does not answer does so when it starts.
     pub(super) async fn change_access(&self, guest: &GuestSpec) {
         let changed = async {
-            let state = self.host.machine_record(guest.id)?.state;
+            let state = self.host.vm_record(guest.id)?.state;
             let share = state.join("config");
             let access = Access::new(&Keys::of(guest.id, &state)?, guest.has_api);
             if read_access(&share).is_none_or(|found| found == access) {
@@ -49,7 +49,7 @@ impl QemuDriver {
             write_access(&share, &access).map_err(|error| step(guest.id, "write the share")(io::Error::other(error)))
         };
         if let Err(error) = changed.await {
-            tracing::warn!(instance = %guest.id, %error, "cannot change the guest API of a running machine");
+            tracing::warn!(instance = %guest.id, %error, "cannot change the guest API of a running VM");
         }
     }
 }
@@ -57,7 +57,7 @@ impl QemuDriver {
 impl Host {
     /// Tells the agent of a guest that goes on with saved memory what it may ask now: it has not read its share again.
     pub(super) async fn renew_access(&self, id: InstanceId) {
-        let share = self.machine_record(id).map(|record| record.state.join("config"));
+        let share = self.vm_record(id).map(|record| record.state.join("config"));
         let Some(access) = share.ok().and_then(|share| read_access(&share)) else { return };
         if let Err(error) = self.set_access(id, &access).await {
             tracing::info!(instance = %id, %error, "the guest API stays as it was saved until its agent starts");
@@ -74,7 +74,7 @@ impl GuestCalls for QemuDriver {
     fn calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.sockets.calls()?;
         for id in instances(&self.host.root).unwrap_or_default() {
-            if vsock::has_program(self.folder(id).path())
+            if vsock::has_program(self.directory(id).path())
                 && let Err(error) = self.open_calls(id)
             {
                 tracing::error!(instance = %id, %error, "the guest cannot use its API until it starts again");
@@ -88,12 +88,12 @@ impl GuestCalls for QemuDriver {
     }
 
     async fn greet(&self, id: InstanceId, stream: UnixStream) -> io::Result<Box<dyn ByteStream>> {
-        let keys = self.host.machine_record(id).and_then(|record| Keys::of(id, &record.state));
+        let keys = self.host.vm_record(id).and_then(|record| Keys::of(id, &record.state));
         Ok(Box::new(agent::accept(stream, &keys.map_err(io::Error::other)?).await?))
     }
 
     async fn tell(&self, id: InstanceId, event: Value) -> Result<(), Error> {
-        // The agent would mount the folder, which this driver does itself.
+        // The agent would mount the directory, which this driver does itself.
         if event["metadata"]["config"]["path"].is_string() {
             return Ok(());
         }
@@ -133,7 +133,7 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
 /// Returns the guest with this address, unless it is another program's. A guest may call again and again, so the records of all
 /// others are read only once: `known` says where it was found.
 fn at(host: &Host, address: u32, known: &mut BTreeMap<u32, InstanceId>) -> Option<InstanceId> {
-    let has_it = |id: &InstanceId| host.machine_record(*id).is_ok_and(|record| record.vsock_id == address);
+    let has_it = |id: &InstanceId| host.vm_record(*id).is_ok_and(|record| record.vsock_id == address);
     if let Some(id) = known.remove(&address).filter(has_it) {
         known.insert(address, id);
         return Some(id);

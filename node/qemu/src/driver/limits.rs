@@ -1,4 +1,4 @@
-//! Limits that change while a machine runs.
+//! Limits that change while a VM runs.
 
 mod memory;
 mod processors;
@@ -18,7 +18,7 @@ impl QemuDriver {
     /// Applies the limits of CPU time to a running guest. Returns why some do not apply.
     pub(super) fn limit_processors(&self, guest: &GuestSpec) -> Vec<Error> {
         let group = self.group(guest.id);
-        let nodes = self.host.machine_record(guest.id).map(|record| record.nodes).unwrap_or_default();
+        let nodes = self.host.vm_record(guest.id).map(|record| record.nodes).unwrap_or_default();
         let limits = match processor_limits(guest, &nodes) {
             Ok(limits) => limits,
             Err(error) => return vec![error],
@@ -33,7 +33,7 @@ impl QemuDriver {
     }
 }
 
-/// Limits of the QEMU process, as opposed to those of the machine, which may be confined to NUMA `nodes`.
+/// Limits of the QEMU process, as opposed to those of the VM, which may be confined to NUMA `nodes`.
 pub(super) fn processor_limits(guest: &GuestSpec, nodes: &[u32]) -> Result<Limits, Error> {
     let Limits { cpu_set, cpu_quota, cpu_share_percent, cpu_priority, disk_priority, .. } = guest.limits.clone();
     let cpu_set = match cpu_set {

@@ -1,6 +1,6 @@
 //! Machines whose memory the host merges: it keeps pages only once that are alike in several of them (KSM).
 //!
-//! The kernel merges only memory that no other program shares. So such a machine cannot have devices that programs beside QEMU
+//! The kernel merges only memory that no other program shares. So such a VM cannot have devices that programs beside QEMU
 //! serve.
 
 use std::path::Path;
@@ -12,15 +12,15 @@ use crate::vsock::Vsock;
 /// Says whether the kernel merges pages.
 pub(super) const SWITCH: &str = "/sys/kernel/mm/ksm/run";
 
-/// Checks that no program needs the memory of a machine that is to be merged.
+/// Checks that no program needs the memory of a VM that is to be merged.
 pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
-    if let Some(folder) = disks.iter().find(|disk| disk.path.is_some()) {
-        let why = format!("the machine also has the folder {}, which needs shared memory: remove one", folder.device);
+    if let Some(directory) = disks.iter().find(|disk| disk.path.is_some()) {
+        let why = format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);
         return Err(Error::Unsupported(format!("limits.memory.merge: {why}")));
     }
     match vsock {
         Vsock::Program(_) => Err(Error::Host(
-            "limits.memory.merge: this member reaches machines through vhost-device-vsock, which needs shared memory: \
+            "limits.memory.merge: this member reaches VMs through vhost-device-vsock, which needs shared memory: \
              modprobe vhost_vsock"
                 .into(),
         )),
@@ -28,7 +28,7 @@ pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
     }
 }
 
-/// Has the kernel merge pages, unless its administrator has said something else. It goes on when the machine has ended: others
+/// Has the kernel merge pages, unless its administrator has said something else. It goes on when the VM has ended: others
 /// may rely on it.
 pub(super) fn begin(switch: &Path) -> std::io::Result<()> {
     match std::fs::read_to_string(switch)?.trim() {
@@ -45,14 +45,16 @@ mod tests {
     fn nothing_else_may_need_the_memory() {
         let disk = |path: Option<&str>| Disk { device: "data".into(), path: path.map(Into::into), ..Disk::default() };
         assert!(check(&[disk(None)], &Vsock::Kernel).is_ok());
-        assert!(check(&[disk(Some("/srv"))], &Vsock::Kernel).unwrap_err().to_string().contains("has the folder data"));
+        assert!(
+            check(&[disk(Some("/srv"))], &Vsock::Kernel).unwrap_err().to_string().contains("has the directory data")
+        );
         assert!(check(&[], &Vsock::Program("/x".into())).unwrap_err().to_string().contains("modprobe vhost_vsock"));
     }
 
     #[test]
     fn only_a_kernel_that_does_nothing_is_told_to_merge() {
-        let folder = tempfile::tempdir().unwrap();
-        let switch = folder.path().join("run");
+        let directory = tempfile::tempdir().unwrap();
+        let switch = directory.path().join("run");
         assert!(begin(&switch).is_err(), "it cannot");
         for (before, after) in [("0\n", "1"), ("1\n", "1\n"), ("2\n", "2\n")] {
             std::fs::write(&switch, before).unwrap();

@@ -8,7 +8,7 @@
 //!     paused: copies the last changes    == disk ======>
 //!     migrate-continue                   == memory ====>  completed: paused, ready to run
 //! ```
-//! Each other disk that the machine writes to has a bitmap and a line of its own.
+//! Each other disk that the VM writes to has a bitmap and a line of its own.
 
 mod changes;
 mod obstacles;
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::net::UnixStream;
 
-use super::discover::MachineRecord;
+use super::discover::VmRecord;
 use super::limits::{count_processors, has_grown};
 use super::recorded::READ;
 use super::{QemuDriver, qmp_error};
@@ -47,7 +47,7 @@ use obstacles::{Growth, unfit};
 
 /// The bitmap of what has changed on a disk since it was copied.
 const CHANGES: &str = "changes";
-/// How often QEMU is asked how far it is while the machine is paused, and while it runs.
+/// How often QEMU is asked how far it is while the VM is paused, and while it runs.
 const SOON: Duration = Duration::from_millis(2);
 const LOOK: Duration = Duration::from_millis(10);
 /// Sent on the line of the disk once the old home uses it.
@@ -57,23 +57,24 @@ const DISK_SOCKET: &str = "disk.sock";
 /// The device that is the root disk.
 const ROOT: &str = "root";
 
-/// What carries the vsock of a machine, in its description.
+/// What carries the vsock of a VM, in its description.
 const KERNEL: &str = "kernel";
 const PROGRAM: &str = "program";
 
 /// A device, and the connection for what changes on its disk.
 type DiskLine = (String, Box<dyn ByteStream>);
 
-/// What another host must know of a running machine.
+/// What another host must know of a running VM.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Description {
     /// What QEMU calls its board, with the version.
     board: String,
     qemu: (u32, u32),
-    /// What the machine sees as its processor. `None` if its code is emulated.
+    /// What the VM sees as its processor. `None` if its code is emulated.
     processor: Option<Processor>,
     vsock: String,
-    machine: MachineRecord,
+    #[serde(rename = "machine")]
+    vm: VmRecord,
 }
 
 fn kind(vsock: &Vsock) -> &'static str {
@@ -84,7 +85,7 @@ fn kind(vsock: &Vsock) -> &'static str {
     }
 }
 
-/// The disks of a machine, and its CDs.
+/// The disks of a VM, and its CDs.
 fn drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     devices.and_then(Devices::root).into_iter().chain(other_drives(devices))
 }
@@ -108,7 +109,7 @@ fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Ta
         let (mut engine, mut line) = (engine, line);
         if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, 256 << 10, 256 << 10).await
         {
-            tracing::debug!(name, %error, "a connection of a machine that moves has ended");
+            tracing::debug!(name, %error, "a connection of a VM that moves has ended");
         }
     })
 }
@@ -130,7 +131,7 @@ fn went_on(seen: Migration, wanted: &str) -> Result<Option<Migration>, String> {
 }
 
 impl QemuDriver {
-    /// Lets a paused machine run: after a pause, at its new home, or at the old one if its move has failed.
+    /// Lets a paused VM run: after a pause, at its new home, or at the old one if its move has failed.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
         self.forget_memory(id).await?;
@@ -139,7 +140,7 @@ impl QemuDriver {
         if matches!(found, RunState::FinishMigrate | RunState::Postmigrate) {
             return self.stay_guest(id).await;
         }
-        let record = self.host.machine_record(id).ok().filter(|record| record.arrives);
+        let record = self.host.vm_record(id).ok().filter(|record| record.arrives);
         if let Some(devices) = record.as_ref().and_then(|record| record.devices.as_ref()) {
             self.bring_up(id, devices.interfaces()).await?;
         }
@@ -154,42 +155,42 @@ impl QemuDriver {
         };
         resumed.await.map_err(qmp_error(id, "resume"))?;
         if let Some(record) = record {
-            let record = MachineRecord { arrives: false, ..record };
-            record.write(&self.folder(id)).map_err(step(id, "write the record"))?;
+            let record = VmRecord { arrives: false, ..record };
+            record.write(&self.directory(id)).map_err(step(id, "write the record"))?;
         }
         Ok(())
     }
 
-    /// Checks that a machine has a disk as its new home will make it. Otherwise, what it writes would be lost, or get onto
+    /// Checks that a VM has a disk as its new home will make it. Otherwise, what it writes would be lost, or get onto
     /// another disk.
     fn check_disk(&self, id: InstanceId, disk: &Disk) -> Result<(), Error> {
-        let devices = self.host.machine_record(id)?.devices;
+        let devices = self.host.vm_record(id)?.devices;
         let is_it =
             |drive: &Drive| drive.name == disk.device && drive.path == disk.source && drive.readonly == disk.readonly;
         // One that an earlier release has started is restarted for its move.
         match devices.is_none() || other_drives(devices.as_ref()).any(is_it) {
             true => Ok(()),
             false => Err(Error::Unsupported(format!(
-                "device {} was added or changed, and the machine does not have it like that: restart it first",
+                "device {} was added or changed, and the VM does not have it like that: restart it first",
                 disk.device
             ))),
         }
     }
 
-    /// Describes a machine as it would be with the processor of this host.
-    async fn description(&self, machine: MachineRecord, board: String) -> Result<Description, Error> {
+    /// Describes a VM as it would be with the processor of this host.
+    async fn description(&self, vm: VmRecord, board: String) -> Result<Description, Error> {
         let Version(major, minor, _) = self.version().await.map_err(Error::Host)?;
         let processor = self.processor().await;
         let vsock = kind(&Vsock::of_host()).to_owned();
-        Ok(Description { board, qemu: (major, minor), processor, vsock, machine })
+        Ok(Description { board, qemu: (major, minor), processor, vsock, vm })
     }
 
-    /// Describes a running machine, if nothing keeps it from moving. Otherwise, the error begins with the `refusal`.
+    /// Describes a running VM, if nothing keeps it from moving. Otherwise, the error begins with the `refusal`.
     async fn describe_guest(&self, id: InstanceId, refusal: &str) -> Result<Description, Error> {
         self.running(id).await?;
-        let machine = self.host.machine_record(id)?;
+        let vm = self.host.vm_record(id)?;
         let cannot = |why: String| Error::Unsupported(format!("{refusal}: {why}"));
-        let devices = machine.devices.as_ref();
+        let devices = vm.devices.as_ref();
         let devices = devices.ok_or_else(|| cannot("an earlier release has started it: restart it first".into()))?;
         if let Some(why) = devices.anchor() {
             return Err(cannot(why));
@@ -203,17 +204,17 @@ impl QemuDriver {
             Ok((board, blocked, growth, count_processors(&mut qmp).await?))
         };
         let (board, blocked, growth, processors) = asked.await.map_err(qmp_error(id, "describe"))?;
-        if let Some(why) = growth.obstacle(machine.memory) {
+        if let Some(why) = growth.obstacle(vm.memory) {
             return Err(cannot(why));
         }
-        let machine = MachineRecord { processors, ..machine };
+        let vm = VmRecord { processors, ..vm };
         // That device is taken out for the move.
-        let is_own = vsock::has_program(self.folder(id).path());
+        let is_own = vsock::has_program(self.directory(id).path());
         if let Some(why) = blocked.into_iter().find(|why| !(is_own && why.contains("vhost-user"))) {
             return Err(cannot(obstacles::explained(why)));
         }
-        let recorded = Recorded::last(&machine.state).map_err(step(id, READ))?.and_then(|last| last.processor);
-        let found = self.description(machine, board.trim_end_matches("-machine").to_owned()).await?;
+        let recorded = Recorded::last(&vm.state).map_err(step(id, READ))?.and_then(|last| last.processor);
+        let found = self.description(vm, board.trim_end_matches("-machine").to_owned()).await?;
         let processor = match (recorded, found.processor) {
             (Some(own), Some(here)) => Some(own.on(&here)),
             (_, here) => here,
@@ -226,7 +227,7 @@ impl QemuDriver {
 
 fn parse<T: DeserializeOwned>(description: &str) -> Result<T, Error> {
     serde_json::from_str(description)
-        .map_err(|error| Error::Unsupported(format!("the machine's description is not understood: {error}")))
+        .map_err(|error| Error::Unsupported(format!("the VM's description is not understood: {error}")))
 }
 
 #[async_trait]
@@ -238,7 +239,7 @@ impl Migratable for QemuDriver {
 
     async fn check(&self, description: &str) -> Result<(), Error> {
         let there: Description = parse(description)?;
-        let here = self.description(there.machine.clone(), String::new()).await?;
+        let here = self.description(there.vm.clone(), String::new()).await?;
         match unfit(&there, &here) {
             Some(why) => Err(Error::Host(format!("this member cannot take over the running machine: {why}"))),
             None => Ok(()),
@@ -292,7 +293,7 @@ impl Migratable for QemuDriver {
     }
 
     async fn keep_packets(&self, id: InstanceId) -> Result<(), Error> {
-        let devices = self.host.machine_record(id)?.devices;
+        let devices = self.host.vm_record(id)?.devices;
         // Those on bridges have no filters here yet.
         let logical = devices.iter().flat_map(Devices::interfaces).filter(|interface| interface.bridge.is_none());
         self.bring_up(id, logical.collect()).await
@@ -307,7 +308,7 @@ impl Migratable for QemuDriver {
     }
 
     async fn stay(&self, id: InstanceId) -> Result<(), Error> {
-        if self.host.machine_record(id).is_ok_and(|record| record.arrives) {
+        if self.host.vm_record(id).is_ok_and(|record| record.arrives) {
             // It was about to go on with saved memory when the agent was killed.
             return self.resume_guest(id).await;
         }

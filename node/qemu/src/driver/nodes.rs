@@ -1,4 +1,4 @@
-//! Confines machines to NUMA nodes of the host, from their start to their end.
+//! Confines VMs to NUMA nodes of the host, from their start to their end.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::hardware;
 use crate::numa::Topology;
 
 impl QemuDriver {
-    /// The nodes for a machine that is about to be made; none if it may use all.
+    /// The nodes for a VM that is about to be made; none if it may use all.
     pub(super) fn choose_nodes(&self, guest: &GuestSpec) -> Result<Vec<u32>, Error> {
-        let Some(wanted) = &guest.machine()?.nodes else { return Ok(Vec::new()) };
-        // Not what the kernel counts: a machine takes its memory only bit by bit.
+        let Some(wanted) = &guest.vm()?.nodes else { return Ok(Vec::new()) };
+        // Not what the kernel counts: a VM takes its memory only bit by bit.
         let mut used = BTreeMap::new();
-        let running = instances(&self.host.root)?.into_iter().filter(|id| process_of(&self.folder(*id)).is_some());
-        for record in running.filter_map(|id| self.host.machine_record(id).ok()) {
+        let running = instances(&self.host.root)?.into_iter().filter(|id| process_of(&self.directory(*id)).is_some());
+        for record in running.filter_map(|id| self.host.vm_record(id).ok()) {
             for node in &record.nodes {
                 *used.entry(*node).or_default() += record.memory / record.nodes.len() as u64;
             }

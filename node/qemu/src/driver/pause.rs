@@ -43,7 +43,7 @@ impl Calls {
 impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
-        let _no_calls = match vsock::has_program(self.folder(id).path()) {
+        let _no_calls = match vsock::has_program(self.directory(id).path()) {
             true => {
                 let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.of(id).write_owned()).await;
                 tokio::time::sleep(SETTLE).await;

@@ -1,12 +1,12 @@
-//! Plugging devices into a running machine, and unplugging them.
+//! Plugging devices into a running VM, and unplugging them.
 //!
 //! ```text
 //!   machine.json   lists each device from before it is plugged in until nothing is left of it
 //! ```
-//! After a crash, or when a guest releases a device too late, QEMU may lack a device that is listed. The machine then
+//! After a crash, or when a guest releases a device too late, QEMU may lack a device that is listed. The VM then
 //! does not follow its configuration, and the next change begins with the removal of what is left of the device.
 //!
-//! Each device follows by itself: the machine keeps what it has of one that fails, and the agent tries that again. One
+//! Each device follows by itself: the VM keeps what it has of one that fails, and the agent tries that again. One
 //! that QEMU refuses in place of another waits for the next start: with each attempt, the guest would lose the other
 //! one for a moment.
 
@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use basalt_driver::error::CHANGE;
-use basalt_driver::host::record::Folder;
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::{interface_exists, step};
-use basalt_driver::{Error, GuestSpec, Machine};
+use basalt_driver::{Error, GuestSpec, Vm};
 use basalt_model::InstanceId;
 use basalt_model::device::{NicBus, Passthrough, UsbFilter};
 use basalt_runtime::{BoxError, CommandRunner, chain};
@@ -28,7 +28,7 @@ use basalt_vm::process::process_of;
 use basalt_vm::share;
 use serde_json::json;
 
-use super::discover::MachineRecord;
+use super::discover::VmRecord;
 use super::{QemuDriver, qmp_error};
 use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged, VHOST};
 use crate::passthrough::{self, HostDevice, Owner};
@@ -49,11 +49,11 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 type Failures = BTreeMap<String, String>;
 
 impl QemuDriver {
-    /// Gives a running machine the devices of a new configuration, and tells it of disks that have grown. Returns why
+    /// Gives a running VM the devices of a new configuration, and tells it of disks that have grown. Returns why
     /// some have not changed.
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
-        let record = MachineRecord { usb: usb_filters(guest.machine()?), ..self.host.machine_record(id)? };
+        let record = VmRecord { usb: usb_filters(guest.vm()?), ..self.host.vm_record(id)? };
         if record.agent_cd().is_none() {
             share::write_cd(&*self.host.runner, guest).await?;
         }
@@ -69,34 +69,36 @@ impl QemuDriver {
             }
         }
         let failed = |detail| Error::Step { id, doing: CHANGE, detail, source: None };
-        let tpm = guest.machine()?.tpm.as_ref();
+        let tpm = guest.vm()?.tpm.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.tpm_waits(tpm)).map(failed));
-        let folders = self.leave_folders(guest, &record, (&wanted, &unknown)).await;
-        let groups = match folders.is_empty() {
+        let directories = self.leave_directories(guest, &record, (&wanted, &unknown)).await;
+        let groups = match directories.is_empty() {
             true => Vec::new(),
             false => self.group(id).create().map_err(step(id, CHANGE))?,
         };
-        let (runner, folder, owner) = (&*self.host.runner, self.folder(id), hardware::owner(guest, &wanted));
+        let (runner, directory, owner) = (&*self.host.runner, self.directory(id), hardware::owner(guest, &wanted));
         let changed = match record.devices.clone() {
             Some(devices) => {
                 let qmp = self.qmp(id).await.map_err(qmp_error(id, CHANGE))?;
                 let deadline = Instant::now() + RELEASE_TIMEOUT;
-                Slots { runner, folder, groups, owner, qmp, deadline, record, devices }.change(&wanted, &unknown).await
+                Slots { runner, directory, groups, owner, qmp, deadline, record, devices }
+                    .change(&wanted, &unknown)
+                    .await
             }
-            None => check_unlisted(&folder, &wanted).map(|()| Failures::new()),
+            None => check_unlisted(&directory, &wanted).map(|()| Failures::new()),
         };
         // Also after an error: some may have changed.
         errors.extend(self.record_devices(id).await.err());
         let failures = changed.map_err(|why| failed(chain(&*why)))?;
-        let plugged = folders.into_iter().filter(|folder| !failures.contains_key(&folder.name));
-        errors.extend(self.mount_folders(id, &plugged.collect::<Vec<_>>()).await);
+        let plugged = directories.into_iter().filter(|directory| !failures.contains_key(&directory.name));
+        errors.extend(self.mount_directories(id, &plugged.collect::<Vec<_>>()).await);
         errors.extend(failures.into_iter().map(|(name, why)| failed(format!("device {name}: {why}"))));
         Ok(errors)
     }
 
     /// Whether QEMU lacks a device that is listed, or the host has other USB devices for it by now. `false` if it does not answer.
     pub(super) async fn lacks_device(&self, id: InstanceId) -> bool {
-        let Ok(MachineRecord { devices: Some(devices), usb, .. }) = self.host.machine_record(id) else { return false };
+        let Ok(VmRecord { devices: Some(devices), usb, .. }) = self.host.vm_record(id) else { return false };
         let has_changed = |(name, filter): (String, UsbFilter)| {
             let held = devices.plugged.iter().map(|held| &held.device).find(|device| device.name() == name);
             passthrough::find(&name, &Passthrough::Usb(filter)).ok().flatten() != held.and_then(Device::of_host)
@@ -104,15 +106,15 @@ impl QemuDriver {
         if usb.into_iter().any(has_changed) {
             return true;
         }
-        let socket = self.folder(id).file("qmp.sock");
+        let socket = self.directory(id).file("qmp.sock");
         let found = async { names(&mut Qmp::connect(&socket, LOOK_TIMEOUT).await?).await };
         found.await.is_ok_and(|found| devices.plugged.iter().any(|held| !found.contains(&held.id())))
     }
 }
 
-/// The USB devices that a machine is to have, by name.
-pub(super) fn usb_filters(machine: &Machine) -> BTreeMap<String, UsbFilter> {
-    let filters = machine.passthrough.iter().filter_map(|(name, hardware)| match hardware {
+/// The USB devices that a VM is to have, by name.
+pub(super) fn usb_filters(vm: &Vm) -> BTreeMap<String, UsbFilter> {
+    let filters = vm.passthrough.iter().filter_map(|(name, hardware)| match hardware {
         Passthrough::Usb(filter) => Some((name.clone(), filter.clone())),
         Passthrough::Pci(_) | Passthrough::Gpu(_) => None,
     });
@@ -125,9 +127,9 @@ async fn names(qmp: &mut Qmp) -> Result<BTreeSet<String>, QmpError> {
     Ok(found.into_iter().map(|object| object.name).collect())
 }
 
-/// A machine from before devices were listed keeps those that it was started with.
-fn check_unlisted(folder: &Folder, wanted: &[Device]) -> Result<(), BoxError> {
-    let pid = process_of(folder).ok_or("QEMU's process is gone")?.pid;
+/// A VM from before devices were listed keeps those that it was started with.
+fn check_unlisted(directory: &Directory, wanted: &[Device]) -> Result<(), BoxError> {
+    let pid = process_of(directory).ok_or("QEMU's process is gone")?.pid;
     let command = std::fs::read(format!("/proc/{pid}/cmdline"))?;
     let follows = |device: &Device| match device {
         Device::Interface(Interface { host_name, bridge: Some(bridge), .. }) => {
@@ -142,7 +144,7 @@ fn check_unlisted(folder: &Folder, wanted: &[Device]) -> Result<(), BoxError> {
     }
 }
 
-/// Whether a command of an earlier release starts a machine with exactly these devices. The first is the root disk,
+/// Whether a command of an earlier release starts a VM with exactly these devices. The first is the root disk,
 /// which stays.
 fn has_all(command: &str, wanted: &[Device]) -> bool {
     let count: usize = [r#""id":"dev-nic"#, r#""id":"dev-incus_"#].iter().map(|id| command.matches(*id).count()).sum();
@@ -154,17 +156,17 @@ fn has_all(command: &str, wanted: &[Device]) -> bool {
     count == wanted.len() && wanted.iter().skip(1).all(has)
 }
 
-/// The devices of one running machine, and the means to change them.
+/// The devices of one running VM, and the means to change them.
 struct Slots<'a> {
     runner: &'a dyn CommandRunner,
-    folder: Folder,
-    /// Files through which programs for new devices enter the machine's control groups.
+    directory: Directory,
+    /// Files through which programs for new devices enter the VM's control groups.
     groups: Vec<PathBuf>,
     owner: Owner,
     qmp: Qmp,
     /// Until when the guest may take its time to release devices.
     deadline: Instant,
-    record: MachineRecord,
+    record: VmRecord,
     devices: Devices,
 }
 
@@ -215,7 +217,7 @@ impl Slots<'_> {
             return Err(format!("this member has no bridge {bridge}").into());
         }
         if let Some(what) = device.built_in() {
-            return Err(format!("the machine gets {what} at its next start").into());
+            return Err(format!("the VM gets {what} at its next start").into());
         }
         let excluded = |held: &&Plugged| held.device.excludes(device) && self.devices.plugged.contains(held);
         let old: Vec<&Plugged> = old.iter().filter(excluded).collect();
@@ -234,7 +236,7 @@ impl Slots<'_> {
             gone.push(held);
         }
         let Err(why) = self.plug(device).await else { return Ok(()) };
-        let why = format!("{}; until its next start, the machine keeps what it had", chain(&*why));
+        let why = format!("{}; until its next start, the VM keeps what it had", chain(&*why));
         self.devices.refused.push((device.clone(), why.clone()));
         self.restore(&gone).await;
         Err(why.into())
@@ -244,7 +246,7 @@ impl Slots<'_> {
         for held in gone {
             if let Err(error) = self.plug(&held.device).await {
                 let (device, error) = (held.device.name(), chain(&*error));
-                tracing::error!(device, error, "cannot restore a device of the running machine");
+                tracing::error!(device, error, "cannot restore a device of the running VM");
             }
         }
     }
@@ -267,10 +269,10 @@ impl Slots<'_> {
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
         let new = Plugged { place: self.devices.free_place(device), device: disks::as_plugged(device) };
         if !self.devices.has_place(&new) {
-            return Err("all ports of the machine are taken: it gets the device at its next start".into());
+            return Err("all ports of the VM are taken: it gets the device at its next start".into());
         }
         if self.devices.merges_memory && matches!(device, Device::FileSystem(_)) {
-            return Err("the machine has started with limits.memory.merge: it gets the folder at its next start".into());
+            return Err("the VM has started with limits.memory.merge: it gets the directory at its next start".into());
         }
         self.devices.plugged.push(new.clone());
         let made = match self.write() {
@@ -310,17 +312,17 @@ impl Slots<'_> {
                 self.qmp.add_disk(&file, |filename| drive.node(filename)).await?;
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
-                let (folder, port, readonly) = (self.folder.path(), new.place, *readonly);
+                let (directory, port, readonly) = (self.directory.path(), new.place, *readonly);
                 let user = self.owner.user;
-                let server = Server { folder, groups: &self.groups, user, port, source, readonly };
+                let server = Server { directory, groups: &self.groups, user, port, source, readonly };
                 server.start(self.runner).await?;
-                let address = json!({ "type": "unix", "data": { "path": virtiofs::socket(folder, port) } });
+                let address = json!({ "type": "unix", "data": { "path": virtiofs::socket(directory, port) } });
                 let backend = json!({ "type": "socket", "data": { "addr": address, "server": false } });
                 self.qmp.run(&ChardevAdd { id: new.backend(), backend }).await?;
             }
             Device::Pci(pci) => {
                 passthrough::take(self.runner, &self.owner, HostDevice::Pci(pci.clone())).await?;
-                let qemu = process_of(&self.folder).ok_or("QEMU's process is gone")?;
+                let qemu = process_of(&self.directory).ok_or("QEMU's process is gone")?;
                 passthrough::allow_locking(self.runner, qemu.pid).await?;
             }
             Device::Usb(usb) => {
@@ -340,7 +342,7 @@ impl Slots<'_> {
     /// Unplugs a device, or removes what is left of it.
     async fn unplug(&mut self, held: &Plugged) -> Result<(), BoxError> {
         if let Some(what) = held.device.built_in() {
-            return Err(format!("the machine loses {what} at its next start").into());
+            return Err(format!("the VM loses {what} at its next start").into());
         }
         let limit = self.deadline.saturating_duration_since(Instant::now()).max(LAST_RELEASE_TIMEOUT);
         self.qmp.unplug(&held.id(), limit).await?;
@@ -355,7 +357,7 @@ impl Slots<'_> {
             Device::Drive(_) => self.qmp.remove(&BlockdevDel { node_name: held.backend() }).await?,
             Device::FileSystem(_) => {
                 self.disconnect(held.backend()).await?;
-                virtiofs::dismiss(self.folder.path(), held.place);
+                virtiofs::dismiss(self.directory.path(), held.place);
             }
             Device::Pci(_) | Device::Usb(_) => {
                 let others = self.devices.plugged.iter().filter(|other| *other != held);
@@ -367,7 +369,7 @@ impl Slots<'_> {
         self.write()
     }
 
-    /// Ends the connection to the server of a folder, which then ends by itself.
+    /// Ends the connection to the server of a directory, which then ends by itself.
     async fn disconnect(&mut self, id: String) -> Result<(), QmpError> {
         let begun = Instant::now();
         loop {
@@ -381,8 +383,8 @@ impl Slots<'_> {
     }
 
     fn write(&self) -> Result<(), BoxError> {
-        let record = MachineRecord { devices: Some(self.devices.clone()), ..self.record.clone() };
-        Ok(record.write(&self.folder)?)
+        let record = VmRecord { devices: Some(self.devices.clone()), ..self.record.clone() };
+        Ok(record.write(&self.directory)?)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Machines keep the hardware of their first start: see [`Recorded`].
 //!
 //! ```text
-//!   start:    record -> command line -> paused machine -> record -> it runs
-//!   change:   devices of the running machine ----------> record
-//!   arrival:  what the old home says -> paused machine -> record
+//!   start:    record -> command line -> paused VM -> record -> it runs
+//!   change:   devices of the running VM ----------> record
+//!   arrival:  what the old home says -> paused VM -> record
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -26,24 +26,24 @@ use crate::qmp::{Qmp, QomGet};
 pub(super) const READ: &str = "read the record of its hardware";
 const WRITE: &str = "record its hardware";
 
-/// The hardware of a machine that is about to be made.
+/// The hardware of a VM that is about to be made.
 #[derive(Debug)]
 pub(super) struct Hardware {
     pub(super) recorded: Recorded,
     pub(super) devices: Devices,
-    /// Whether the machine has run before, and waits for its memory.
+    /// Whether the VM has run before, and waits for its memory.
     pub(super) arrives: bool,
-    /// The folder with that, if it was saved. Otherwise, it comes from another host.
+    /// The directory with that, if it was saved. Otherwise, it comes from another host.
     pub(super) memory: Option<PathBuf>,
 }
 
 impl QemuDriver {
-    /// What a machine starts with: what it had before, with the devices that it has now.
+    /// What a VM starts with: what it had before, with the devices that it has now.
     pub(super) async fn hardware_at_start(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
-        let machine = guest.machine()?;
-        let before = Recorded::of(machine).map_err(step(guest.id, READ))?;
+        let vm = guest.vm()?;
+        let before = Recorded::of(vm).map_err(step(guest.id, READ))?;
         let before = before.unwrap_or_else(|| {
-            let new = Recorded::new(machine.hardware_version.clone());
+            let new = Recorded::new(vm.hardware_version.clone());
             Recorded { processor_slots: Some(processor_slots_here()), ..new }
         });
         let all = Device::each(guest, before.places.revision).map(|(_, device)| device);
@@ -52,22 +52,22 @@ impl QemuDriver {
         let here = self.processor().await;
         let processor = Processor::at_next_start(before.processor.clone(), here.clone());
         let address_bits = processor.as_ref().zip(here.as_ref()).map(|(own, here)| own.on(here).address_bits());
-        let processor_slots = before.processor_slots.map(|slots| processor_slots(slots, machine.processors));
-        let headroom = processor_slots.map(|processors| match machine.huge_pages {
-            // QEMU would set aside pages for all that the machine could ever get.
+        let processor_slots = before.processor_slots.map(|slots| processor_slots(slots, vm.processors));
+        let headroom = processor_slots.map(|processors| match vm.huge_pages {
+            // QEMU would set aside pages for all that the VM could ever get.
             true => Headroom { processors, memory: 0 },
             false => Headroom::at_start(processors, hardware::memory(guest), address_bits),
         });
-        let (tpm, watchdog, merges_memory) = (machine.tpm.clone(), machine.watchdog, machine.merges_memory);
-        let queues = Some(machine.processors);
-        let devices = Devices { tpm, watchdog, iommu: machine.iommu, headroom, merges_memory, queues, ..devices };
-        let chosen = hardware::firmware(machine, before.firmware.as_deref())?;
-        let firmware = firmware::record(machine.firmware, chosen, before.firmware.clone());
+        let (tpm, watchdog, merges_memory) = (vm.tpm.clone(), vm.watchdog, vm.merges_memory);
+        let queues = Some(vm.processors);
+        let devices = Devices { tpm, watchdog, iommu: vm.iommu, headroom, merges_memory, queues, ..devices };
+        let chosen = hardware::firmware(vm, before.firmware.as_deref())?;
+        let firmware = firmware::record(vm.firmware, chosen, before.firmware.clone());
         let recorded = Recorded { processor, processor_slots, firmware, ..before };
         Ok(Hardware { recorded, devices, arrives: false, memory: None })
     }
 
-    /// The host's processor, if machines run on it.
+    /// The host's processor, if VMs run on it.
     pub(super) async fn processor(&self) -> Option<Processor> {
         match self.accelerator().await {
             Accelerator::Kvm => Some(Processor::of_host()),
@@ -75,7 +75,7 @@ impl QemuDriver {
         }
     }
 
-    /// Options that change the host's processor into that of a machine.
+    /// Options that change the host's processor into that of a VM.
     pub(super) async fn processor_options(&self, program: &Path, recorded: &Recorded) -> Result<String, Error> {
         let (Some(wanted), Some(here)) = (&recorded.processor, self.processor().await) else {
             return Ok(String::new());
@@ -87,7 +87,7 @@ impl QemuDriver {
         Ok(wanted.options(&here, &names))
     }
 
-    /// Checks that this host has the machine type with which a machine was first started.
+    /// Checks that this host has the machine type with which a VM was first started.
     pub(super) async fn check_board(&self, program: &Path, board: &str) -> Result<(), Error> {
         if self.boards().contains(board) {
             return Ok(());
@@ -99,14 +99,14 @@ impl QemuDriver {
         match is_known {
             true => Ok(()),
             false => Err(Error::Host(format!(
-                "this member's QEMU lacks the machine type {board}, with which the machine was first started: install a \
-                 release of QEMU that has it, run the machine on another member, or set {HARDWARE_VERSION} to another \
+                "this member's QEMU lacks the machine type {board}, with which the VM was first started: install a \
+                 release of QEMU that has it, run the VM on another member, or set {HARDWARE_VERSION} to another \
                  value, which gives it new hardware"
             ))),
         }
     }
 
-    /// Records the hardware of a machine that has been made, before its system sees it.
+    /// Records the hardware of a VM that has been made, before its system sees it.
     pub(super) async fn record(&self, guest: &GuestSpec, hardware: &Hardware, qmp: &mut Qmp) -> Result<(), Error> {
         let mut recorded = Recorded { places: hardware.devices.places(), ..hardware.recorded.clone() };
         if recorded.board == NEWEST {
@@ -114,12 +114,12 @@ impl QemuDriver {
             recorded.board = board.map_err(qmp_error(guest.id, WRITE))?.trim_end_matches("-machine").to_owned();
             self.boards().insert(recorded.board.clone());
         }
-        write(guest.id, &guest.machine()?.state, recorded).await
+        write(guest.id, &guest.vm()?.state, recorded).await
     }
 
-    /// Records where a running machine has its devices now.
+    /// Records where a running VM has its devices now.
     pub(super) async fn record_devices(&self, id: InstanceId) -> Result<(), Error> {
-        let record = self.host.machine_record(id)?;
+        let record = self.host.vm_record(id)?;
         let last = Recorded::last(&record.state).map_err(step(id, READ))?;
         match (record.devices, last) {
             (Some(devices), Some(last)) => {

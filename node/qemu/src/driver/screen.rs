@@ -1,6 +1,6 @@
 //! The guest's screen: QEMU serves it to viewers, and takes pictures of it.
 //!
-//! The screen itself is hardware that every machine has. So a machine that was started without SPICE or VNC needs no other
+//! The screen itself is hardware that every VM has. So a VM that was started without SPICE or VNC needs no other
 //! hardware to be served, only a new start.
 
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use basalt_driver::host::step;
-use basalt_driver::{Error, GuestScreen, Machine};
+use basalt_driver::{Error, GuestScreen, Vm};
 use basalt_model::InstanceId;
 use basalt_model::instance::ScreenProtocol;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -28,17 +28,17 @@ const WRITES_PNG: Version = Version(7, 1, 0);
 const MAX_PICTURE: u64 = 64 << 20;
 
 impl QemuDriver {
-    /// In which protocols a machine that starts now serves its screen.
-    pub(super) async fn serves_screen(&self, program: &Path, machine: &Machine) -> Result<Screens, Error> {
+    /// In which protocols a VM that starts now serves its screen.
+    pub(super) async fn serves_screen(&self, program: &Path, vm: &Vm) -> Result<Screens, Error> {
         Ok(Screens {
-            spice: !replaces_spice(machine)? && self.can_serve(program, ScreenProtocol::Spice).await,
-            vnc: !replaces_vnc(machine)? && self.can_serve(program, ScreenProtocol::Vnc).await,
+            spice: !replaces_spice(vm)? && self.can_serve(program, ScreenProtocol::Spice).await,
+            vnc: !replaces_vnc(vm)? && self.can_serve(program, ScreenProtocol::Vnc).await,
         })
     }
 
     async fn can_serve(&self, program: &Path, protocol: ScreenProtocol) -> bool {
         match protocol {
-            // Asking costs as much as starting a machine. Its package may be installed at any time.
+            // Asking costs as much as starting a VM. Its package may be installed at any time.
             ScreenProtocol::Spice if self.has_spice.load(Ordering::Relaxed) => true,
             ScreenProtocol::Spice => {
                 let has_spice = probe::has_spice(&*self.host.runner, program).await;
@@ -49,7 +49,7 @@ impl QemuDriver {
         }
     }
 
-    /// Why a running machine does not serve its screen, and what to do.
+    /// Why a running VM does not serve its screen, and what to do.
     async fn without_screen(&self, protocol: ScreenProtocol) -> String {
         let (console, package) = match protocol {
             ScreenProtocol::Spice => ("graphical console", "qemu-system-modules-spice"),
@@ -57,10 +57,10 @@ impl QemuDriver {
         };
         match probe::qemu() {
             Some(program) if self.can_serve(&program, protocol).await => {
-                format!("the machine was started without a {console}: restart it, or use the one that raw.qemu sets up")
+                format!("the VM was started without a {console}: restart it, or use the one that raw.qemu sets up")
             }
             Some(_) | None => format!(
-                "QEMU on the instance's member has no {console}: apt-get install {package} there, then restart the machine"
+                "QEMU on the instance's member has no {console}: apt-get install {package} there, then restart the VM"
             ),
         }
     }
@@ -70,7 +70,7 @@ impl QemuDriver {
 impl GuestScreen for QemuDriver {
     async fn screen(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error> {
         self.running(id).await?;
-        let socket = self.folder(id).file(match protocol {
+        let socket = self.directory(id).file(match protocol {
             ScreenProtocol::Spice => SCREEN_SOCKET,
             ScreenProtocol::Vnc => VNC_SOCKET,
         });
@@ -146,8 +146,8 @@ mod tests {
     #[tokio::test]
     async fn a_picture_leaves_no_file_in_qemu() {
         for refused in ["", "screendump"] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("qmp.sock");
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("qmp.sock");
             let listener = UnixListener::bind(&path).unwrap();
             let client = async {
                 let mut qmp = Qmp::connect(&path, Duration::from_secs(5)).await.unwrap();

@@ -1,10 +1,10 @@
-//! Preparing and starting machines. The order of steps lets a later driver recover from a crash at any point.
+//! Preparing and starting VMs. The order of steps lets a later driver recover from a crash at any point.
 //!
 //! ```text
 //!   starting.json -> cgroup -> vsock -> QEMU, paused -> interfaces attached -> cont -> run.json
 //!   '-------- a later driver finds it paused and removes it ----------------'  '-- and adopts it
 //! ```
-//! A machine with saved memory gets that first. From then on, a later driver adopts it, too, and it is resumed.
+//! A VM with saved memory gets that first. From then on, a later driver adopts it, too, and it is resumed.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixListener;
@@ -24,7 +24,7 @@ use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
 use basalt_vm::process::{process_of, started};
 use basalt_vm::share;
 
-use super::discover::MachineRecord;
+use super::discover::VmRecord;
 use super::events::EventsSince;
 use super::file_systems::mounts;
 use super::limits::processor_limits;
@@ -42,9 +42,9 @@ use crate::tpm::{self, Tpm};
 use crate::virtiofs::Server;
 use crate::vsock::{Backend, Vsock};
 
-/// Time limit for QEMU to create a machine on a busy host.
+/// Time limit for QEMU to create a VM on a busy host.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// The longest path of a Unix socket, and the longest one below the runtime folder.
+/// The longest path of a Unix socket, and the longest one below the runtime directory.
 const SOCKET_PATH: usize = 107;
 const LONGEST_SOCKET: &str = "/vsock/guest_65535";
 /// With less memory the firmware stops without a message.
@@ -55,14 +55,14 @@ const LEAST_MEMORY: u64 = 64 << 20;
 struct Prerequisites {
     version: Version,
     program: PathBuf,
-    /// `None` if the machine has a BIOS, or `raw.qemu` replaces the firmware.
+    /// `None` if the VM has a BIOS, or `raw.qemu` replaces the firmware.
     firmware: Option<Firmware>,
-    /// Whether the machine had firmware of another kind at its last start.
+    /// Whether the VM had firmware of another kind at its last start.
     is_new_kind: bool,
 }
 
 impl QemuDriver {
-    /// Writes the runtime folder, after checking the epoch and whether the guest could be started. A running guest gets
+    /// Writes the runtime directory, after checking the epoch and whether the guest could be started. A running guest gets
     /// what it can take.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
@@ -88,8 +88,8 @@ impl QemuDriver {
         let generation = if failure.is_some() { Generation::default() } else { guest.generation };
         let stamp = Stamp { id, epoch: guest.epoch, generation, host_names };
         if old.as_ref() != Some(&stamp) {
-            let folder = self.folder(id);
-            let work = move || make_folder(folder.path(), 0o711).and_then(|()| folder.write_stamp(&stamp));
+            let directory = self.directory(id);
+            let work = move || make_directory(directory.path(), 0o711).and_then(|()| directory.write_stamp(&stamp));
             let written = spawn_blocking("qemu prepare", work).await;
             written.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked))).map_err(step(id, "prepare"))?;
         }
@@ -121,25 +121,25 @@ impl QemuDriver {
 
     /// Finds the parts of the host that a start needs; the error says what is missing.
     async fn prerequisites(&self, guest: &GuestSpec) -> Result<Prerequisites, Error> {
-        let machine = guest.machine()?;
+        let vm = guest.vm()?;
         let version = self.version().await.map_err(Error::Host)?;
         let program = probe::qemu().ok_or_else(|| Error::Host(probe::no_qemu()))?;
         check_memory_of(guest)?;
-        if machine.merges_memory {
+        if vm.merges_memory {
             merge::check(&guest.disks, &Vsock::of_host())?;
         }
-        if machine.tpm.is_some() {
+        if vm.tpm.is_some() {
             tpm::program().map_err(Error::Host)?;
         }
-        if machine.agent_cd.is_some() {
+        if vm.agent_cd.is_some() {
             cd::check().map_err(Error::Host)?;
         }
-        let before = Recorded::of(machine).map_err(step(guest.id, READ))?;
+        let before = Recorded::of(vm).map_err(step(guest.id, READ))?;
         if let Some(before) = &before {
             self.check_board(&program, &before.board).await?;
         }
         let last = before.as_ref().and_then(|before| before.firmware.as_deref());
-        let firmware = hardware::firmware(machine, last)?;
+        let firmware = hardware::firmware(vm, last)?;
         let is_new_kind = firmware.is_some_and(|firmware| firmware.replaces(last));
         Ok(Prerequisites { version, program, firmware, is_new_kind })
     }
@@ -163,8 +163,8 @@ impl QemuDriver {
             return self.make(guest, &self.hardware_at_start(guest).await?, seen.last).await;
         };
         // It begins as it was. What has changed since then applies to it once it runs, as to any running guest.
-        let (folder, stamp) = (self.folder(id), Stamp { generation: Generation::default(), ..stamp });
-        let written = spawn_blocking("qemu start", move || folder.write_stamp(&stamp)).await;
+        let (directory, stamp) = (self.directory(id), Stamp { generation: Generation::default(), ..stamp });
+        let written = spawn_blocking("qemu start", move || directory.write_stamp(&stamp)).await;
         written
             .unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)))
             .map_err(step(id, "write the record"))?;
@@ -172,24 +172,24 @@ impl QemuDriver {
         self.resume_guest(id).await
     }
 
-    /// Makes a machine, and lets it run, unless its memory has to come first. `last` is the start before.
+    /// Makes a VM, and lets it run, unless its memory has to come first. `last` is the start before.
     pub(super) async fn make(
         &self,
         guest: &GuestSpec,
         hardware: &Hardware,
         last: Option<Started>,
     ) -> Result<(), Error> {
-        let (id, folder, vsock) = (guest.id, self.folder(guest.id), Vsock::of_host());
+        let (id, directory, vsock) = (guest.id, self.directory(guest.id), Vsock::of_host());
         let (command, nodes) = self.command(guest, hardware, &vsock).await?;
-        let record = MachineRecord { arrives: hardware.arrives, nodes, ..machine_record(guest, &hardware.devices)? };
+        let record = VmRecord { arrives: hardware.arrives, nodes, ..vm_record(guest, &hardware.devices)? };
         let starting = Starting { start: guest.start, boot: self.boot.clone() };
-        folder.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
+        directory.write_starting(last.clone(), starting).map_err(step(id, "write the record"))?;
         let launched = async {
             let (mut qmp, process) = self.launch(guest, (&hardware.devices, &record), &vsock, command).await?;
             self.record(guest, hardware, &mut qmp).await?;
-            if let Some(folder) = &hardware.memory {
+            if let Some(directory) = &hardware.memory {
                 drop(qmp);
-                self.load_memory(id, folder.clone()).await?;
+                self.load_memory(id, directory.clone()).await?;
                 self.connect(id, &hardware.devices).await?;
             } else if !hardware.arrives {
                 self.connect(id, &hardware.devices).await?;
@@ -203,11 +203,11 @@ impl QemuDriver {
                 // Its package may have been removed.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
-                folder.write_run(last).map_err(step(id, "write the record"))?;
+                directory.write_run(last).map_err(step(id, "write the record"))?;
                 return Err(error);
             }
         };
-        let last = started(&folder, (guest.start, &self.boot), process);
+        let last = started(&directory, (guest.start, &self.boot), process);
         let since = match (hardware.arrives, &hardware.memory) {
             (_, Some(_)) => EventsSince::Save,
             // It has no vsock yet, which looks like a reboot.
@@ -215,11 +215,11 @@ impl QemuDriver {
             (false, None) => EventsSince::Start,
         };
         self.watch(id, &last, process, since);
-        folder.write_run(Some(last)).map_err(step(id, "write the record"))?;
+        directory.write_run(Some(last)).map_err(step(id, "write the record"))?;
         Ok(())
     }
 
-    /// Attaches the interfaces of a machine to their networks.
+    /// Attaches the interfaces of a VM to their networks.
     async fn connect(&self, id: InstanceId, devices: &Devices) -> Result<(), Error> {
         for interface in devices.interfaces() {
             interface.tap().attach(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
@@ -234,31 +234,31 @@ impl QemuDriver {
         hardware: &Hardware,
         vsock: &Vsock,
     ) -> Result<(Vec<String>, Vec<u32>), Error> {
-        let (id, machine) = (guest.id, guest.machine()?);
-        let folder = self.folder(id);
+        let (id, vm) = (guest.id, guest.vm()?);
+        let directory = self.directory(id);
         let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
-        if folder.path().as_os_str().len() + LONGEST_SOCKET.len() > SOCKET_PATH {
-            let path = folder.path().display();
-            return Err(Error::Host(format!("{path} is too long for sockets in it: choose a shorter state folder")));
+        if directory.path().as_os_str().len() + LONGEST_SOCKET.len() > SOCKET_PATH {
+            let path = directory.path().display();
+            return Err(Error::Host(format!("{path} is too long for sockets in it: choose a shorter state directory")));
         }
         let firmware = match firmware {
             None => None,
             Some(firmware) => {
-                let state = machine.state.clone();
+                let state = vm.state.clone();
                 let copy = move || firmware.variables_in(&state, is_new_kind);
                 let copied = spawn_blocking("qemu firmware", copy).await;
                 let copied = copied.unwrap_or_else(|panicked| Err(std::io::Error::other(panicked)));
                 Some((firmware, copied.map_err(step(id, "copy the firmware's variables"))?))
             }
         };
-        if machine.huge_pages {
+        if vm.huge_pages {
             probe::check_huge_pages(hardware::memory(guest)).map_err(Error::Host)?;
         }
         let nodes = self.choose_nodes(guest)?;
         share::prepare(&*self.host.runner, guest, mounts(guest)).await?;
         let processor = self.processor_options(&program, &hardware.recorded).await?;
         let setup = Setup {
-            folder: folder.path(),
+            directory: directory.path(),
             version,
             accelerator: self.accelerator().await,
             board: &hardware.recorded.board,
@@ -266,7 +266,7 @@ impl QemuDriver {
             firmware: firmware.as_ref().map(|(firmware, variables)| (*firmware, variables.as_path())),
             vsock,
             vhost_net: Path::new(hardware::VHOST).exists(),
-            serves_screen: self.serves_screen(&program, machine).await?,
+            serves_screen: self.serves_screen(&program, vm).await?,
             devices: &hardware.devices,
             nodes: &nodes,
             arrives: hardware.arrives,
@@ -276,59 +276,59 @@ impl QemuDriver {
         Ok((command, nodes))
     }
 
-    /// Performs all steps from the control group to a machine that could run.
+    /// Performs all steps from the control group to a VM that could run.
     async fn launch(
         &self,
         guest: &GuestSpec,
-        (devices, record): (&Devices, &MachineRecord),
+        (devices, record): (&Devices, &VmRecord),
         vsock: &Vsock,
         command: Vec<String>,
     ) -> Result<(Qmp, Process), Error> {
         let id = guest.id;
-        let folder = self.folder(id);
+        let directory = self.directory(id);
         let groups = self.make_group(guest, &record.nodes)?;
         if devices.merges_memory
             && let Err(error) = merge::begin(Path::new(merge::SWITCH))
         {
-            tracing::warn!(instance = %id, %error, "this host does not merge the memory of machines");
+            tracing::warn!(instance = %id, %error, "this host does not merge the memory of VMs");
         }
-        record.write(&folder).map_err(step(id, "write the record"))?;
+        record.write(&directory).map_err(step(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::FILE].into_iter().chain(sockets) {
-            ignore_missing(std::fs::remove_file(folder.file(name)))
+            ignore_missing(std::fs::remove_file(directory.file(name)))
                 .map_err(step(id, "remove the files of the last start"))?;
         }
         for name in ["vsock", "tpm"] {
-            ignore_missing(std::fs::remove_dir_all(folder.file(name)))
+            ignore_missing(std::fs::remove_dir_all(directory.file(name)))
                 .map_err(step(id, "remove the files of the last start"))?;
         }
         // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
-        ignore_missing(std::fs::rename(folder.file("qemu.log"), folder.file("qemu.log.old")))
+        ignore_missing(std::fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
             .map_err(step(id, "keep the last log"))?;
         self.take_hardware(guest, devices).await?;
         if let Vsock::Program(program) = vsock {
-            let (user, vsock_id) = (hardware::user(id), guest.machine()?.vsock_id);
-            let backend = Backend { program, folder: folder.path(), groups: &groups, user, id: vsock_id };
+            let (user, vsock_id) = (hardware::user(id), guest.vm()?.vsock_id);
+            let backend = Backend { program, directory: directory.path(), groups: &groups, user, id: vsock_id };
             backend.start(&*self.host.runner).await.map_err(command_error(id, "start vsock"))?;
             self.open_calls(id)?;
         }
         if devices.tpm.is_some() {
-            let (folder, state, user) = (folder.path(), guest.machine()?.state.as_path(), hardware::user(id));
-            let tpm = Tpm { folder, state, groups: &groups, user };
+            let (directory, state, user) = (directory.path(), guest.vm()?.state.as_path(), hardware::user(id));
+            let tpm = Tpm { directory, state, groups: &groups, user };
             tpm.start(&*self.host.runner).await.map_err(command_error(id, "start its TPM"))?;
         }
         for (port, FileSystem { source, readonly, .. }) in devices.file_systems() {
-            let (folder, user, readonly) = (folder.path(), hardware::user(id), *readonly);
-            let server = Server { folder, groups: &groups, user, port, source, readonly };
-            server.start(&*self.host.runner).await.map_err(command_error(id, "serve a folder"))?;
+            let (directory, user, readonly) = (directory.path(), hardware::user(id), *readonly);
+            let server = Server { directory, groups: &groups, user, port, source, readonly };
+            server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
-        let socket = UnixListener::bind(folder.file("qmp.sock")).map_err(step(id, "make the control socket"))?;
-        let log = folder.file("qemu.log");
-        let command = with_status_file(&folder.file("status"), command);
+        let socket = UnixListener::bind(directory.file("qmp.sock")).map_err(step(id, "make the control socket"))?;
+        let log = directory.file("qemu.log");
+        let command = with_status_file(&directory.file("status"), command);
         let launch = Launch { groups: &groups, log: &log, socket: socket.into(), command };
         launch.run(&*self.host.runner).await.map_err(command_error(id, "start"))?;
-        let connected = Qmp::connect(&folder.file("qmp.sock"), START_TIMEOUT).await;
+        let connected = Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await;
         let mut qmp = connected.map_err(|error| {
             let output = log_tail(&log);
             let detail = if output.is_empty() { chain(&error) } else { output };
@@ -338,7 +338,7 @@ impl QemuDriver {
             limit(&mut qmp, device).await.map_err(qmp_error(id, "limit a disk"))?;
         }
         let lost = || Error::Step { id, doing: "start", detail: "QEMU's process is gone".into(), source: None };
-        let process = process_of(&folder).ok_or_else(lost)?;
+        let process = process_of(&directory).ok_or_else(lost)?;
         if devices.plugged.iter().any(|held| held.device.pci().is_some()) {
             let allowed = passthrough::allow_locking(&*self.host.runner, process.pid).await;
             allowed.map_err(command_error(id, "let QEMU lock its memory"))?;
@@ -346,7 +346,7 @@ impl QemuDriver {
         Ok((qmp, process))
     }
 
-    /// Takes the PCI and USB devices of a machine from the host.
+    /// Takes the PCI and USB devices of a VM from the host.
     async fn take_hardware(&self, guest: &GuestSpec, devices: &Devices) -> Result<(), Error> {
         let all = || devices.plugged.iter().map(|held| &held.device);
         let owner = hardware::owner(guest, all());
@@ -369,25 +369,25 @@ impl QemuDriver {
     }
 }
 
-fn machine_record(guest: &GuestSpec, devices: &Devices) -> Result<MachineRecord, Error> {
-    let machine = guest.machine()?;
-    Ok(MachineRecord {
+fn vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error> {
+    let vm = guest.vm()?;
+    Ok(VmRecord {
         memory: hardware::memory(guest),
-        processors: machine.processors,
-        firmware: Some(machine.firmware),
-        huge_pages: machine.huge_pages,
-        vsock_id: machine.vsock_id,
-        state: machine.state.clone(),
+        processors: vm.processors,
+        firmware: Some(vm.firmware),
+        huge_pages: vm.huge_pages,
+        vsock_id: vm.vsock_id,
+        state: vm.state.clone(),
         devices: Some(devices.clone()),
         arrives: false,
-        ignores_agent: machine.ignores_agent,
+        ignores_agent: vm.ignores_agent,
         nodes: Vec::new(),
-        usb: usb_filters(machine),
+        usb: usb_filters(vm),
     })
 }
 
 fn check_memory_of(guest: &GuestSpec) -> Result<(), Error> {
-    let least = if hardware::replaces_firmware(guest.machine()?)? { 0 } else { LEAST_MEMORY };
+    let least = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { LEAST_MEMORY };
     check_memory(hardware::memory(guest), host::memory(), least)
 }
 
@@ -403,7 +403,7 @@ fn check_memory(wanted: u64, host: u64, least: u64) -> Result<(), Error> {
     Err(Error::Host(format!("limits.memory is {megabytes} MiB and {wrong}")))
 }
 
-fn make_folder(path: &Path, mode: u32) -> std::io::Result<()> {
+fn make_directory(path: &Path, mode: u32) -> std::io::Result<()> {
     match std::fs::DirBuilder::new().mode(mode).create(path) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
         other => other,

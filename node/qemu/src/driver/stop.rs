@@ -21,14 +21,14 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl QemuDriver {
     /// Cleans up after QEMU has ended: kills the programs that ran beside it, gives the host its hardware back, and
-    /// removes the cgroups and the interfaces that were plugged in while the machine ran.
+    /// removes the cgroups and the interfaces that were plugged in while the VM ran.
     pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
         let group = self.group(id);
         if group.exists() {
             group.remove().await.map_err(step(id, "remove the cgroups"))?;
         }
         passthrough::give_back(id, &[]).await.map_err(step(id, "give the host its hardware back"))?;
-        if let Some(devices) = self.host.machine_record(id).ok().and_then(|record| record.devices) {
+        if let Some(devices) = self.host.vm_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let removed = interface.tap().remove(&*self.host.runner).await;
                 removed.map_err(command_error(id, "remove its network interfaces"))?;
@@ -37,11 +37,11 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Kills the machine, also one whose start was interrupted.
+    /// Kills the VM, also one whose start was interrupted.
     pub(super) async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         let id = stamp.id;
         let process = self.discover(stamp, false).await?.process;
-        if let Some(process) = process.or_else(|| process_of(&self.folder(id))) {
+        if let Some(process) = process.or_else(|| process_of(&self.directory(id))) {
             kill(id, process).await?;
         }
         self.clean_up(id).await

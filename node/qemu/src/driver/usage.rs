@@ -1,4 +1,4 @@
-//! What a machine uses, as its host sees it.
+//! What a VM uses, as its host sees it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use basalt_model::InstanceId;
 use basalt_vm::process::steal;
 
 use super::QemuDriver;
-use super::discover::MachineRecord;
+use super::discover::VmRecord;
 use super::limits::memory_size;
 use crate::hardware::{Device, Devices};
 use crate::qmp::{BlockStats, Qmp, QmpError, QueryBlockstats};
@@ -21,9 +21,9 @@ const QEMU_TIMEOUT: Duration = Duration::from_secs(1);
 impl QemuDriver {
     pub(super) async fn guest_usage(&self, id: InstanceId) -> Result<Usage, Error> {
         let process = self.running(id).await?;
-        let record = self.host.machine_record(id)?;
+        let record = self.host.vm_record(id)?;
         let asked = async {
-            let mut qmp = Qmp::connect(&self.folder(id).file("qmp.sock"), QEMU_TIMEOUT).await?;
+            let mut qmp = Qmp::connect(&self.directory(id).file("qmp.sock"), QEMU_TIMEOUT).await?;
             Ok::<_, QmpError>((memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
         };
         // A busy QEMU is asked again for the next sample.
@@ -41,14 +41,14 @@ impl QemuDriver {
 
     /// Writes down whether the agent of a running guest is asked for what it measures.
     pub(super) fn heed_agent(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let ignores_agent = guest.machine()?.ignores_agent;
-        let record = MachineRecord { ignores_agent, ..self.host.machine_record(guest.id)? };
-        record.write(&self.folder(guest.id)).map_err(step(guest.id, "write the record"))
+        let ignores_agent = guest.vm()?.ignores_agent;
+        let record = VmRecord { ignores_agent, ..self.host.vm_record(guest.id)? };
+        record.write(&self.directory(guest.id)).map_err(step(guest.id, "write the record"))
     }
 
-    /// The interfaces of a machine, as the host sees them: without addresses.
+    /// The interfaces of a VM, as the host sees them: without addresses.
     pub(super) fn host_links(&self, id: InstanceId) -> Vec<Link> {
-        let devices = self.host.machine_record(id).ok().and_then(|record| record.devices);
+        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
         devices
             .iter()
             .flat_map(Devices::interfaces)
@@ -85,7 +85,7 @@ mod tests {
     use crate::hardware::Drive;
 
     #[test]
-    fn the_host_sees_what_a_machine_does() {
+    fn the_host_sees_what_a_vm_does() {
         let (name, medium, limits, io) = ("data".to_owned(), Medium::Disk, DiskLimits::default(), DiskIo::default());
         let path = "/x".into();
         let drive = Drive { name, path, readonly: false, block: true, direct: true, size: 1, medium, limits, io };

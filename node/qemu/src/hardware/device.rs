@@ -1,4 +1,4 @@
-//! Devices that a running machine can gain and lose: its network interfaces, its disks, and folders and
+//! Devices that a running VM can gain and lose: its network interfaces, its disks, and directories and
 //! hardware of the host.
 
 use basalt_driver::{Disk, Error, GuestSpec, Nic};
@@ -41,28 +41,28 @@ impl From<HostDevice> for Device {
 }
 
 impl Device {
-    /// All devices of a guest, the root disk first, as a machine of this revision has them. Each comes with its name in the
-    /// instance's configuration, or the reason why a machine cannot have it.
+    /// All devices of a guest, the root disk first, as a VM of this revision has them. Each comes with its name in the
+    /// instance's configuration, or the reason why a VM cannot have it.
     pub(crate) fn each(guest: &GuestSpec, revision: u32) -> impl Iterator<Item = (&str, Result<Self, Error>)> {
-        let set_up = move |drive: Drive| drive.set_up_for(guest.machine()?).map(Device::Drive);
-        let root = guest.machine().and_then(|machine| Drive::root(&machine.disk)).and_then(set_up);
+        let set_up = move |drive: Drive| drive.set_up_for(guest.vm()?).map(Device::Drive);
+        let root = guest.vm().and_then(|vm| Drive::root(&vm.disk)).and_then(set_up);
         let disks = guest.disks.iter().filter(|disk| disk.path.is_none());
         let disks = disks.map(move |disk| (disk.device.as_str(), Drive::of_disk(disk, revision).and_then(set_up)));
         let interface = move |nic: &Nic| -> Result<Self, Error> {
-            Ok(Device::Interface(Interface::of(nic)?.set_up_for(guest.machine()?, revision)))
+            Ok(Device::Interface(Interface::of(nic)?.set_up_for(guest.vm()?, revision)))
         };
         let nics = guest.nics.iter().map(move |nic| (nic.device.as_str(), interface(nic)));
-        let folder = |disk: &Disk| Some(FileSystem::of(disk, disk.path.as_ref()?).map(Device::FileSystem));
-        let folders = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), folder(disk)?)));
-        let machine = guest.machine().ok();
-        let agent = machine.and_then(|machine| Some((machine.agent_cd.as_deref()?, &machine.state)));
+        let directory = |disk: &Disk| Some(FileSystem::of(disk, disk.path.as_ref()?).map(Device::FileSystem));
+        let directories = guest.disks.iter().filter_map(move |disk| Some((disk.device.as_str(), directory(disk)?)));
+        let vm = guest.vm().ok();
+        let agent = vm.and_then(|vm| Some((vm.agent_cd.as_deref()?, &vm.state)));
         let agent = agent.map(|(name, state)| (name, set_up(Drive::with_agent(name, state))));
-        let hardware = machine.into_iter().flat_map(|machine| &machine.passthrough).filter_map(|(name, wanted)| {
+        let hardware = vm.into_iter().flat_map(|vm| &vm.passthrough).filter_map(|(name, wanted)| {
             let found = passthrough::find(name, wanted).map_err(|why| Error::Host(format!("device {name}: {why}")));
             Some((name.as_str(), found.transpose()?.map(Device::from)))
         });
         // The first interface is at the first port.
-        std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(folders).chain(hardware)
+        std::iter::once((ROOT, root)).chain(disks).chain(agent).chain(nics).chain(directories).chain(hardware)
     }
 
     /// The hardware of the host, unless QEMU makes the device up.
@@ -82,7 +82,7 @@ impl Device {
         }
     }
 
-    /// What it is, if a running machine can neither gain nor lose it.
+    /// What it is, if a running VM can neither gain nor lose it.
     pub(crate) fn built_in(&self) -> Option<&'static str> {
         match self {
             Device::Drive(drive) if drive.io.bus == DiskBus::Sata => Some("this disk on sata"),
@@ -96,7 +96,7 @@ impl Device {
         match self {
             Device::Interface(interface) => &interface.name,
             Device::Drive(drive) => &drive.name,
-            Device::FileSystem(folder) => &folder.name,
+            Device::FileSystem(directory) => &directory.name,
             Device::Pci(device) => &device.name,
             Device::Usb(device) => &device.name,
         }
@@ -112,7 +112,7 @@ impl Device {
         }
     }
 
-    /// Whether a machine cannot have both at once: they need the same tap, disk or hardware of the host, or the guest would take
+    /// Whether a VM cannot have both at once: they need the same tap, disk or hardware of the host, or the guest would take
     /// them for two paths to one disk.
     pub(crate) fn excludes(&self, other: &Self) -> bool {
         match (self, other) {
@@ -161,10 +161,12 @@ impl Device {
         }
     }
 
-    /// Why a machine with it can neither be moved while it runs, nor have its memory saved.
+    /// Why a VM with it can neither be moved while it runs, nor have its memory saved.
     pub(super) fn anchor(&self) -> Option<String> {
         match self {
-            Device::FileSystem(folder) => Some(format!("folder {} of its member is shared with it", folder.name)),
+            Device::FileSystem(directory) => {
+                Some(format!("directory {} of its member is shared with it", directory.name))
+            }
             Device::Drive(drive) if drive.io.bus == DiskBus::Nvme => {
                 Some(format!("device {} has {IO_BUS}=nvme, whose state QEMU cannot save", drive.name))
             }
@@ -208,8 +210,8 @@ impl Plugged {
                 device["drive"] = self.backend().into();
                 device
             }
-            Device::FileSystem(folder) => {
-                let mut device = folder.frontend();
+            Device::FileSystem(directory) => {
+                let mut device = directory.frontend();
                 device["chardev"] = self.backend().into();
                 device["bus"] = format!("port{}", self.place).into();
                 device
@@ -260,7 +262,7 @@ impl Plugged {
             }
             Device::Drive(drive) => out.option("-blockdev", drive.node(&drive.path.to_string_lossy()).to_string()),
             Device::FileSystem(_) => {
-                let socket = virtiofs::socket(setup.folder, self.place);
+                let socket = virtiofs::socket(setup.directory, self.place);
                 out.option(
                     "-chardev",
                     format!("socket,id={},path={}", self.backend(), escape(&socket.to_string_lossy())),

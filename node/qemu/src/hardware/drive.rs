@@ -5,7 +5,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use basalt_driver::{Disk, Error, Machine, Medium};
+use basalt_driver::{Disk, Error, Medium, Vm};
 use basalt_model::device::{DiskBus, DiskCache, DiskIo, DiskLimits, not_raw};
 use basalt_vm::agent::cd;
 use basalt_vm::disk;
@@ -45,11 +45,11 @@ impl Drive {
         Drive::of(ROOT, path, false).map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
 
-    /// A disk of the instance other than its root, in a machine of this revision.
+    /// A disk of the instance other than its root, in a VM of this revision.
     pub(crate) fn of_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
         if disk.source.is_dir() {
-            let why = "path is missing: it says where the machine mounts the folder";
+            let why = "path is missing: it says where the VM mounts the directory";
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
         if device == ROOT {
@@ -65,7 +65,7 @@ impl Drive {
         Ok(Drive { medium, ..drive })
     }
 
-    /// The CD with the agent of a machine whose state is in this folder. Its image is written just before QEMU opens it.
+    /// The CD with the agent of a VM whose state is in this directory. Its image is written just before QEMU opens it.
     pub(super) fn with_agent(name: &str, state: &Path) -> Self {
         let (name, path, size) = (name.to_owned(), cd::image(state), cd::SIZE);
         let (medium, limits, io) = (Medium::Cd, DiskLimits::default(), DiskIo::default());
@@ -100,10 +100,10 @@ impl Drive {
         format!("usb-{}", self.id())
     }
 
-    /// The disk with its settings in the machine's configuration.
-    pub(super) fn set_up_for(self, machine: &Machine) -> Result<Self, Error> {
-        let limits = machine.disk_limits.get(&self.name).copied().unwrap_or_default();
-        let io = machine.disk_io.get(&self.name).copied().unwrap_or_default();
+    /// The disk with its settings in the VM's configuration.
+    pub(super) fn set_up_for(self, vm: &Vm) -> Result<Self, Error> {
+        let limits = vm.disk_limits.get(&self.name).copied().unwrap_or_default();
+        let io = vm.disk_io.get(&self.name).copied().unwrap_or_default();
         if io.bus == DiskBus::Sata && self.readonly && self.medium != Medium::Cd {
             let why = "only CDs on sata can be read-only: choose another io.bus";
             return Err(Error::Unsupported(format!("device {}: {why}", self.name)));
@@ -126,7 +126,7 @@ impl Drive {
             "driver": driver, "filename": filename, "aio": aio, "discard": "unmap", "cache": cache,
         });
         if self.medium == Medium::Shared {
-            // By itself, QEMU would keep other machines away.
+            // By itself, QEMU would keep other VMs away.
             file["locking"] = "off".into();
         }
         json!({

@@ -1,4 +1,4 @@
-//! Folders of the host that virtual machines mount.
+//! Directories of the host that virtual machines mount.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::drive::guest_name;
 use crate::virtiofs;
 
-/// A folder that a guest mounts. A program serves it: see [`virtiofs`].
+/// A directory that a guest mounts. A program serves it: see [`virtiofs`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileSystem {
     /// Name of the device in the instance's configuration.
@@ -30,11 +30,11 @@ impl FileSystem {
         // As the shell names it: without `//` and `/./`.
         let source: PathBuf = root.join(&disk.within).components().collect();
         if !source.is_dir() {
-            let why = "a virtual machine can mount folders, but no single files";
+            let why = "a virtual machine can mount directories, but no single files";
             return Err(Error::Unsupported(format!("device {device}: source: {why}")));
         }
         if virtiofs::program().is_none() {
-            let why = "this member has no virtiofsd, which serves folders to virtual machines: install it";
+            let why = "this member has no virtiofsd, which serves directories to virtual machines: install it";
             return Err(Error::Host(format!("device {device}: {why}")));
         }
         Ok(FileSystem { name: device.clone(), source, path: path.to_owned(), readonly: disk.readonly })

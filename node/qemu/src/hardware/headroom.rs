@@ -1,13 +1,13 @@
-//! What a running machine can gain besides devices: processors and memory.
+//! What a running VM can gain besides devices: processors and memory.
 //!
 //! ```text
-//!   processors   the machine starts with empty slots for them
+//!   processors   the VM starts with empty slots for them
 //!   memory       a virtio-mem device, from which the guest takes small blocks, and to which it returns them
 //! ```
 //! Memory modules would need slots, could only go as a whole, and would count for the balloon before the guest uses them. The
-//! device is also the same at each home of a machine, however much the guest has taken.
+//! device is also the same at each home of a VM, however much the guest has taken.
 //!
-//! Emulated machines lack it. When their memory is sent or saved, QEMU 10 looks for changes of the additional part in the wrong
+//! Emulated VMs lack it. When their memory is sent or saved, QEMU 10 looks for changes of the additional part in the wrong
 //! place, and ends.
 //!
 //! Machines whose hardware was recorded without headroom have none.
@@ -26,14 +26,14 @@ const BLOCK: u64 = 2 << 20;
 const SECTION: u64 = 128 << 20;
 /// Machines with less memory get no more while they run: Linux would set 64 MiB aside for devices that cannot reach it.
 const LEAST_MEMORY: u64 = 1 << 30;
-/// How much a machine can get, as a multiple of what it starts with. What Linux needs to manage new memory, it takes from that.
+/// How much a VM can get, as a multiple of what it starts with. What Linux needs to manage new memory, it takes from that.
 const GROWTH: u64 = 3;
 /// Addresses that are left for devices, and for gaps before them.
 const DEVICES: u64 = 64 << 30;
-/// The most slots for processors that a machine gets by itself.
+/// The most slots for processors that a VM gets by itself.
 const PROCESSORS: u32 = 64;
 
-/// The limits within which a running machine can grow.
+/// The limits within which a running VM can grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Headroom {
     /// The most processors that it can have.
@@ -42,13 +42,13 @@ pub(crate) struct Headroom {
     pub(crate) memory: u64,
 }
 
-/// How many slots for processors a machine gets on this host.
+/// How many slots for processors a VM gets on this host.
 pub(crate) fn processor_slots_here() -> u32 {
     let processors = std::thread::available_parallelism().map_or(1, |count| count.get());
     u32::try_from(processors).unwrap_or(u32::MAX).min(PROCESSORS)
 }
 
-/// How many slots for processors a machine starts with if it had `before`. More than any machine gets by itself come from its
+/// How many slots for processors a VM starts with if it had `before`. More than any VM gets by itself come from its
 /// limit at that time. With hundreds, firmware takes minutes, so they do not outlast that limit.
 pub(crate) fn processor_slots(before: u32, processors: u32) -> u32 {
     let kept = if before > PROCESSORS { processor_slots_here() } else { before };
@@ -56,7 +56,7 @@ pub(crate) fn processor_slots(before: u32, processors: u32) -> u32 {
 }
 
 impl Headroom {
-    /// That of a machine that has `processors` slots, and starts with `memory` bytes. Its physical addresses have
+    /// That of a VM that has `processors` slots, and starts with `memory` bytes. Its physical addresses have
     /// `address_bits`; `None` if it is emulated.
     pub(crate) fn at_start(processors: u32, memory: u64, address_bits: Option<u32>) -> Self {
         let Some(address_bits) = address_bits else { return Headroom { processors, memory: 0 } };
@@ -66,7 +66,7 @@ impl Headroom {
         Headroom { processors, memory: more / SECTION * SECTION }
     }
 
-    /// How much the machine gets of additional memory that it is to have.
+    /// How much the VM gets of additional memory that it is to have.
     pub(crate) fn grants(self, wanted: u64) -> u64 {
         wanted.min(self.memory) / BLOCK * BLOCK
     }

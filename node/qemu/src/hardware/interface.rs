@@ -1,6 +1,6 @@
 //! Network interfaces of virtual machines.
 
-use basalt_driver::{Error, Machine, Nic};
+use basalt_driver::{Error, Nic, Vm};
 use basalt_model::Mac;
 use basalt_model::device::NicBus;
 use basalt_vm::tap::Tap;
@@ -39,19 +39,19 @@ impl Interface {
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, bus: NicBus::Virtio, more_queues: 0 })
     }
 
-    /// Its end on the host. QEMU makes those that a machine starts with, and they end with it. It lacks the rights to make one
+    /// Its end on the host. QEMU makes those that a VM starts with, and they end with it. It lacks the rights to make one
     /// that is plugged in later.
     pub(crate) fn tap(&self) -> Tap {
         let Interface { host_name, mtu, bridge, registration, .. } = self.clone();
         Tap { host_name, mtu, bridge, registration }
     }
 
-    /// The interface with its settings in the machine's configuration, as a machine of this revision has it.
-    pub(super) fn set_up_for(self, machine: &Machine, revision: u32) -> Self {
-        let bus = machine.nic_buses.get(&self.name).copied().unwrap_or_default();
+    /// The interface with its settings in the VM's configuration, as a VM of this revision has it.
+    pub(super) fn set_up_for(self, vm: &Vm, revision: u32) -> Self {
+        let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one.
         let has_one = bus != NicBus::Virtio || !self.registration.is_empty() || revision == 0;
-        let more_queues = if has_one { 0 } else { machine.processors.clamp(1, MAX_QUEUES) - 1 };
+        let more_queues = if has_one { 0 } else { vm.processors.clamp(1, MAX_QUEUES) - 1 };
         Interface { bus, more_queues, ..self }
     }
 
@@ -59,7 +59,7 @@ impl Interface {
     /// from the host's links, and the registration from its switch. Both may change without the user, and are guesses
     /// while the switch is unreachable, so they wait for the next start.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        // The queues are for the processors that the machine was started with.
+        // The queues are for the processors that the VM was started with.
         let other = &Interface { more_queues: self.more_queues, ..other.clone() };
         if self.bridge.is_some() {
             return self == other;

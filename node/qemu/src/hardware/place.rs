@@ -1,4 +1,4 @@
-//! Where devices are in a machine.
+//! Where devices are in a VM.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -14,11 +14,11 @@ use super::{Device, Drive, FileSystem, Headroom, Interface, Plugged};
 
 /// The port of the first interface; other fixed devices are at those before it.
 const FIRST_INTERFACE: usize = 4;
-/// Ports that a machine has beyond those for its first devices.
+/// Ports that a VM has beyond those for its first devices.
 const FREE_PORTS: usize = 4;
 /// No port or LUN that is recorded lies beyond this: the record may be from elsewhere.
 const LAST_PLACE: usize = 127;
-/// Revision of what machines get if nobody asks for something else. They keep that of their first start. From 1 on, images
+/// Revision of what VMs get if nobody asks for something else. They keep that of their first start. From 1 on, images
 /// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
 const REVISION: u32 = 1;
 
@@ -35,7 +35,7 @@ pub(crate) enum Row {
     Sata,
 }
 
-/// Where a machine has its devices. They keep their places from one start to the next.
+/// Where a VM has its devices. They keep their places from one start to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Places {
     /// Number of PCIe ports.
@@ -50,10 +50,10 @@ pub(crate) struct Places {
     pub(crate) revision: u32,
 }
 
-/// The devices of one machine.
+/// The devices of one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Devices {
-    /// Number of PCIe ports that the machine was started with.
+    /// Number of PCIe ports that the VM was started with.
     pub(crate) ports: usize,
     pub(crate) plugged: Vec<Plugged>,
     /// Those that QEMU refused in place of others, each with the error.
@@ -61,10 +61,10 @@ pub(crate) struct Devices {
     pub(crate) refused: Vec<(Device, String)>,
     #[serde(default)]
     pub(crate) revision: u32,
-    /// The device that is the machine's TPM. It has a place of its own on the board.
+    /// The device that is the VM's TPM. It has a place of its own on the board.
     #[serde(default)]
     pub(crate) tpm: Option<String>,
-    /// Whether the machine has a watchdog, also on the board.
+    /// Whether the VM has a watchdog, also on the board.
     #[serde(default)]
     pub(crate) watchdog: bool,
     /// Whether it has an IOMMU there.
@@ -73,7 +73,7 @@ pub(crate) struct Devices {
     /// `None` if its hardware was recorded without any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) headroom: Option<Headroom>,
-    /// Whether the host may merge its memory. It then cannot have folders of the host: the programs that serve them need shared
+    /// Whether the host may merge its memory. It then cannot have directories of the host: the programs that serve them need shared
     /// memory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) merges_memory: bool,
@@ -82,7 +82,7 @@ pub(crate) struct Devices {
     pub(crate) queues: Option<u32>,
 }
 
-/// Those of a new machine.
+/// Those of a new VM.
 impl Default for Places {
     fn default() -> Self {
         Places { ports: 0, devices: BTreeMap::new(), rows: BTreeMap::new(), revision: REVISION }
@@ -119,13 +119,13 @@ fn possible(device: &Device) -> RangeInclusive<usize> {
 }
 
 impl Devices {
-    /// Those that a new machine starts with.
+    /// Those that a new VM starts with.
     #[cfg(test)]
     pub(crate) fn at_start(all: Vec<Device>) -> Self {
         Devices::at_next_start(all, &Places::default())
     }
 
-    /// Those that a machine starts with. Each has the place that it had `before`; then new ones get the first that are free.
+    /// Those that a VM starts with. Each has the place that it had `before`; then new ones get the first that are free.
     pub(crate) fn at_next_start(all: Vec<Device>, before: &Places) -> Self {
         let ports = FIRST_INTERFACE + all.iter().filter(|device| device.row() == Row::Port).count() + FREE_PORTS;
         let ports = ports.max(before.ports.min(LAST_PLACE));
@@ -164,31 +164,30 @@ impl Devices {
         Places { ports: self.ports, devices, rows, revision: self.revision }
     }
 
-    /// Those of a machine that was started elsewhere, each in the same place. `own` are the devices that it has here.
+    /// Those of a VM that was started elsewhere, each in the same place. `own` are the devices that it has here.
     ///
     /// # Errors
-    /// The machine has other devices than its configuration says.
+    /// The VM has other devices than its configuration says.
     pub(crate) fn like(elsewhere: &Self, mut own: Vec<Device>) -> Result<Self, Error> {
         let mut plugged = Vec::new();
         for Plugged { place, device } in &elsewhere.plugged {
             let same = |own: &Device| own.name() == device.name() && discriminant(own) == discriminant(device);
             let Some(found) = own.iter().position(same) else {
-                let why =
-                    format!("device {} was removed, and the machine still has it: restart it first", device.name());
+                let why = format!("device {} was removed, and the VM still has it: restart it first", device.name());
                 return Err(Error::Unsupported(why));
             };
             plugged.push(Plugged { place: *place, device: own.remove(found).seen_as(device) });
         }
         match own.first() {
             Some(new) => {
-                let why = format!("device {} was added, and the machine lacks it: restart it first", new.name());
+                let why = format!("device {} was added, and the VM lacks it: restart it first", new.name());
                 Err(Error::Unsupported(why))
             }
             None => Ok(Devices { plugged, refused: Vec::new(), ..elsewhere.clone() }),
         }
     }
 
-    /// The first free place for a device. A machine may lack the port: see [`Devices::has_place`].
+    /// The first free place for a device. A VM may lack the port: see [`Devices::has_place`].
     pub(crate) fn free_place(&self, device: &Device) -> usize {
         let mut place = *possible(device).start();
         while !self.is_free(place, device) {
@@ -201,25 +200,25 @@ impl Devices {
         !self.plugged.iter().any(|held| held.place == place && held.device.row() == device.row())
     }
 
-    /// Whether the machine has the place of a device.
+    /// Whether the VM has the place of a device.
     pub(crate) fn has_place(&self, plugged: &Plugged) -> bool {
         let is_there = plugged.device.row() != Row::Port || plugged.place < self.ports;
         is_there && possible(&plugged.device).contains(&plugged.place)
     }
 
-    /// Checks that a machine has a place for each device that it is to start with.
+    /// Checks that a VM has a place for each device that it is to start with.
     pub(crate) fn check_places(&self) -> Result<(), Error> {
         let Some(Plugged { device, .. }) = self.plugged.iter().find(|held| !self.has_place(held)) else {
             return Ok(());
         };
         let (name, most) = (device.name(), possible(device).count());
         Err(Error::Unsupported(format!(
-            "device {name}: a machine has at most {most} devices on this bus: choose another one"
+            "device {name}: a VM has at most {most} devices on this bus: choose another one"
         )))
     }
 
     /// Gives a device that QEMU is to make its queues, if it has any for disks. By itself, QEMU would count the processors, and
-    /// those of a machine that goes on elsewhere, or with saved memory, may have changed since its start.
+    /// those of a VM that goes on elsewhere, or with saved memory, may have changed since its start.
     pub(crate) fn set_queues(&self, device: &mut Value) {
         let Some(queues) = self.queues else { return };
         match device["driver"].as_str() {
@@ -229,18 +228,18 @@ impl Devices {
         }
     }
 
-    /// Why the machine can neither be moved while it runs, nor have its memory saved.
+    /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn anchor(&self) -> Option<String> {
         let tpm = self.tpm.as_ref();
         let tpm = tpm.map(|name| format!("device {name} is a TPM, which would lose what it has in memory"));
         self.plugged.iter().find_map(|held| held.device.anchor()).or(tpm)
     }
 
-    /// What of a running machine's TPM waits for the next start, if it is to have the `wanted` one.
+    /// What of a running VM's TPM waits for the next start, if it is to have the `wanted` one.
     pub(crate) fn tpm_waits(&self, wanted: Option<&String>) -> Option<String> {
         match (&self.tpm, wanted) {
-            (None, Some(name)) => Some(format!("device {name}: the machine gets its TPM at its next start")),
-            (Some(name), None) => Some(format!("device {name}: the machine loses its TPM at its next start")),
+            (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),
+            (Some(name), None) => Some(format!("device {name}: the VM loses its TPM at its next start")),
             (Some(_), Some(_)) | (None, None) => None,
         }
     }
@@ -260,12 +259,12 @@ impl Devices {
         interfaces.collect()
     }
 
-    /// The folders of the host, each with its port.
+    /// The directories of the host, each with its port.
     pub(crate) fn file_systems(&self) -> Vec<(usize, &FileSystem)> {
-        let folders = self.plugged.iter().filter_map(|held| match &held.device {
-            Device::FileSystem(folder) => Some((held.place, folder)),
+        let directories = self.plugged.iter().filter_map(|held| match &held.device {
+            Device::FileSystem(directory) => Some((held.place, directory)),
             Device::Interface(_) | Device::Drive(_) | Device::Pci(_) | Device::Usb(_) => None,
         });
-        folders.collect()
+        directories.collect()
     }
 }

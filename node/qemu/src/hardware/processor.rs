@@ -1,7 +1,7 @@
-//! Processors as machines see them.
+//! Processors as VMs see them.
 //!
-//! With KVM, a machine sees the processor of its host. On another host, it keeps the model that it was first started on, and
-//! sees nothing that this one lacked: its system stays activated, and the machine can go back while it runs. What the
+//! With KVM, a VM sees the processor of its host. On another host, it keeps the model that it was first started on, and
+//! sees nothing that this one lacked: its system stays activated, and the VM can go back while it runs. What the
 //! other host lacks, it misses there.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 /// Flags that do not tell processors apart. KVM provides some of them everywhere. Others come with updates of the
-/// microcode, and protect the machine.
+/// microcode, and protect the VM.
 const COMMON: [&str; 14] = [
     "amd_psfd",
     "arat",
@@ -72,7 +72,7 @@ impl Processor {
         }
     }
 
-    /// The processor of a machine that starts on a host with the one `here`: that which it had `before`, unless another
+    /// The processor of a VM that starts on a host with the one `here`: that which it had `before`, unless another
     /// company has made it. `None` if its code is emulated.
     pub(crate) fn at_next_start(before: Option<Self>, here: Option<Self>) -> Option<Self> {
         match (before, here) {
@@ -81,7 +81,7 @@ impl Processor {
         }
     }
 
-    /// Says what a machine on `self` would miss on `other`.
+    /// Says what a VM on `self` would miss on `other`.
     pub(crate) fn lacking(&self, other: &Self) -> Option<String> {
         if self.vendor != other.vendor {
             return Some(format!("its processor is made by {}, not by {}", other.vendor, self.vendor));
@@ -94,7 +94,7 @@ impl Processor {
         (!missing.is_empty()).then(|| format!("its processor lacks {}", missing.join(", ")))
     }
 
-    /// What a machine with this processor has of it on a host with the one `here`.
+    /// What a VM with this processor has of it on a host with the one `here`.
     pub(crate) fn on(&self, here: &Self) -> Self {
         let flags = here.flags.iter().filter(|flag| self.shows(flag)).cloned().collect();
         let address_bits = match self.address_bits {
@@ -109,18 +109,18 @@ impl Processor {
         self.address_bits
     }
 
-    /// Whether a machine with this processor sees a flag of its host.
+    /// Whether a VM with this processor sees a flag of its host.
     fn shows(&self, flag: &str) -> bool {
         // Without any flags, the host could not be asked for them.
         self.flags.is_empty() || self.flags.contains(flag) || COMMON.contains(&flag)
     }
 
-    /// Whether a machine with this processor must not see all flags of a host with the one `here`.
+    /// Whether a VM with this processor must not see all flags of a host with the one `here`.
     pub(crate) fn hides_flags(&self, here: &Self) -> bool {
         !here.flags.iter().all(|flag| self.shows(flag))
     }
 
-    /// Options for QEMU that make this processor of the one `here`. `names` are those of the flags that QEMU knows: a machine
+    /// Options for QEMU that make this processor of the one `here`. `names` are those of the flags that QEMU knows: a VM
     /// sees no others.
     pub(crate) fn options(&self, here: &Self, names: &BTreeSet<String>) -> String {
         let mut options = String::new();
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_keeps_its_processor_on_a_newer_host() {
+    fn a_vm_keeps_its_processor_on_a_newer_host() {
         let old = processor("AMD", 1, "sse4_1 avx sha_ni", 40);
         let new = processor("AMD", 17, "sse4_1 avx avx512_vnni x2apic ssbd unheard_of", 48);
         let names = ["avx", "avx512vnni", "sse4.1", "ssbd", "x2apic"].map(str::to_owned).into();

@@ -1,4 +1,4 @@
-//! The hardware that a machine was first started with. It keeps that at each later start, also with another QEMU and on
+//! The hardware that a VM was first started with. It keeps that at each later start, also with another QEMU and on
 //! another member: systems such as Windows are activated for their hardware.
 //!
 //! The record is a file beside the variables of the firmware. So it goes wherever the disk goes: with moves, copies, standby
@@ -8,8 +8,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use basalt_driver::Machine;
-use basalt_model::instance::MACHINE_HARDWARE;
+use basalt_driver::Vm;
+use basalt_model::instance::VM_HARDWARE;
 use serde::{Deserialize, Serialize};
 
 use super::place::Places;
@@ -22,7 +22,7 @@ pub(crate) const NEWEST: &str = "q35";
 pub(crate) struct Recorded {
     /// The value of `hardware.version` that it belongs to.
     pub(crate) version: Option<String>,
-    /// What QEMU calls the machine type. Its version is part of that, unless the machine has never started.
+    /// What QEMU calls the machine type. Its version is part of that, unless the VM has never started.
     pub(crate) board: String,
     /// `None` if its code was always emulated.
     pub(crate) processor: Option<Processor>,
@@ -37,7 +37,7 @@ pub(crate) struct Recorded {
 }
 
 impl Recorded {
-    /// What a machine without a record begins with.
+    /// What a VM without a record begins with.
     pub(crate) fn new(version: Option<String>) -> Self {
         Recorded {
             version,
@@ -49,28 +49,28 @@ impl Recorded {
         }
     }
 
-    /// What a machine was started with before. `None` if it never was, or is to get new hardware.
-    pub(crate) fn of(machine: &Machine) -> io::Result<Option<Self>> {
-        Recorded::read(&machine.state, machine.hardware_version.as_deref())
+    /// What a VM was started with before. `None` if it never was, or is to get new hardware.
+    pub(crate) fn of(vm: &Vm) -> io::Result<Option<Self>> {
+        Recorded::read(&vm.state, vm.hardware_version.as_deref())
     }
 
-    /// The same, from its folder.
+    /// The same, from its directory.
     pub(crate) fn read(state: &Path, version: Option<&str>) -> io::Result<Option<Self>> {
         Ok(Recorded::last(state)?.filter(|last| last.version.as_deref() == version))
     }
 
-    /// What is recorded, whether the machine is to keep it or not.
+    /// What is recorded, whether the VM is to keep it or not.
     pub(crate) fn last(state: &Path) -> io::Result<Option<Self>> {
-        let path = state.join(MACHINE_HARDWARE);
+        let path = state.join(VM_HARDWARE);
         let text = match std::fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text?,
         };
         match serde_json::from_slice(&text) {
             Ok(recorded) => Ok(Some(recorded)),
-            // Backups from elsewhere may hold anything. A machine that does not start is worse than new hardware.
+            // Backups from elsewhere may hold anything. A VM that does not start is worse than new hardware.
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot read which hardware a machine had; it gets new hardware");
+                tracing::warn!(path = %path.display(), %error, "cannot read which hardware a VM had; it gets new hardware");
                 Ok(None)
             }
         }
@@ -78,7 +78,7 @@ impl Recorded {
 
     /// Writes the record, unless it is there already. Blocks.
     pub(crate) fn write(&self, state: &Path) -> io::Result<()> {
-        let (path, text) = (state.join(MACHINE_HARDWARE), serde_json::to_vec(self)?);
+        let (path, text) = (state.join(VM_HARDWARE), serde_json::to_vec(self)?);
         if std::fs::read(&path).is_ok_and(|found| found == text) {
             return Ok(());
         }
@@ -107,7 +107,7 @@ mod tests {
         second.write(state.path()).unwrap();
         assert_eq!((read(None), read(Some("2"))), (None, Some(second)));
         let files = std::fs::read_dir(state.path()).unwrap().count();
-        std::fs::write(state.path().join(MACHINE_HARDWARE), "{").unwrap();
+        std::fs::write(state.path().join(VM_HARDWARE), "{").unwrap();
         assert_eq!((read(None), files), (None, 1));
     }
 }

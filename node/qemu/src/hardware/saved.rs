@@ -1,5 +1,5 @@
-//! Devices of a machine that goes on with saved memory. Its system knows those that it had then, so it gets the same. What has
-//! changed in its configuration since then follows once it runs, as for any running machine.
+//! Devices of a VM that goes on with saved memory. Its system knows those that it had then, so it gets the same. What has
+//! changed in its configuration since then follows once it runs, as for any running VM.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -11,8 +11,8 @@ use super::drive::ROOT;
 use super::{Device, Devices, Drive, Interface, Plugged};
 
 impl Devices {
-    /// Those of a machine whose memory was saved, each in the same place. `own` are the devices of its configuration now. The
-    /// folder of its own volume was called `then`, and is called `now`.
+    /// Those of a VM whose memory was saved, each in the same place. `own` are the devices of its configuration now. The
+    /// directory of its own volume was called `then`, and is called `now`.
     ///
     /// # Errors
     /// One was removed since then, or is another disk.
@@ -34,15 +34,16 @@ impl Devices {
     }
 }
 
-/// The path of a file in a storage volume, from the folder that is named after the volume's id. That part is the same on every
+/// The path of a file in a storage volume, from the directory that is named after the volume's id. That part is the same on every
 /// member to which the volume moves.
 fn from_volume_id(path: &Path) -> Option<&Path> {
-    let is_id =
-        |folder: &&Path| folder.file_name().and_then(OsStr::to_str).is_some_and(|name| Uuid::try_parse(name).is_ok());
+    let is_id = |directory: &&Path| {
+        directory.file_name().and_then(OsStr::to_str).is_some_and(|name| Uuid::try_parse(name).is_ok())
+    };
     path.strip_prefix(path.ancestors().find(is_id)?.parent()?).ok()
 }
 
-/// Returns a device as a machine remembers it. `None` if it remembers another one.
+/// Returns a device as a VM remembers it. `None` if it remembers another one.
 fn known_as(own: Device, known: &Device, is_same_file: impl Fn(&Path, &Path) -> bool) -> Option<Device> {
     match (own.seen_as(known), known) {
         // A copy has other addresses.
@@ -96,7 +97,7 @@ mod tests {
         let devices: Vec<Device> = found.plugged.iter().map(|held| held.device.clone()).collect();
         assert_eq!(devices, [drive("root", "/b", 1), drive("cd", "/cd", 1), interface("eth0", "tap2", 1)]);
         assert_eq!((found.places(), found.ports), (saved.places(), saved.ports));
-        // The machine finds its disk where it was, and learns of the other bus at its next start.
+        // The VM finds its disk where it was, and learns of the other bus at its next start.
         let moved = own().into_iter().chain([drive("cd", "/cd", 1)]).map(|device| match device {
             Device::Drive(drive) => Device::Drive(Drive { io: DiskIo { bus: DiskBus::Nvme, ..drive.io }, ..drive }),
             other => other,

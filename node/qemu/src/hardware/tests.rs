@@ -28,7 +28,7 @@ fn guest() -> GuestSpec {
         device_files: Vec::new(),
         proxies: Vec::new(),
         lacking: Default::default(),
-        guest: Guest::Machine(Machine {
+        guest: Guest::Vm(Vm {
             uuid: uuid::Uuid::from_u128(1),
             generation_id: uuid::Uuid::from_u128(2),
             disk: "/pool/v1/root.img".into(),
@@ -36,7 +36,7 @@ fn guest() -> GuestSpec {
             processors: 1,
             vsock_id: 42,
             files: "/pool/v1/files".into(),
-            ..Machine::default()
+            ..Vm::default()
         }),
     }
 }
@@ -60,7 +60,7 @@ fn text(guest: &GuestSpec, vsock: &Vsock) -> Vec<String> {
 /// A host that has all that it may have.
 fn setup<'a>(vsock: &'a Vsock, devices: &'a Devices) -> Setup<'a> {
     Setup {
-        folder: Path::new("/s/qemu/1"),
+        directory: Path::new("/s/qemu/1"),
         version: Version(10, 0, 2),
         accelerator: Accelerator::Tcg,
         board: NEWEST,
@@ -95,8 +95,8 @@ fn text_on(
         firmware: Some((firmware, Path::new("/pool/v1/vars"))),
         vhost_net: false,
         serves_screen: Screens {
-            spice: !replaces_spice(guest.machine().unwrap()).unwrap(),
-            vnc: !replaces_vnc(guest.machine().unwrap()).unwrap(),
+            spice: !replaces_spice(guest.vm().unwrap()).unwrap(),
+            vnc: !replaces_vnc(guest.vm().unwrap()).unwrap(),
         },
         ..setup(vsock, &devices)
     };
@@ -109,7 +109,7 @@ fn with<'a>(all: &'a [String], part: &str) -> &'a str {
 }
 
 #[test]
-fn a_plain_machine() {
+fn a_plain_vm() {
     let all = text(&guest(), &Vsock::Kernel);
     assert_eq!(with(&all, "user="), "user=1879048193:1879048193");
     assert_eq!(with(&all, "cpus="), "cpus=1,sockets=1,cores=1,threads=1");
@@ -128,19 +128,19 @@ fn a_plain_machine() {
 fn limits_and_raw_arguments() {
     let mut guest = guest();
     guest.limits = Limits { cpu_set: Some(vec![0, 3]), memory: Some((512 << 20) + 7), ..Limits::default() };
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.processors = 2;
-    machine.raw = Some("-cpu 'a b'  -x \"\" y\\ z\n".into());
-    assert!(!replaces_firmware(machine).unwrap());
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.processors = 2;
+    vm.raw = Some("-cpu 'a b'  -x \"\" y\\ z\n".into());
+    assert!(!replaces_firmware(vm).unwrap());
     let all = text(&guest, &Vsock::Absent);
     assert_eq!(all[all.len() - 5..], ["-cpu", "a b", "-x", "", "y z"].map(String::from));
     assert!(all.contains(&"512M".to_owned()) && all.contains(&"cpus=2,sockets=1,cores=2,threads=1".to_owned()));
     assert!(!all.iter().any(|word| word.contains("vsock")));
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.raw = Some("-kernel /k".into());
-    assert!(replaces_firmware(machine).unwrap());
-    machine.raw = Some("'".into());
-    assert!(replaces_firmware(machine).unwrap_err().to_string().contains("raw.qemu"));
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.raw = Some("-kernel /k".into());
+    assert!(replaces_firmware(vm).unwrap());
+    vm.raw = Some("'".into());
+    assert!(replaces_firmware(vm).unwrap_err().to_string().contains("raw.qemu"));
 }
 
 #[test]
@@ -153,16 +153,16 @@ fn the_screen_is_served_unless_raw_arguments_do_that() {
     };
     let own = "unix=on,addr=/s/qemu/1/screen.sock,disable-ticketing=on,streaming-video=off";
     assert_eq!(served(&guest), [own, "unix:/s/qemu/1/vnc.sock"]);
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.raw = Some("--spice port=5900".into());
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.raw = Some("--spice port=5900".into());
     assert_eq!(served(&guest), ["port=5900"]);
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.raw = Some("-vnc :1".into());
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.raw = Some("-vnc :1".into());
     assert_eq!(served(&guest), [own, ":1"]);
 }
 
 #[test]
-fn a_machine_has_the_board_and_the_processor_of_its_first_start() {
+fn a_vm_has_the_board_and_the_processor_of_its_first_start() {
     let mut guest = guest();
     let of = |guest: &GuestSpec, hardware| {
         let all = text_on(guest, &Vsock::Absent, hardware);
@@ -173,8 +173,8 @@ fn a_machine_has_the_board_and_the_processor_of_its_first_start() {
     assert_eq!(of(&guest, (Accelerator::Tcg, NEWEST, "")), (format!("q35,accel=tcg,{rest}"), "max".to_owned()));
     let old = (Accelerator::Kvm, "pc-q35-7.2", ",model=1,avx2=off");
     assert_eq!(of(&guest, old), (format!("pc-q35-7.2,accel=kvm,{rest}"), "host,model=1,avx2=off".to_owned()));
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.hyper_v = true;
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.hyper_v = true;
     assert_eq!(of(&guest, old).1, "host,hv_passthrough,model=1,avx2=off");
 }
 
@@ -200,11 +200,11 @@ fn interfaces_by_attachment() {
 fn interfaces_have_a_queue_for_each_processor() {
     let mut guest = guest();
     guest.nics.push(nic(Attachment::Bridge("br0".into())));
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.processors = 4;
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.processors = 4;
     let of = |guest: &GuestSpec, revision| {
-        let machine = guest.machine().unwrap();
-        let devices = vec![Device::Interface(Interface::of(&guest.nics[0]).unwrap().set_up_for(machine, revision))];
+        let vm = guest.vm().unwrap();
+        let devices = vec![Device::Interface(Interface::of(&guest.nics[0]).unwrap().set_up_for(vm, revision))];
         let devices = Devices::at_start(devices);
         let mut out = Arguments::default();
         devices.plugged[0].add(&mut out, &setup(&Vsock::Absent, &devices), None);
@@ -215,8 +215,8 @@ fn interfaces_have_a_queue_for_each_processor() {
     assert_eq!((backend, &device["mq"]), (format!("tap,id=nic4,{tap}=on,queues=4"), &json!(true)));
     let (backend, device) = of(&guest, 0);
     assert_eq!((backend, device.get("mq")), (format!("tap,id=nic4,{tap}=on"), None), "as it was first started");
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.nic_buses.insert("eth0".into(), NicBus::Usb);
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.nic_buses.insert("eth0".into(), NicBus::Usb);
     let (backend, device) = of(&guest, 1);
     assert_eq!(backend, format!("tap,id=usbnic1,{tap}=off"));
     let expected = json!({
@@ -227,7 +227,7 @@ fn interfaces_have_a_queue_for_each_processor() {
 }
 
 #[test]
-fn machines_boot_from_what_has_a_priority() {
+fn vms_boot_from_what_has_a_priority() {
     let mut guest = guest();
     guest.nics.push(nic(Attachment::Kernel));
     let order = |guest: &GuestSpec| {
@@ -241,8 +241,8 @@ fn machines_boot_from_what_has_a_priority() {
     for (priorities, expected) in
         [(&[("eth0", 0)][..], [0, 1]), (&[("eth0", 1)], [1, 0]), (&[("eth0", 1), ("root", 1)], [0, 1])]
     {
-        let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-        machine.boot_priorities = priorities.iter().map(|(name, priority)| ((*name).to_owned(), *priority)).collect();
+        let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+        vm.boot_priorities = priorities.iter().map(|(name, priority)| ((*name).to_owned(), *priority)).collect();
         assert_eq!(order(&guest), expected.map(Some), "{priorities:?}");
     }
 }
@@ -296,22 +296,22 @@ fn abilities_are_those_of_the_table() {
 }
 
 #[test]
-fn volumes_are_disks_cds_and_folders() {
+fn volumes_are_disks_cds_and_directories() {
     let image = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let of =
         |medium| Drive::of_disk(&Disk { device: "data".into(), source: image.clone(), medium, ..Disk::default() }, 1);
     let [disk, shared, cd] = [Medium::Disk, Medium::Shared, Medium::Cd].map(|medium| of(medium).unwrap());
     assert!(cd.readonly && cd.frontend(1)["driver"] == "scsi-cd" && shared.frontend(1)["driver"] == "scsi-hd");
-    // By default, no second machine can write to a disk by mistake.
+    // By default, no second VM can write to a disk by mistake.
     assert!(disk.node("/x")["file"].get("locking").is_none() && shared.node("/x")["file"]["locking"] == "off");
     assert!(disk.is_same(&shared) && !disk.is_same(&cd));
     let packed = Disk { device: "data".into(), source: "/srv/a.QCOW2".into(), ..Disk::default() };
     assert!(Drive::of_disk(&packed, 1).unwrap_err().to_string().contains("qemu-img convert"));
 
     let [name, path] = ["data", "/srv"].map(str::to_owned);
-    let folder = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });
+    let directory = Device::FileSystem(FileSystem { name, source: "/pool/v1/rootfs".into(), path, readonly: false });
     let nic = Device::Interface(Interface::of(&nic(Attachment::Kernel)).unwrap());
-    let devices = Devices::at_start(vec![folder, nic]);
+    let devices = Devices::at_start(vec![directory, nic]);
     assert_eq!(devices.plugged.iter().map(|held| held.place).collect::<Vec<_>>(), [5, 4], "images expect enp5s0");
     let device = devices.plugged[0].frontend();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Which machine has which device: one file for each, which ends with the host's boot, as all that it describes does.
+//! Which VM has which device: one file for each, which ends with the host's boot, as all that it describes does.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::{Owner, UsbDevice, entries, file_name};
 
 /// All nodes on a host share it, as they share the hardware.
-const FOLDER: &str = "/run/basalt/passthrough";
+const DIRECTORY: &str = "/run/basalt/passthrough";
 
-/// What a machine has of the host.
+/// What a VM has of the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     owner: InstanceId,
     name: String,
-    /// PCI functions to give back. Those that the administrator has set aside for machines stay so.
+    /// PCI functions to give back. Those that the administrator has set aside for VMs stay so.
     pub(super) functions: Vec<PciAddress>,
     pub(super) usb: Option<UsbDevice>,
 }
@@ -27,13 +27,13 @@ pub(super) struct Claims(pub(super) PathBuf);
 
 impl Claims {
     pub(super) fn of_host() -> Self {
-        Claims(FOLDER.into())
+        Claims(DIRECTORY.into())
     }
 
-    /// Makes a machine's claim, or changes the one that it has.
+    /// Makes a VM's claim, or changes the one that it has.
     ///
     /// # Errors
-    /// Names the machine that was first.
+    /// Names the VM that was first.
     pub(super) fn stake(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
         let taken = |claim: Claim| format!("instance {} has it: stop that one, or remove its device", claim.name);
         let failed = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
@@ -51,14 +51,14 @@ impl Claims {
         if present.is_some() {
             return std::fs::rename(next, path).map_err(failed);
         }
-        // Unlike a new name, a link does not replace what another machine has just made.
+        // Unlike a new name, a link does not replace what another VM has just made.
         let linked = std::fs::hard_link(&next, path);
         std::fs::remove_file(next).map_err(failed)?;
         linked.map_err(|error| self.read(key).map_or_else(|| failed(error), taken))
     }
 
-    /// The claims of one machine, with their keys.
-    pub(super) fn of_machine(&self, id: InstanceId) -> Vec<(String, Claim)> {
+    /// The claims of one VM, with their keys.
+    pub(super) fn of_vm(&self, id: InstanceId) -> Vec<(String, Claim)> {
         let keys = entries(&self.0).into_iter().map(|path| file_name(&path)).filter(|key| !key.starts_with('.'));
         keys.filter_map(|key| self.read(&key).filter(|claim| claim.owner == id).map(|claim| (key, claim))).collect()
     }
@@ -77,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_machine_keeps_a_device() {
-        let folder = tempfile::tempdir().unwrap();
-        let claims = Claims(folder.path().join("claims"));
+    fn the_first_vm_keeps_a_device() {
+        let directory = tempfile::tempdir().unwrap();
+        let claims = Claims(directory.path().join("claims"));
         let [first, second] = [1, 2].map(|number| Owner {
             id: InstanceId(uuid::Uuid::from_u128(number)),
             name: format!("v{number}"),
@@ -90,7 +90,7 @@ mod tests {
             claims.stake("a", &first, |claim| claim.functions.push(address.parse().unwrap())).unwrap();
         }
         assert!(claims.stake("a", &second, |_| ()).unwrap_err().starts_with("instance v1 has it"));
-        assert_eq!((claims.of_machine(first.id)[0].1.functions.len(), claims.of_machine(second.id)), (2, Vec::new()));
+        assert_eq!((claims.of_vm(first.id)[0].1.functions.len(), claims.of_vm(second.id)), (2, Vec::new()));
         claims.remove("a").unwrap();
         claims.stake("a", &second, |_| ()).unwrap();
     }

@@ -1,6 +1,6 @@
-//! PCI devices, which machines get through VFIO: see `Documentation/driver-api/vfio.rst` of Linux.
+//! PCI devices, which VMs get through VFIO: see `Documentation/driver-api/vfio.rst` of Linux.
 //!
-//! The IOMMU cannot keep the devices of one group apart. So a group belongs to one machine, and the host keeps none of it.
+//! The IOMMU cannot keep the devices of one group apart. So a group belongs to one VM, and the host keeps none of it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,7 +23,7 @@ const PASSIVE: [&str; 2] = [DRIVER, "pci-stub"];
 const DISPLAY: &str = "0x03";
 const BRIDGE: &str = "0x06";
 
-/// What a machine has at one of its ports.
+/// What a VM has at one of its ports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PciDevice {
     /// Name of the device in the instance's configuration.
@@ -49,7 +49,7 @@ impl PciDevice {
     pub(super) fn card(sysfs: &Path, name: &str, filter: &GpuFilter) -> Result<Self, String> {
         let all = addresses(&sysfs.join("bus/pci/devices"));
         let has = |address, name, wanted: Option<HardwareId>| {
-            wanted.is_none() || attribute(&folder(sysfs, address), name).and_then(|id| id.parse().ok()) == wanted
+            wanted.is_none() || attribute(&directory(sysfs, address), name).and_then(|id| id.parse().ok()) == wanted
         };
         let matches = |address: &PciAddress| {
             is_of_class(sysfs, *address, DISPLAY)
@@ -62,8 +62,8 @@ impl PciDevice {
             [card] => card,
             ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
         };
-        // A card that is split up shows its parts as functions, too. Each is a card for another machine.
-        let is_part = |address: &PciAddress| folder(sysfs, *address).join("physfn").exists();
+        // A card that is split up shows its parts as functions, too. Each is a card for another VM.
+        let is_part = |address: &PciAddress| directory(sysfs, *address).join("physfn").exists();
         let is_beside = |address: &PciAddress| *address != card && address.shares_slot(card) && !is_part(address);
         let others = all.into_iter().filter(is_beside).filter(|_| !is_part(&card));
         let functions = std::iter::once(card).chain(others).map(|address| function(sysfs, address));
@@ -90,7 +90,7 @@ impl PciDevice {
     pub(super) fn take(&self, sysfs: &Path, claims: &Claims, owner: &Owner) -> Result<(), String> {
         let groups: BTreeSet<u32> = self.functions.iter().map(|function| function.group).collect();
         for group in groups {
-            // First, so that the machine that has the group is named, and not its devices.
+            // First, so that the VM that has the group is named, and not its devices.
             claims.stake(&key(group), owner, |_| ())?;
             let leaving = leaving(sysfs, group, &owner.functions)?;
             if !sysfs.join("bus/pci/drivers").join(DRIVER).exists() {
@@ -119,15 +119,15 @@ pub(super) fn key(group: u32) -> String {
 /// Lets the host's own drivers have functions again. Blocks.
 pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()> {
     let present: Vec<PciAddress> =
-        functions.iter().copied().filter(|address| folder(sysfs, *address).exists()).collect();
-    // All of them first: the kernel gives no device to another driver while one of its group is a machine's.
+        functions.iter().copied().filter(|address| directory(sysfs, *address).exists()).collect();
+    // All of them first: the kernel gives no device to another driver while one of its group is a VM's.
     for address in present.iter().filter(|address| driver(sysfs, **address).as_deref() == Some(DRIVER)) {
         unbind(sysfs, *address)?;
     }
     present.into_iter().try_for_each(|address| probe(sysfs, address, ""))
 }
 
-/// Returns the functions of a group that have to leave their drivers for a machine that is to have the `wanted` ones.
+/// Returns the functions of a group that have to leave their drivers for a VM that is to have the `wanted` ones.
 ///
 /// # Errors
 /// The host uses one of them, or has another one of the group.
@@ -138,25 +138,25 @@ fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Ve
     for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE)) {
         if let Some(driver) = driver(sysfs, address).filter(|driver| !PASSIVE.contains(&driver.as_str())) {
             return Err(format!(
-                "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): give the machine that \
+                "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): give the VM that \
                  one, too, or put the card into another slot"
             ));
         }
     }
     own.retain(|address| driver(sysfs, *address).as_deref() != Some(DRIVER));
-    own.iter().try_for_each(|address| check_unused(sysfs, &folder(sysfs, *address)))?;
+    own.iter().try_for_each(|address| check_unused(sysfs, &directory(sysfs, *address)))?;
     Ok(own)
 }
 
 fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
-    let folder = folder(sysfs, address);
-    if !folder.exists() {
+    let directory = directory(sysfs, address);
+    if !directory.exists() {
         return Err(format!("this member has no PCI device {address}: `lspci` lists those that it has"));
     }
     if is_of_class(sysfs, address, BRIDGE) {
         return Err(format!("{address} is a bridge: name the device behind it"));
     }
-    let group = std::fs::read_link(folder.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
+    let group = std::fs::read_link(directory.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
     let group = group.ok_or_else(|| {
         format!(
             "this member has no IOMMU for {address}: enable VT-d or AMD-Vi in its firmware, and with an Intel processor boot it \
@@ -174,29 +174,29 @@ fn bind(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
 }
 
 fn unbind(sysfs: &Path, address: PciAddress) -> io::Result<()> {
-    std::fs::write(folder(sysfs, address).join("driver/unbind"), address.to_string())
+    std::fs::write(directory(sysfs, address).join("driver/unbind"), address.to_string())
 }
 
 /// Offers a function to the driver of this name, or to all drivers if that is empty.
 fn probe(sysfs: &Path, address: PciAddress, name: &str) -> io::Result<()> {
-    std::fs::write(folder(sysfs, address).join("driver_override"), format!("{name}\n"))?;
+    std::fs::write(directory(sysfs, address).join("driver_override"), format!("{name}\n"))?;
     std::fs::write(sysfs.join("bus/pci/drivers_probe"), address.to_string())
 }
 
-fn folder(sysfs: &Path, address: PciAddress) -> PathBuf {
+fn directory(sysfs: &Path, address: PciAddress) -> PathBuf {
     sysfs.join(format!("bus/pci/devices/{address}"))
 }
 
-fn addresses(folder: &Path) -> Vec<PciAddress> {
-    entries(folder).iter().filter_map(|entry| file_name(entry).parse().ok()).collect()
+fn addresses(directory: &Path) -> Vec<PciAddress> {
+    entries(directory).iter().filter_map(|entry| file_name(entry).parse().ok()).collect()
 }
 
 fn driver(sysfs: &Path, address: PciAddress) -> Option<String> {
-    std::fs::read_link(folder(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
+    std::fs::read_link(directory(sysfs, address).join("driver")).ok().map(|driver| file_name(&driver))
 }
 
 fn is_of_class(sysfs: &Path, address: PciAddress, beginning: &str) -> bool {
-    attribute(&folder(sysfs, address), "class").is_some_and(|class| class.starts_with(beginning))
+    attribute(&directory(sysfs, address), "class").is_some_and(|class| class.starts_with(beginning))
 }
 
 fn listed(addresses: &[PciAddress]) -> String {
@@ -219,15 +219,15 @@ mod tests {
             ("0000:02:00.0", "0x030200", "0x1002", Some(2), DRIVER),
             ("0000:03:00.0", "0x020000", "0x8086", None, "igb"),
         ] {
-            let folder = folder(sysfs.path(), address.parse().unwrap());
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(folder.join("class"), format!("{class}\n")).unwrap();
-            std::fs::write(folder.join("vendor"), format!("{vendor}\n")).unwrap();
-            symlink(format!("../../drivers/{driver}"), folder.join("driver")).unwrap();
+            let directory = directory(sysfs.path(), address.parse().unwrap());
+            std::fs::create_dir_all(&directory).unwrap();
+            std::fs::write(directory.join("class"), format!("{class}\n")).unwrap();
+            std::fs::write(directory.join("vendor"), format!("{vendor}\n")).unwrap();
+            symlink(format!("../../drivers/{driver}"), directory.join("driver")).unwrap();
             if let Some(group) = group {
                 let group = sysfs.path().join(format!("kernel/iommu_groups/{group}"));
                 std::fs::create_dir_all(group.join("devices").join(address)).unwrap();
-                symlink(group, folder.join("iommu_group")).unwrap();
+                symlink(group, directory.join("iommu_group")).unwrap();
             }
         }
         sysfs
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_machine_can_have_is_named() {
+    fn what_no_vm_can_have_is_named() {
         let sysfs = host();
         for (wanted, why) in
             [("04:00.0", "no PCI device 0000:04:00.0"), ("03:00.0", "no IOMMU"), ("00:01.0", "a bridge")]
@@ -268,6 +268,6 @@ mod tests {
         let refused = leaving(1, &["01:00.0"]).unwrap_err();
         assert!(refused.starts_with("it shares IOMMU group 1 with 0000:01:00.1, which this member uses"), "{refused}");
         assert_eq!(leaving(1, &["01:00.0", "01:00.1"]).unwrap(), ["01:00.0", "01:00.1"].map(address));
-        assert_eq!(leaving(2, &["02:00.0"]), Ok(Vec::new()), "it was set aside for machines, and stays so");
+        assert_eq!(leaving(2, &["02:00.0"]), Ok(Vec::new()), "it was set aside for VMs, and stays so");
     }
 }

@@ -25,24 +25,24 @@ pub(crate) struct UsbDevice {
 }
 
 impl UsbDevice {
-    /// The device that matches. `None` if there is none, and the machine can do without it.
+    /// The device that matches. `None` if there is none, and the VM can do without it.
     pub(super) fn find(sysfs: &Path, name: &str, filter: &UsbFilter) -> Result<Option<Self>, String> {
-        fn has<T: std::str::FromStr + PartialEq>(folder: &Path, name: &str, wanted: &Option<T>) -> bool {
-            wanted.is_none() || attribute(folder, name).and_then(|value| value.parse().ok()) == *wanted
+        fn has<T: std::str::FromStr + PartialEq>(directory: &Path, name: &str, wanted: &Option<T>) -> bool {
+            wanted.is_none() || attribute(directory, name).and_then(|value| value.parse().ok()) == *wanted
         }
-        let matches = |folder: &PathBuf| {
-            attribute(folder, "bDeviceClass").is_some_and(|class| class != HUB)
-                && has(folder, "idVendor", &filter.vendor)
-                && has(folder, "idProduct", &filter.product)
-                && has(folder, "serial", &filter.serial)
-                && has(folder, "busnum", &filter.bus)
-                && has(folder, "devnum", &filter.number)
+        let matches = |directory: &PathBuf| {
+            attribute(directory, "bDeviceClass").is_some_and(|class| class != HUB)
+                && has(directory, "idVendor", &filter.vendor)
+                && has(directory, "idProduct", &filter.product)
+                && has(directory, "serial", &filter.serial)
+                && has(directory, "busnum", &filter.bus)
+                && has(directory, "devnum", &filter.number)
         };
-        let read = |folder: PathBuf| {
-            let number = |name| attribute(&folder, name)?.parse().ok();
+        let read = |directory: PathBuf| {
+            let number = |name| attribute(&directory, name)?.parse().ok();
             Some(UsbDevice {
                 name: name.to_owned(),
-                socket: file_name(&folder),
+                socket: file_name(&directory),
                 bus: number("busnum")?,
                 number: number("devnum")?,
             })
@@ -75,14 +75,14 @@ impl UsbDevice {
 
     pub(super) fn take(&self, claims: &Claims, owner: &Owner) -> Result<(), String> {
         let sysfs = Path::new(SYSFS);
-        check_unused(sysfs, &self.folder(sysfs))?;
+        check_unused(sysfs, &self.directory(sysfs))?;
         claims.stake(&self.key(), owner, |claim| claim.usb = Some(self.clone()))
     }
 
     /// Offers the device to the host's drivers: a QEMU that was killed has not done that. Blocks.
     pub(super) fn give_back(&self, sysfs: &Path) -> io::Result<()> {
         let is_interface = |name: &String| name.strip_prefix(&self.socket).is_some_and(|rest| rest.starts_with(':'));
-        for interface in entries(&self.folder(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface) {
+        for interface in entries(&self.directory(sysfs)).iter().map(|entry| file_name(entry)).filter(is_interface) {
             match std::fs::write(sysfs.join("bus/usb/drivers_probe"), interface) {
                 // It was just unplugged.
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
@@ -92,7 +92,7 @@ impl UsbDevice {
         Ok(())
     }
 
-    fn folder(&self, sysfs: &Path) -> PathBuf {
+    fn directory(&self, sysfs: &Path) -> PathBuf {
         sysfs.join("bus/usb/devices").join(&self.socket)
     }
 }
@@ -107,12 +107,12 @@ mod tests {
         for (socket, class, number, serial) in
             [("usb1", HUB, "1", "hub"), ("1-1", "00", "2", "a"), ("1-2", "00", "13", "b")]
         {
-            let folder = sysfs.path().join("bus/usb/devices").join(socket);
-            std::fs::create_dir_all(&folder).unwrap();
+            let directory = sysfs.path().join("bus/usb/devices").join(socket);
+            std::fs::create_dir_all(&directory).unwrap();
             for (name, value) in
                 [("bDeviceClass", class), ("idVendor", "046d"), ("busnum", "1"), ("devnum", number), ("serial", serial)]
             {
-                std::fs::write(folder.join(name), format!("{value}\n")).unwrap();
+                std::fs::write(directory.join(name), format!("{value}\n")).unwrap();
             }
         }
         let find = |serial: Option<&str>, required| {

@@ -78,12 +78,12 @@ commands! {
     QueryBlock {} = "query-block" -> Vec<BlockInfo>;
     /// Takes a CD out of its drive, which must be open.
     BlockdevRemoveMedium { id: String } = "blockdev-remove-medium" -> Done;
-    /// What the machine reads from its disks, and writes to them.
+    /// What the VM reads from its disks, and writes to them.
     QueryBlockstats {} = "query-blockstats" -> Vec<BlockStats>;
     QueryKvm {} = "query-kvm" -> Kvm;
     /// The slots for processors, in no particular order.
     QueryHotpluggableCpus {} = "query-hotpluggable-cpus" -> Vec<ProcessorSlot>;
-    /// The memory that a machine has besides that of its start.
+    /// The memory that a VM has besides that of its start.
     QueryMemoryDevices {} = "query-memory-devices" -> Vec<MemoryDevice>;
     /// From now on, QEMU remembers which blocks of a disk change.
     BlockDirtyBitmapAdd { node: String, name: &'static str } = "block-dirty-bitmap-add" -> Done;
@@ -104,15 +104,15 @@ commands! {
     BlockExportAdd { #[serde(flatten)] export: Value } = "block-export-add" -> Done;
     MigrateSetCapabilities { capabilities: Value } = "migrate-set-capabilities" -> Done;
     MigrateSetParameters { #[serde(flatten)] parameters: Value } = "migrate-set-parameters" -> Done;
-    /// Begins to send the machine's memory.
+    /// Begins to send the VM's memory.
     Migrate { uri: &'static str } = "migrate" -> Done;
-    /// Begins to receive the memory of a machine.
+    /// Begins to receive the memory of a VM.
     MigrateIncoming { uri: &'static str } = "migrate-incoming" -> Done;
-    /// Sends the rest of a machine that was paused for that.
+    /// Sends the rest of a VM that was paused for that.
     MigrateContinue { state: &'static str } = "migrate-continue" -> Done;
     MigrateCancel {} = "migrate_cancel" -> Done;
     QueryMigrate {} = "query-migrate" -> Migration;
-    /// Tells switches where the machine's interfaces are now.
+    /// Tells switches where the VM's interfaces are now.
     AnnounceSelf { #[serde(flatten)] rounds: Value } = "announce-self" -> Done;
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct BlockTraffic {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Kvm {
-    /// Whether the host's processor executes the machine's code.
+    /// Whether the host's processor executes the VM's code.
     pub(crate) enabled: bool,
 }
 
@@ -203,7 +203,7 @@ pub(crate) struct Job {
     pub(crate) error: Option<String>,
 }
 
-/// How far the move of a machine's memory is.
+/// How far the move of a VM's memory is.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(crate) struct Migration {
@@ -212,11 +212,11 @@ pub(crate) struct Migration {
     pub(crate) ram: Option<Ram>,
     /// Milliseconds for what is left now.
     pub(crate) expected_downtime: Option<u64>,
-    /// By how much QEMU slows the machine down, in percent, because it writes faster than its memory can be sent.
+    /// By how much QEMU slows the VM down, in percent, because it writes faster than its memory can be sent.
     pub(crate) cpu_throttle_percentage: Option<u64>,
     /// Why it has failed.
     pub(crate) error_desc: Option<String>,
-    /// What keeps the machine from being moved.
+    /// What keeps the VM from being moved.
     pub(crate) blocked_reasons: Vec<String>,
 }
 
@@ -263,7 +263,7 @@ pub(crate) enum RunState {
 }
 
 impl RunState {
-    /// Why QEMU paused the machine by itself.
+    /// Why QEMU paused the VM by itself.
     pub(crate) fn problem(self) -> Option<&'static str> {
         match self {
             RunState::Running
@@ -273,11 +273,11 @@ impl RunState {
             | RunState::FinishMigrate
             | RunState::Postmigrate => None,
             RunState::IoError => Some(
-                "the machine was paused because its disk failed, as when the storage pool is full: free some space, \
-                 then start the machine to continue",
+                "the VM was paused because its disk failed, as when the storage pool is full: free some space, \
+                 then start the VM to continue",
             ),
             RunState::GuestPanicked => Some("the guest's system crashed (panic): its console log says why"),
-            RunState::Halted => Some("QEMU stopped the machine after an error; its log may say why"),
+            RunState::Halted => Some("QEMU stopped the VM after an error; its log may say why"),
         }
     }
 }

@@ -8,9 +8,9 @@ fn products() -> Vec<Product> {
     let item = |ftype: &str, path: &str, sha: char| {
         format!(r#""{path}": {{"ftype": "{ftype}", "path": "{path}", "size": 10, "sha256": "{}"}}"#, hash(sha))
     };
-    let meta = |folder: &str, square: char, xz: char| {
+    let meta = |directory: &str, square: char, xz: char| {
         format!(
-            r#""lxd.tar.xz": {{"ftype": "lxd.tar.xz", "path": "{folder}/lxd.tar.xz", "size": 5, "sha256": "{}",
+            r#""lxd.tar.xz": {{"ftype": "lxd.tar.xz", "path": "{directory}/lxd.tar.xz", "size": 5, "sha256": "{}",
             "combined_squashfs_sha256": "{}", "combined_rootxz_sha256": "{}", "combined_disk-kvm-img_sha256": "{}"}}"#,
             hash('1'),
             hash(square),

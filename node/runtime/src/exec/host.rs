@@ -101,8 +101,8 @@ impl RunningCommand {
             .stderr(stderr)
             .process_group(0)
             .kill_on_drop(true);
-        if let Some(folder) = &invocation.folder {
-            command.current_dir(folder);
+        if let Some(directory) = &invocation.directory {
+            command.current_dir(directory);
         }
         let spawned = with_empty_mask(|| command.spawn());
         let child = spawned.map_err(|source| match source.kind() {

@@ -97,8 +97,8 @@ mod tests {
     use super::*;
 
     fn keys() -> Keys {
-        let folder = tempfile::tempdir().unwrap();
-        Keys::load_or_make(folder.path()).unwrap()
+        let directory = tempfile::tempdir().unwrap();
+        Keys::load_or_make(directory.path()).unwrap()
     }
 
     /// Connects as the agent with these keys does.

@@ -9,7 +9,7 @@ use basalt_driver::host::find_program;
 use basalt_runtime::{BoxError, CommandRunner, Invocation};
 
 const PROGRAM: &str = "genisoimage";
-/// Size of the image in bytes, with room for the largest agent. It is always the same: a machine that reboots, or comes from
+/// Size of the image in bytes, with room for the largest agent. It is always the same: a VM that reboots, or comes from
 /// another host, finds new content in the drive that it knows.
 pub const SIZE: u64 = 64 << 20;
 
@@ -20,7 +20,7 @@ pub fn check() -> Result<(), String> {
     find_program(PROGRAM).map(drop).ok_or_else(missing)
 }
 
-/// The image, in the folder for a machine's state.
+/// The image, in the directory for a VM's state.
 pub fn image(state: &Path) -> PathBuf {
     state.join("agent.iso")
 }

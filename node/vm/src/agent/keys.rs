@@ -48,8 +48,8 @@ pub enum KeysError {
 
 impl Keys {
     /// Like [`Self::load_or_make`], with the error of a driver.
-    pub fn of(id: InstanceId, folder: &Path) -> Result<Self, basalt_driver::Error> {
-        Keys::load_or_make(folder).map_err(|error| basalt_driver::Error::Step {
+    pub fn of(id: InstanceId, directory: &Path) -> Result<Self, basalt_driver::Error> {
+        Keys::load_or_make(directory).map_err(|error| basalt_driver::Error::Step {
             id,
             doing: "read the keys of the guest's agent",
             detail: chain(&error),
@@ -57,17 +57,17 @@ impl Keys {
         })
     }
 
-    /// Reads the keys from `folder`, which must exist; creates them if one is missing.
+    /// Reads the keys from `directory`, which must exist; creates them if one is missing.
     ///
     /// # Errors
     /// A file cannot be read or written.
-    pub fn load_or_make(folder: &Path) -> Result<Self, KeysError> {
-        if let (Some(agent), Some(client)) = (load(folder, "agent")?, load(folder, "client")?) {
+    pub fn load_or_make(directory: &Path) -> Result<Self, KeysError> {
+        if let (Some(agent), Some(client)) = (load(directory, "agent")?, load(directory, "client")?) {
             return Ok(Self { agent, client });
         }
         let keys = Self { agent: generate("Agent")?, client: generate("Basalt")? };
-        save(folder, "agent", &keys.agent)?;
-        save(folder, "client", &keys.client)?;
+        save(directory, "agent", &keys.agent)?;
+        save(directory, "client", &keys.client)?;
         Ok(keys)
     }
 }
@@ -82,9 +82,9 @@ fn generate(common_name: &str) -> Result<Identity, KeysError> {
     Ok(Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
-fn load(folder: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
+fn load(directory: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
     let read = |ending| {
-        let path = folder.join(format!("{name}.{ending}"));
+        let path = directory.join(format!("{name}.{ending}"));
         match std::fs::read_to_string(&path) {
             // A file that a power failure left empty counts as missing.
             Ok(text) => Ok(Some(text).filter(|text| !text.is_empty())),
@@ -96,9 +96,9 @@ fn load(folder: &Path, name: &str) -> Result<Option<Identity>, KeysError> {
 }
 
 /// Writes the key first: the pair counts as complete once it has its certificate.
-fn save(folder: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> {
+fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> {
     for (ending, text) in [("key", &pair.key), ("crt", &pair.certificate)] {
-        let path = folder.join(format!("{name}.{ending}"));
+        let path = directory.join(format!("{name}.{ending}"));
         let file = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
         written.map_err(|source| KeysError::File { doing: "write", path, source })?;
@@ -112,21 +112,21 @@ mod tests {
 
     #[test]
     fn keys_are_made_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let made = Keys::load_or_make(folder.path()).unwrap();
-        assert_eq!(Keys::load_or_make(folder.path()).unwrap(), made);
+        let directory = tempfile::tempdir().unwrap();
+        let made = Keys::load_or_make(directory.path()).unwrap();
+        assert_eq!(Keys::load_or_make(directory.path()).unwrap(), made);
         assert_ne!(made.agent, made.client);
         // An incomplete pair is not used.
-        std::fs::write(folder.path().join("client.crt"), "").unwrap();
-        assert_ne!(Keys::load_or_make(folder.path()).unwrap().client, made.client);
+        std::fs::write(directory.path().join("client.crt"), "").unwrap();
+        assert_ne!(Keys::load_or_make(directory.path()).unwrap().client, made.client);
     }
 
     #[test]
     fn only_we_can_read_them() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = tempfile::tempdir().unwrap();
-        Keys::load_or_make(folder.path()).unwrap();
-        for file in std::fs::read_dir(folder.path()).unwrap() {
+        let directory = tempfile::tempdir().unwrap();
+        Keys::load_or_make(directory.path()).unwrap();
+        for file in std::fs::read_dir(directory.path()).unwrap() {
             assert_eq!(file.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
         }
     }

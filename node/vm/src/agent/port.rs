@@ -31,8 +31,8 @@ pub enum Port {
 }
 
 /// Connects to the agent's port through `socket`, which vhost-device-vsock got as `uds-path`. Waits for an answer for at most
-/// `patience`.
-pub async fn probe_port(socket: &Path, patience: Duration) -> Port {
+/// `time_limit`.
+pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
     let answered = async {
         loop {
             let Err(error) = connect_through_program(socket).await else { break Port::Open };
@@ -45,7 +45,7 @@ pub async fn probe_port(socket: &Path, patience: Duration) -> Port {
             }
         }
     };
-    tokio::time::timeout(patience, answered).await.unwrap_or(Port::Silent)
+    tokio::time::timeout(time_limit, answered).await.unwrap_or(Port::Silent)
 }
 
 /// Connects through vhost-device-vsock. That program panics if the guest accepts a connection that its caller has closed, so the
@@ -84,8 +84,8 @@ mod tests {
 
     #[tokio::test]
     async fn silence_differs_from_a_refusal() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("guest");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("guest");
         assert_eq!(probe_port(&path, SHORT).await, Port::Silent, "there is no program");
 
         let listener = UnixListener::bind(&path).unwrap();

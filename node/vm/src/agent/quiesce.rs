@@ -100,33 +100,41 @@ esac
 
     /// Runs the script, and thaws a file system behind its back if one is `lost`. Returns whether it succeeds, and its calls.
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the script works")]
-    fn run(folder: &Path, root: &str, lost: Option<&str>) -> (bool, String) {
-        std::fs::write(folder.join("mounted"), MOUNTED).unwrap();
-        let program = folder.join("fsfreeze");
+    fn run(directory: &Path, root: &str, lost: Option<&str>) -> (bool, String) {
+        std::fs::write(directory.join("mounted"), MOUNTED).unwrap();
+        let program = directory.join("fsfreeze");
         std::fs::write(&program, FSFREEZE).unwrap();
         std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
         let mut script = Command::new("/bin/sh");
-        script.args(["-c", SCRIPT, "sh"]).arg(folder.join("mounted")).args([root, "1000"]);
-        script.env("PATH", format!("{}:/usr/bin:/bin", folder.display()));
+        script.args(["-c", SCRIPT, "sh"]).arg(directory.join("mounted")).args([root, "1000"]);
+        script.env("PATH", format!("{}:/usr/bin:/bin", directory.display()));
         let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let frozen = script.stdout.take().unwrap().read(&mut [0]).unwrap() > 0;
         if let Some(lost) = lost {
-            std::fs::remove_dir(folder.join(lost)).unwrap();
+            std::fs::remove_dir(directory.join(lost)).unwrap();
         }
         drop(script.stdin.take());
         let succeeded = script.wait().unwrap().success();
         assert!(frozen || !succeeded);
-        let calls = std::fs::read_to_string(folder.join("log")).unwrap();
-        std::fs::remove_file(folder.join("log")).unwrap();
+        let calls = std::fs::read_to_string(directory.join("log")).unwrap();
+        std::fs::remove_file(directory.join("log")).unwrap();
         (succeeded, calls.replace("/no-such/", ""))
     }
 
     #[test]
     fn each_file_system_is_frozen_once_and_always_thawed() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let calls = "--freeze my data\n--freeze boot\n--freeze root\n--unfreeze my data\n--unfreeze root\n";
-        assert_eq!(run(folder.path(), "/no-such/root", None), (true, calls.to_owned()));
-        assert_eq!(run(folder.path(), "/no-such/root", Some("my data")), (false, calls.to_owned()), "it went on early");
-        assert_eq!(run(folder.path(), "/no-such/boot", None), (false, calls.to_owned()), "the root cannot be frozen");
+        assert_eq!(run(directory.path(), "/no-such/root", None), (true, calls.to_owned()));
+        assert_eq!(
+            run(directory.path(), "/no-such/root", Some("my data")),
+            (false, calls.to_owned()),
+            "it went on early"
+        );
+        assert_eq!(
+            run(directory.path(), "/no-such/boot", None),
+            (false, calls.to_owned()),
+            "the root cannot be frozen"
+        );
     }
 }

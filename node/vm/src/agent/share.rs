@@ -1,10 +1,10 @@
-//! The share for the agent: the folder that a guest mounts as `config`, laid out as images for Incus and LXD expect it.
+//! The share for the agent: the directory that a guest mounts as `config`, laid out as images for Incus and LXD expect it.
 //!
 //! ```text
 //!   incus-agent, lxd-agent     the host's agent, and a link to it with the other name
 //!   agent.crt, agent.key       its certificate            server.crt     ours, the only one that it accepts
 //!   agent.conf                 what it may ask of its host
-//!   agent-mounts.json          folders of the host        files/         rendered templates of the image
+//!   agent-mounts.json          directories of the host        files/         rendered templates of the image
 //!   nics/                      names for its interfaces
 //!   install.sh, systemd/, udev/    for images that do not know of agents
 //! ```
@@ -53,7 +53,7 @@ const INSTALLER: &[(&str, u32, &str)] = &[
 pub enum ShareError {
     #[error("this host has no agent for virtual machines: install the package incus-agent or lxd-agent")]
     NoProgram,
-    /// The name would lead out of the folder.
+    /// The name would lead out of the directory.
     #[error("{0:?} is not a valid template name")]
     Name(String),
     #[error("cannot write {}", .path.display())]
@@ -77,7 +77,7 @@ pub struct Templates<'a> {
     pub rendered: &'a BTreeMap<String, Vec<u8>>,
 }
 
-/// A host folder that the agent mounts.
+/// A host directory that the agent mounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Mount {
     /// Tag of the device.
@@ -110,17 +110,17 @@ pub struct Share<'a> {
     pub interfaces: &'a [NamedInterface],
     /// Whether programs in the guest can call the host.
     pub has_api: bool,
-    /// User and group of the engine, which reads the folder on behalf of the guest.
+    /// User and group of the engine, which reads the directory on behalf of the guest.
     pub owner: (u32, u32),
 }
 
 impl Share<'_> {
-    /// Brings the folder up to date. Blocks: the agent is a file of some megabytes.
+    /// Brings the directory up to date. Blocks: the agent is a file of some megabytes.
     ///
     /// A file cannot be written, or the name of a template is invalid.
-    pub fn write(&self, folder: &Path) -> Result<(), ShareError> {
+    pub fn write(&self, directory: &Path) -> Result<(), ShareError> {
         let owner = self.owner;
-        let root = Folder { path: folder.to_owned(), owner };
+        let root = Directory { path: directory.to_owned(), owner };
         root.make()?;
         root.program(self.program)?;
         root.file("agent.crt", READ, self.keys.agent.certificate.as_bytes())?;
@@ -137,15 +137,15 @@ impl Share<'_> {
         self.templates(&root.below(Path::new("files"))?)
     }
 
-    fn interfaces(&self, folder: &Folder) -> Result<(), ShareError> {
+    fn interfaces(&self, directory: &Directory) -> Result<(), ShareError> {
         let wanted: BTreeMap<String, &NamedInterface> =
             self.interfaces.iter().map(|interface| (format!("{}.json", interface.device_name), interface)).collect();
-        folder.keep_only(&wanted.keys().map(String::as_str).collect())?;
-        wanted.iter().try_for_each(|(name, interface)| folder.json(name, interface))
+        directory.keep_only(&wanted.keys().map(String::as_str).collect())?;
+        wanted.iter().try_for_each(|(name, interface)| directory.json(name, interface))
     }
 
     /// Replaces the templates of the last start by those due at this one.
-    fn templates(&self, files: &Folder) -> Result<(), ShareError> {
+    fn templates(&self, files: &Directory) -> Result<(), ShareError> {
         let mut wanted = BTreeMap::new();
         if let Some(templates) = self.templates {
             wanted.insert(METADATA.to_owned(), templates.metadata);
@@ -194,16 +194,16 @@ pub fn mark_templates_written(share: &Path, began: bool) -> Result<(), ShareErro
     }
     let owner = path.metadata().map_err(failed)?;
     // JSON is valid YAML.
-    let files = Folder { path: path.clone(), owner: (owner.uid(), owner.gid()) };
+    let files = Directory { path: path.clone(), owner: (owner.uid(), owner.gid()) };
     files.file(METADATA, READ, metadata.to_string().as_bytes())
 }
 
-/// Replaces the list of folders that the agent mounts when it starts.
+/// Replaces the list of directories that the agent mounts when it starts.
 ///
 /// # Errors
 /// The list cannot be replaced.
 pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
-    Folder::of(share)?.mounts(mounts)
+    Directory::of(share)?.mounts(mounts)
 }
 
 /// Returns what the agent may ask of its host, as it finds it when it starts. `None` if the host has no agent.
@@ -216,21 +216,21 @@ pub fn read_access(share: &Path) -> Option<Access> {
 /// # Errors
 /// The file cannot be replaced.
 pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
-    Folder::of(share)?.access(access)
+    Directory::of(share)?.access(access)
 }
 
-/// A folder that only the engine's user can enter.
-struct Folder {
+/// A directory that only the engine's user can enter.
+struct Directory {
     path: PathBuf,
     owner: (u32, u32),
 }
 
-impl Folder {
+impl Directory {
     /// A share that exists.
     fn of(share: &Path) -> Result<Self, ShareError> {
         let failed = |source| ShareError::File { path: share.to_owned(), source };
         let owner = share.metadata().map_err(failed)?;
-        Ok(Folder { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
+        Ok(Directory { path: share.to_owned(), owner: (owner.uid(), owner.gid()) })
     }
 
     fn failed(&self, name: &str) -> impl Fn(io::Error) -> ShareError + use<> {
@@ -248,10 +248,10 @@ impl Folder {
         made.map_err(self.failed(""))
     }
 
-    fn below(&self, name: &Path) -> Result<Folder, ShareError> {
-        let folder = Folder { path: self.path.join(name), owner: self.owner };
-        folder.make()?;
-        Ok(folder)
+    fn below(&self, name: &Path) -> Result<Directory, ShareError> {
+        let directory = Directory { path: self.path.join(name), owner: self.owner };
+        directory.make()?;
+        Ok(directory)
     }
 
     fn file(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), ShareError> {

@@ -1,4 +1,4 @@
-//! Ways into a machine and out of it.
+//! Ways into a VM and out of it.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Memory that is saved or moved. Only the engine that a machine ran in can go on with it.
+//! Memory that is saved or moved. Only the engine that a VM ran in can go on with it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use basalt_model::keys::instance::VM_ENGINE;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::{Engines, MachineEngine};
+use super::{Engines, VmEngine};
 
 /// What the descriptions of all engines have. QEMU's have no such field, as earlier releases must understand them.
 #[derive(Deserialize)]
@@ -19,15 +19,15 @@ struct Described {
 }
 
 impl Engines {
-    fn describing(&self, description: &str) -> &dyn MachineEngine {
+    fn describing(&self, description: &str) -> &dyn VmEngine {
         let described = serde_json::from_str::<Described>(description);
         if described.is_ok_and(|it| it.engine == self.micro.engine().as_str()) { &*self.micro } else { &*self.qemu }
     }
 
-    /// Refuses to start a machine whose memory the other engine has saved: it would stay, and not match the disk any more.
+    /// Refuses to start a VM whose memory the other engine has saved: it would stay, and not match the disk any more.
     pub(super) async fn check_memory(&self, guest: &GuestSpec) -> Result<(), Error> {
         let [_, other] = self.chosen(guest)?;
-        match other.saved(&guest.machine()?.state).await? {
+        match other.saved(&guest.vm()?.state).await? {
             None => Ok(()),
             Some(_) => Err(Error::Unsupported(format!(
                 "its memory was saved with {VM_ENGINE}={}: set that again, or give up the memory with `start --stateless`",
@@ -43,19 +43,19 @@ impl Stateful for Engines {
         self.of(id).save(id, name, limit).await
     }
 
-    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error> {
-        Ok(self.qemu.saved(folder).await?.or(self.micro.saved(folder).await?))
+    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+        Ok(self.qemu.saved(directory).await?.or(self.micro.saved(directory).await?))
     }
 
-    async fn forget(&self, folder: &Path) -> Result<(), Error> {
-        self.qemu.forget(folder).await?;
-        self.micro.forget(folder).await
+    async fn forget(&self, directory: &Path) -> Result<(), Error> {
+        self.qemu.forget(directory).await?;
+        self.micro.forget(directory).await
     }
 }
 
 #[async_trait]
 impl Migratable for Engines {
-    /// Only machines of QEMU keep their hardware.
+    /// Only VMs of QEMU keep their hardware.
     async fn hardware(&self, state: &Path, version: Option<&str>) -> Result<Option<String>, Error> {
         self.qemu.hardware(state, version).await
     }

@@ -15,7 +15,7 @@ const SECTOR: u64 = 512;
 const SUPERBLOCK: u64 = 1024;
 const EXT_MAGIC: [u8; 2] = [0x53, 0xef];
 const MAX_PARTITIONS: usize = 128;
-/// Reads of one disk for one boot, and names in one folder: a damaged file system may lead in circles.
+/// Reads of one disk for one boot, and names in one directory: a damaged file system may lead in circles.
 const MAX_READS: u32 = 4_000_000;
 const MAX_NAMES: usize = 1024;
 
@@ -164,7 +164,7 @@ impl FileSystem {
         })
     }
 
-    /// The names in a folder; none if it is missing.
+    /// The names in a directory; none if it is missing.
     pub(super) fn list(&self, path: &str) -> Vec<String> {
         match &self.kind {
             Kind::Ext(system) => {
@@ -172,7 +172,7 @@ impl FileSystem {
                 entries.map(|entry| entry.file_name().display().to_string()).collect()
             }
             Kind::Fat(system) => {
-                let entries = system.root_dir().open_dir(path).into_iter().flat_map(|folder| folder.iter());
+                let entries = system.root_dir().open_dir(path).into_iter().flat_map(|directory| directory.iter());
                 entries.map_while(Result::ok).take(MAX_NAMES).map(|entry| entry.file_name()).collect()
             }
         }

@@ -55,9 +55,9 @@ fn newest_first(mut names: Vec<String>) -> Vec<String> {
 
 /// The paths of the configurations that a file system may have, the likeliest first.
 fn configurations(system: &FileSystem) -> Vec<String> {
-    let entries = ENTRIES.into_iter().flat_map(|folder| {
-        let names = newest_first(system.list(folder)).into_iter().filter(|name| name.ends_with(".conf"));
-        names.map(move |name| format!("{folder}/{name}"))
+    let entries = ENTRIES.into_iter().flat_map(|directory| {
+        let names = newest_first(system.list(directory)).into_iter().filter(|name| name.ends_with(".conf"));
+        names.map(move |name| format!("{directory}/{name}"))
     });
     let vendors = system.list("/EFI").into_iter().map(|vendor| format!("/EFI/{vendor}/grub.cfg"));
     GRUB.map(str::to_owned).into_iter().chain(entries).chain(vendors).collect()

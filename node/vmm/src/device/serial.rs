@@ -126,9 +126,10 @@ pub(crate) struct Serial {
 }
 
 impl Serial {
-    pub(crate) fn new(folder: &Path, listener: UnixListener, interrupts: Arc<dyn Interrupts>) -> Result<Self> {
-        let open =
-            |name| File::options().read(true).append(true).create(true).open(folder.join(name)).context("open the log");
+    pub(crate) fn new(directory: &Path, listener: UnixListener, interrupts: Arc<dyn Interrupts>) -> Result<Self> {
+        let open = |name| {
+            File::options().read(true).append(true).create(true).open(directory.join(name)).context("open the log")
+        };
         let outlets = Mutex::new(Outlets { log: open("console.log")?, old_log: open("console.old")?, client: None });
         let wake = Arc::new(EventFd::new(EFD_NONBLOCK)?);
         let port = vm_superio::Serial::new(Line(interrupts), Output { bytes: Vec::new(), wake: Arc::clone(&wake) });

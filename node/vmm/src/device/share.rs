@@ -1,4 +1,4 @@
-//! The folder `config`, from which the guest starts its agent: the transport of 9P over virtio.
+//! The directory `config`, from which the guest starts its agent: the transport of 9P over virtio.
 
 mod server;
 
@@ -20,14 +20,14 @@ const MAX_REQUEST: usize = 8192;
 pub(crate) struct Share(Server);
 
 impl Share {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        Share(Server::new(folder))
+    pub(crate) fn new(directory: PathBuf) -> Self {
+        Share(Server::new(directory))
     }
 }
 
 impl Device for Share {
     fn kind(&self) -> Kind {
-        Kind { name: "shared folder", id: 9, class: 0x0002, queues: 1, queue_size: 128, role: Role::Share }
+        Kind { name: "shared directory", id: 9, class: 0x0002, queues: 1, queue_size: 128, role: Role::Share }
     }
 
     fn features(&self) -> u64 {

@@ -53,7 +53,7 @@ impl Interrupts for Sent {
 
 /// The host's ends of all devices.
 pub(super) struct Host {
-    pub(super) folder: TempDir,
+    pub(super) directory: TempDir,
     pub(super) disk: Arc<Disk>,
     /// The other end of the tap, which keeps packets apart like one.
     pub(super) network: UnixDatagram,
@@ -63,14 +63,14 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new() -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let path = folder.path().join("disk");
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join("disk");
         File::create(&path)?.set_len(DISK)?;
         let (name, serial, limits) = ("data".to_owned(), "incus_data".to_owned(), protocol::Limits::default());
         let disk = Disk::open(&protocol::Disk { name, serial, path, readonly: false, shared: false, limits })?;
-        let ((network, tap), vsock) = (UnixDatagram::pair()?, UnixListener::bind(folder.path().join("guest"))?);
+        let ((network, tap), vsock) = (UnixDatagram::pair()?, UnixListener::bind(directory.path().join("guest"))?);
         network.set_nonblocking(true).and(tap.set_nonblocking(true)).and(vsock.set_nonblocking(true))?;
-        Ok(Host { folder, disk: Arc::new(disk), network, tap, vsock })
+        Ok(Host { directory, disk: Arc::new(disk), network, tap, vsock })
     }
 
     pub(super) fn card(&self, mac: u8) -> Result<Box<dyn Device>> {
@@ -79,12 +79,12 @@ impl Host {
     }
 
     pub(super) fn vsock(&self) -> Result<Box<dyn Device>> {
-        Ok(Box::new(Vsock::new(self.vsock.try_clone()?, self.folder.path().to_owned())))
+        Ok(Box::new(Vsock::new(self.vsock.try_clone()?, self.directory.path().to_owned())))
     }
 
     /// A client of the vsock device that has named this port of the guest.
     pub(super) fn client(&self, port: u32) -> Result<UnixStream> {
-        let mut client = UnixStream::connect(self.folder.path().join("guest"))?;
+        let mut client = UnixStream::connect(self.directory.path().join("guest"))?;
         std::io::Write::write_all(&mut client, format!("CONNECT {port}\n").as_bytes())?;
         client.set_nonblocking(true)?;
         Ok(client)
@@ -96,7 +96,7 @@ impl Host {
             0 => Box::new(Block::new(Arc::clone(&self.disk))),
             1 => self.card(2)?,
             2 => self.vsock()?,
-            3 => Box::new(Share::new(self.folder.path().to_owned())),
+            3 => Box::new(Share::new(self.directory.path().to_owned())),
             4 => Box::new(Console::new(Arc::default())),
             5 => Box::new(Balloon::new(Arc::default())),
             _ => Box::new(Rng),

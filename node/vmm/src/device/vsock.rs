@@ -1,4 +1,4 @@
-//! Streams of vsock(7) (VIRTIO 1.2, section 5.10), which are Unix sockets on the host: see [`crate::protocol::VSOCK_FOLDER`].
+//! Streams of vsock(7) (VIRTIO 1.2, section 5.10), which are Unix sockets on the host: see [`crate::protocol::VSOCK_DIRECTORY`].
 //!
 //! A guest that goes on in another monitor is told that each of its connections was reset.
 
@@ -37,7 +37,7 @@ const FLAGS: SocketFlags = SocketFlags::NONBLOCK.union(SocketFlags::CLOEXEC);
 pub(crate) struct Vsock {
     listener: UnixListener,
     /// Where the host listens for the guest.
-    folder: PathBuf,
+    directory: PathBuf,
     /// Clients that have not named a port yet, with what they have sent.
     clients: Vec<(UnixStream, Vec<u8>)>,
     connections: BTreeMap<Ports, Connection>,
@@ -49,9 +49,9 @@ pub(crate) struct Vsock {
 }
 
 impl Vsock {
-    pub(crate) fn new(listener: UnixListener, folder: PathBuf) -> Self {
+    pub(crate) fn new(listener: UnixListener, directory: PathBuf) -> Self {
         let (clients, connections, waiting) = Default::default();
-        Vsock { listener, folder, clients, connections, waiting, begun: 0, buffer: vec![0; MAX_PAYLOAD] }
+        Vsock { listener, directory, clients, connections, waiting, begun: 0, buffer: vec![0; MAX_PAYLOAD] }
     }
 
     fn count(&self, is_of_host: bool) -> usize {
@@ -91,7 +91,7 @@ impl Vsock {
             return None;
         }
         let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, FLAGS, None).ok()?;
-        connect(&socket, &SocketAddrUnix::new(self.folder.join(format!("guest_{port}"))).ok()?).ok()?;
+        connect(&socket, &SocketAddrUnix::new(self.directory.join(format!("guest_{port}"))).ok()?).ok()?;
         Some(socket.into())
     }
 

@@ -47,7 +47,7 @@ const STREAMS: &[c_long] = &[SYS_accept4, SYS_recvfrom, SYS_sendto];
 const FILES: &[c_long] = &[SYS_lseek, SYS_pread64, SYS_pwrite64, SYS_fdatasync, SYS_ftruncate];
 /// To interrupt the threads of processors, and to return from `main`.
 const CONTROL: &[c_long] = &[SYS_recvmsg, SYS_setsockopt, SYS_getpid, SYS_tgkill, SYS_rt_sigprocmask, SYS_sigaltstack];
-const FOLDERS: &[c_long] =
+const DIRECTORIES: &[c_long] =
     &[SYS_openat, SYS_statx, SYS_newfstatat, SYS_fstat, SYS_getdents64, SYS_readlink, SYS_pread64];
 
 /// Requests of ioctl(2), without the size and direction of their argument: see `linux/kvm.h` and `linux/if_tun.h`.
@@ -70,7 +70,7 @@ impl Role {
             Role::Serial => [STREAMS, FILES].concat(),
             Role::Disk => [FILES, &[SYS_fallocate]].concat(),
             Role::Vsock => [STREAMS, &[SYS_connect, SYS_shutdown]].concat(),
-            Role::Share => FOLDERS.to_vec(),
+            Role::Share => DIRECTORIES.to_vec(),
             Role::Processor | Role::Network | Role::Plain => Vec::new(),
         }
     }

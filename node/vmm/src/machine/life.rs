@@ -1,4 +1,4 @@
-//! The stages of a machine.
+//! The stages of a VM.
 //!
 //! ```text
 //!   Empty --boot--> Loaded --resume--> Running <--resume, pause--> Paused <--restore, receive-- Empty
@@ -31,7 +31,7 @@ const WATCHERS: usize = 4;
 /// What changes with the stage.
 #[derive(Default)]
 pub(super) struct Life {
-    /// The processors of the guest, and their state after a reset. `None` while the machine is empty.
+    /// The processors of the guest, and their state after a reset. `None` while the VM is empty.
     pub(super) processors: Option<(Model, State)>,
     /// The pages that have changed since they were sent, while the guest is being moved.
     pub(super) unsent: Option<Pages>,
@@ -47,12 +47,12 @@ impl Machine {
     }
 
     pub(crate) fn processor(&self) -> Result<Processor> {
-        Ok(lock(&self.life).processors.as_ref().context("the machine has no guest")?.0.describe())
+        Ok(lock(&self.life).processors.as_ref().context("the VM has no guest")?.0.describe())
     }
 
     pub(crate) fn boot(&self) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the machine has a guest already");
+        ensure!(life.processors.is_none(), "the VM has a guest already");
         life.processors = Some((self.vm.model.clone(), self.vm.set_model(&self.vm.model)?));
         self.load()?;
         self.set_stage(Stage::Loaded);
@@ -75,7 +75,7 @@ impl Machine {
             self.vm.log_changes(false)?;
         }
         match self.stage() {
-            Stage::Empty => anyhow::bail!("the machine has no guest"),
+            Stage::Empty => anyhow::bail!("the VM has no guest"),
             Stage::Running => return Ok(()),
             Stage::Loaded => {}
             Stage::Paused => self.vm.vcpus.tell_of_pause(),
@@ -96,9 +96,9 @@ impl Machine {
         self.bus.halt();
     }
 
-    /// Pauses a machine that runs. The caller holds the lock.
+    /// Pauses a VM that runs. The caller holds the lock.
     pub(super) fn freeze(&self, _life: &Life) -> Result<()> {
-        ensure!(self.stage() != Stage::Empty, "the machine has no guest");
+        ensure!(self.stage() != Stage::Empty, "the VM has no guest");
         if self.stage() == Stage::Running {
             self.halt();
             self.set_stage(Stage::Paused);
@@ -120,7 +120,7 @@ impl Machine {
         self.halt();
         self.vm.vcpus.has_asked.store(false, SeqCst);
         self.bus.reset();
-        self.vm.restore(&life.processors.as_ref().context("the machine has no guest")?.1)?;
+        self.vm.restore(&life.processors.as_ref().context("the VM has no guest")?.1)?;
         self.notify(Notice::Rebooted { agent_began: self.agent.take_began() });
         self.load()?;
         if self.stage() == Stage::Running {

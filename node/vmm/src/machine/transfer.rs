@@ -30,14 +30,14 @@ struct Saved {
 }
 
 impl Machine {
-    /// The state of a paused machine.
+    /// The state of a paused VM.
     fn state(&self, life: &Life) -> Result<Vec<u8>> {
         // Elsewhere, it would wait for that for ever.
         ensure!(!self.vm.vcpus.has_asked.load(SeqCst), "the guest is about to reboot or to turn off");
         let saved = Saved {
             memory: memory::size(self.memory),
             generation: self.generation,
-            model: life.processors.as_ref().context("the machine has no guest")?.0.clone(),
+            model: life.processors.as_ref().context("the VM has no guest")?.0.clone(),
             vm: self.vm.save().context("read the state of the processors")?,
             devices: self.bus.save()?,
             agent_began: self.agent.began(),
@@ -47,7 +47,7 @@ impl Machine {
         Ok(bytes)
     }
 
-    /// Gives a state to an empty machine that has the memory for it.
+    /// Gives a state to an empty VM that has the memory for it.
     fn accept(&self, life: &mut Life, state: &[u8]) -> Result<()> {
         let state = state.strip_prefix(&[FORMAT]).context("a later release has saved it, or it is damaged")?;
         let saved: Saved = rmp_serde::from_slice(state).context("its state is damaged")?;
@@ -76,13 +76,13 @@ impl Machine {
 
     pub(crate) fn restore(&self, from: &File) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the machine has a guest already");
+        ensure!(life.processors.is_none(), "the VM has a guest already");
         self.accept(&mut life, &file::map(self.memory, from)?)
     }
 
     pub(crate) fn receive(&self, from: &UnixStream) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the machine has a guest already");
+        ensure!(life.processors.is_none(), "the VM has a guest already");
         stream::receive(self.memory, from, |state| self.accept(&mut life, state))
     }
 

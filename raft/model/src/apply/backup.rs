@@ -54,7 +54,7 @@ impl Change for BackupCommand {
             if holds_name(backup) && !names.insert((backup.volume, name)) {
                 broken.push(format!("two backups of one volume are called {name}"));
             }
-            if matches!(backup.stage, Stage::Coming | Stage::Former) {
+            if matches!(backup.stage, Stage::Receiving | Stage::Former) {
                 broken.push(format!("backup {name} comes or goes with a volume, and backups never do"));
             }
         }
@@ -95,7 +95,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
         expires_at: *expires_at,
         options: *options,
         subject,
-        stage: if options.in_place { Stage::Ready } else { Stage::Wanted },
+        stage: if options.in_place { Stage::Ready } else { Stage::Pending },
     };
     state.backups.insert((volume, id), backup);
     Ok(())
@@ -131,7 +131,7 @@ fn rename(state: &mut ClusterState, key: Key, name: &BackupName) -> Outcome {
 
 fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     match state.backups.get_mut(&key) {
-        Some(backup) => backup.stage = Stage::Doomed,
+        Some(backup) => backup.stage = Stage::Deleting,
         None if state.snapshot_tombstones.contains_key(&key.1) => {}
         None => return Err(not_found("backup", key.1)),
     }
@@ -143,7 +143,7 @@ fn delete(state: &mut ClusterState, key: Key) -> Outcome {
 pub(super) fn end(state: &mut ClusterState, volume: VolumeId) {
     for id in ids(state, volume) {
         if let Some(backup) = state.backups.get_mut(&(volume, id)) {
-            backup.stage = Stage::Doomed;
+            backup.stage = Stage::Deleting;
         }
     }
 }
@@ -164,7 +164,7 @@ fn ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
 /// stays marked. Returns whether it is a backup.
 pub(super) fn settle(state: &mut ClusterState, key: Key, stage: &Stage) -> bool {
     let Some(backup) = state.backups.get_mut(&key) else { return false };
-    if backup.stage == Stage::Wanted {
+    if backup.stage == Stage::Pending {
         backup.stage = stage.clone();
     }
     true
@@ -173,7 +173,7 @@ pub(super) fn settle(state: &mut ClusterState, key: Key, stage: &Stage) -> bool 
 /// Forgets a backup whose snapshot the home has removed. Returns whether it was one.
 pub(super) fn forget(state: &mut ClusterState, key: Key) -> bool {
     let Some(backup) = state.backups.get(&key) else { return false };
-    if backup.stage == Stage::Doomed {
+    if backup.stage == Stage::Deleting {
         state.backups.remove(&key);
         add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
     }

@@ -30,7 +30,7 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
         if coming.iter().any(|s| s.id == *new || s.name == found.name) {
             return Err(invalid("source.snapshots", format!("{new} comes twice")));
         }
-        coming.push(Snapshot { id: *new, instance: instance.id, stage: Stage::Coming, ..found.clone() });
+        coming.push(Snapshot { id: *new, instance: instance.id, stage: Stage::Receiving, ..found.clone() });
     }
     Ok(coming)
 }
@@ -52,7 +52,7 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, made: bool) {
     if !made {
         return;
     }
-    let coming: Vec<_> = state.snapshots_of(id).filter(|s| s.stage == Stage::Coming).map(|s| s.id).collect();
+    let coming: Vec<_> = state.snapshots_of(id).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
     for snapshot in coming {
         if let Some(snapshot) = state.snapshots.get_mut(&(id, snapshot)) {
             snapshot.stage = Stage::Ready;

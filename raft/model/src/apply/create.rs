@@ -96,7 +96,7 @@ pub(super) fn arriving(
         if state.snapshot_tombstones.contains_key(&snapshot.id) {
             return Err(exists("snapshot id", snapshot.id));
         }
-        coming.push(Snapshot { stage: Stage::Coming, ..snapshot.clone() });
+        coming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
     Ok(coming)
 }

@@ -94,7 +94,7 @@ impl Change for InstanceCommand {
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => instance.name.since().max(instance.spec.origin.since()),
-            InstanceCommand::CreateOn { instance, .. } => LEVEL_9,
+            InstanceCommand::CreateOn { .. } => LEVEL_9,
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }

@@ -113,7 +113,7 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), changed: Pr
         for user in users {
             check_spec(&after, &user.project, &user.spec)?;
             super::volume::usable(&after, &user, user.may_run())?;
-            super::volume::carry::unchanged(state, &after, &user)?;
+            super::volume::attached_move::unchanged(state, &after, &user)?;
             fixed::check(state, &after, &user)?;
             super::address::settle(&mut after, &user)?;
             if after.root_pool(&user.project, &user.spec) != state.root_pool(&user.project, &user.spec) {

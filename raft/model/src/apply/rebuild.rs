@@ -49,8 +49,13 @@ pub(super) fn begin(
         match stage {
             Stage::Ready if former_root.is_some() => set_stage(state, (id, snapshot), Stage::Former),
             // Its home removes it from whichever root file system the instance then has.
-            Stage::Doomed | Stage::Former if former_root.is_some() => {}
-            Stage::Ready | Stage::Doomed | Stage::Former | Stage::Wanted | Stage::Failed { .. } | Stage::Coming => {
+            Stage::Deleting | Stage::Former if former_root.is_some() => {}
+            Stage::Ready
+            | Stage::Deleting
+            | Stage::Former
+            | Stage::Pending
+            | Stage::Failed { .. }
+            | Stage::Receiving => {
                 bury(state, (id, snapshot));
             }
         }
@@ -111,8 +116,8 @@ pub(super) fn abort(state: &mut ClusterState, id: InstanceId, report: &Report) -
     for (snapshot, stage) in stages(state, id) {
         match stage {
             Stage::Former => set_stage(state, (id, snapshot), Stage::Ready),
-            Stage::Coming => bury(state, (id, snapshot)),
-            Stage::Ready | Stage::Doomed | Stage::Wanted | Stage::Failed { .. } => {}
+            Stage::Receiving => bury(state, (id, snapshot)),
+            Stage::Ready | Stage::Deleting | Stage::Pending | Stage::Failed { .. } => {}
         }
     }
     Ok(())
@@ -153,7 +158,7 @@ pub(super) fn at_rest(state: &ClusterState, found: &Instance) -> Outcome {
     if found.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) {
         return busy("is being evacuated");
     }
-    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Wanted) {
+    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
     super::copy::not_a_source(state, found.id, None)

@@ -126,10 +126,10 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
     for (snapshot, stage) in stages(state, id) {
         match (stage, why) {
             // Its home removes it from the volume, which is still the same.
-            (Stage::Former, None) => set_stage(state, (id, snapshot), Stage::Doomed),
+            (Stage::Former, None) => set_stage(state, (id, snapshot), Stage::Deleting),
             (Stage::Former, Some(_)) => set_stage(state, (id, snapshot), Stage::Ready),
-            (Stage::Coming, Some(_)) => bury(state, (id, snapshot)),
-            (Stage::Ready | Stage::Doomed | Stage::Wanted | Stage::Failed { .. } | Stage::Coming, _) => {}
+            (Stage::Receiving, Some(_)) => bury(state, (id, snapshot)),
+            (Stage::Ready | Stage::Deleting | Stage::Pending | Stage::Failed { .. } | Stage::Receiving, _) => {}
         }
     }
     Ok(())

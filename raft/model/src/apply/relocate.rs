@@ -9,7 +9,7 @@
 use super::evacuation::remark;
 use super::instance::{alive, find};
 use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
-use super::volume::carry;
+use super::volume::attached_move;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placement, Report};
 use crate::level::LEVEL_9;
@@ -45,9 +45,9 @@ pub(super) fn begin(
         if to == Some(node) { Vec::new() } else { state.volumes_to_carry(&found, (&plan.project, &plan.spec)) };
     match to {
         Some(to) => volumes_are_there(state, &found, (plan, &carried), to)?,
-        None => carry::check(state, &found, &carried, None)?,
+        None => attached_move::check(state, &found, &carried, None)?,
     }
-    carry::can_leave(state, &carried)?;
+    attached_move::can_leave(state, &carried)?;
     // One epoch for all, which none of them has had.
     let target_epoch =
         carried.iter().map(|volume| state.latest_epoch_of(volume)).fold(found.latest_epoch(), Ord::max).next();
@@ -89,7 +89,7 @@ fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
     if let Some(work) = found.content_work() {
         return busy(work);
     }
-    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Wanted) {
+    if state.snapshots_of(found.id).any(|s| s.stage == Stage::Pending) {
         return busy("is having a snapshot taken");
     }
     super::copy::not_a_source(state, found.id, None)
@@ -123,9 +123,9 @@ pub(super) fn volumes_are_there(
     (plan, carried): (&MovePlan, &[&Volume]),
     node: NodeId,
 ) -> Outcome {
-    carry::check(state, found, carried, Some(node))?;
+    attached_move::check(state, found, carried, Some(node))?;
     let mut after = state.clone();
-    carry::arrive(&mut after, carried, (node, Epoch::default()));
+    attached_move::arrive(&mut after, carried, (node, Epoch::default()));
     let (project, spec) = (plan.project.clone(), plan.spec.clone());
     let placement = Placement::On { node, epoch: Epoch::default() };
     let planned = Instance { project, spec, placement, ..found.clone() };
@@ -250,7 +250,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if let Err(why) = verdict.and_then(|()| become_planned(state, &found, &on_its_way.plan)) {
         return abort(state, id, target_epoch, &why.to_string());
     }
-    carry::arrive(state, &carried, (node, target_epoch));
+    attached_move::arrive(state, &carried, (node, target_epoch));
     let mut instance = find(state, id)?;
     instance.placement = Placement::On { node, epoch: target_epoch };
     instance.pending.restore = None;

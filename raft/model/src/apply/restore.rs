@@ -33,7 +33,7 @@ pub(super) fn begin(
     if let Some(work) = found.content_work() {
         return Err(Rejected::Busy(format!("instance {name} {work}")));
     }
-    if state.snapshots_of(id).any(|s| s.stage == Stage::Wanted) {
+    if state.snapshots_of(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of instance {name} is being taken")));
     }
     if !found.made() {

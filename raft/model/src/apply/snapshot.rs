@@ -30,7 +30,7 @@ impl Change for SnapshotCommand {
                 }
                 let snapshot = find(state, *instance, *id)?;
                 // If the snapshot was marked for deletion meanwhile, it stays marked: its home removes it next.
-                if snapshot.stage == Stage::Wanted {
+                if snapshot.stage == Stage::Pending {
                     snapshot.stage = Stage::Ready;
                     snapshot.size = *size;
                 }
@@ -43,7 +43,7 @@ impl Change for SnapshotCommand {
                     return Ok(());
                 }
                 let snapshot = find(state, *instance, *id)?;
-                if snapshot.stage == Stage::Wanted {
+                if snapshot.stage == Stage::Pending {
                     snapshot.stage = failed;
                 }
                 Ok(())
@@ -59,7 +59,7 @@ impl Change for SnapshotCommand {
                 }
                 owned(state, *instance, *epoch)?;
                 let snapshot = find(state, *instance, *id)?;
-                if snapshot.stage != Stage::Doomed {
+                if snapshot.stage != Stage::Deleting {
                     return Err(Rejected::Busy(format!("snapshot {} is not being deleted", snapshot.name)));
                 }
                 state.snapshots.remove(&(*instance, *id));
@@ -118,7 +118,7 @@ impl Change for SnapshotCommand {
                 broken.push(format!("copy {copy} is being made, and is not there"));
             }
         }
-        let coming = |s: &&Snapshot| matches!(s.stage, Stage::Coming | Stage::Former);
+        let coming = |s: &&Snapshot| matches!(s.stage, Stage::Receiving | Stage::Former);
         let stuck =
             |s: &&Snapshot| state.instances.get(&s.instance).is_some_and(|i| i.made() && i.pending.refresh.is_none());
         if let Some(snapshot) = state.snapshots.values().filter(coming).find(stuck) {
@@ -186,7 +186,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
         created_at: *at,
         expires_at: *expires_at,
         spec,
-        stage: Stage::Wanted,
+        stage: Stage::Pending,
         size: 0,
     };
     state.snapshots.insert((*instance, *id), snapshot);
@@ -214,9 +214,9 @@ fn delete(state: &mut ClusterState, instance: InstanceId, id: SnapshotId) -> Out
     if restoring.is_some_and(|restore| restore.snapshot == id) {
         return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
     }
-    if snapshot.stage == Stage::Coming {
+    if snapshot.stage == Stage::Receiving {
         return Err(Rejected::Busy(format!("snapshot {} is still being copied", snapshot.name)));
     }
-    snapshot.stage = Stage::Doomed;
+    snapshot.stage = Stage::Deleting;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Storage volumes.
 
-pub(super) mod carry;
+pub(super) mod attached_move;
 mod copy;
 mod job;
 mod report;
@@ -102,7 +102,7 @@ impl Change for VolumeCommand {
         }
         snapshot::check(state, broken);
         user::check(state, broken);
-        carry::broken(state, broken);
+        attached_move::broken(state, broken);
     }
 }
 
@@ -124,9 +124,9 @@ pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<Volume, Re
             Some(why) => busy(why),
             None => Ok(volume.clone()),
         },
-        Stage::Wanted => busy("is not there yet"),
+        Stage::Pending => busy("is not there yet"),
         Stage::Failed { reason } => busy(&format!("could not be made: {reason}")),
-        Stage::Doomed => busy("is being deleted"),
+        Stage::Deleting => busy("is being deleted"),
     }
 }
 
@@ -163,7 +163,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
     let coming = snapshot::coming(state, volume.id, snapshots)?;
-    let fresh = Volume { generation: Generation(1), stage: Stage::Wanted, job: Job::default(), ..volume.clone() };
+    let fresh = Volume { generation: Generation(1), stage: Stage::Pending, job: Job::default(), ..volume.clone() };
     let mut after = state.clone();
     if after.lost_volumes.remove(&fresh.id) {
         after.volume_tombstones.remove(&fresh.id);
@@ -247,7 +247,7 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
             false => Err(not_found("storage volume", id)),
         };
     };
-    if volume.stage == Stage::Doomed {
+    if volume.stage == Stage::Deleting {
         return Ok(());
     }
     // Nobody can use one that was never made, even if devices have its name: they mean that of another member.
@@ -265,7 +265,7 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
 fn doom(state: &mut ClusterState, id: VolumeId) {
     // The name of a volume that is doomed already may be that of a new one.
     if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.holds_name()) {
-        volume.stage = Stage::Doomed;
+        volume.stage = Stage::Deleting;
         let key = key(volume);
         state.volume_names.remove(&key);
     }

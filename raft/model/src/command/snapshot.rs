@@ -44,7 +44,7 @@ pub enum SnapshotCommand {
         epoch: Epoch,
         reason: String,
     },
-    /// The home has removed a snapshot in stage `Doomed`.
+    /// The home has removed a snapshot in stage `Deleting`.
     Forget {
         instance: InstanceId,
         id: SnapshotId,

@@ -71,7 +71,7 @@ fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
 
 /// Adds scheduled backups that have failed, and those that could not be restored.
 fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
-    for ((volume, vault), series) in state.series.iter() {
+    for ((volume, backup_target), series) in state.series.iter() {
         let Some(why) = series.last.as_ref().and_then(|run| run.failed.as_ref()) else { continue };
         let (project, entity) = match (state.instances.get(&InstanceId(volume.0)), state.volumes.get(volume)) {
             (Some(instance), _) => (&instance.project, format!("/1.0/instances/{}", instance.name)),
@@ -82,12 +82,12 @@ fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         // There may be several targets.
         let told = found.entry(cause).or_default();
         let separator = if told.is_empty() { "" } else { "; " };
-        told.push_str(&format!("{separator}The last backup to {vault} has failed: {why}"));
+        told.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
     }
-    for vault in state.vaults.values() {
-        let Some(verified) = &vault.verified else { continue };
+    for backup_target in state.backup_targets.values() {
+        let Some(verified) = &backup_target.verified else { continue };
         let Some(why) = &verified.failed else { continue };
-        let entity = format!("/1.0/backup-targets/{}", vault.name);
+        let entity = format!("/1.0/backup-targets/{}", backup_target.name);
         let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
         found.insert(cause, format!("The trial restore of {} has failed: {why}", verified.what));
     }

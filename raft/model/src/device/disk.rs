@@ -14,7 +14,7 @@ pub struct Root {
     pub size: Option<u64>,
 }
 
-/// A folder or file of the member, mounted into the guest.
+/// A directory or file of the member, mounted into the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
     pub source: String,

@@ -75,7 +75,7 @@ pub fn not_raw(source: &Path) -> Option<String> {
     Some(format!("the machine would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
 }
 
-/// Refuses such settings for a folder or file, which no guest sees as a disk.
+/// Refuses such settings for a directory or file, which no guest sees as a disk.
 pub(super) fn check(properties: &Properties, path: Option<&str>) -> Result<(), InvalidKey> {
     let set = [(IO_BUS.name(), IO_BUS.text(properties)), (IO_CACHE.name(), IO_CACHE.text(properties))];
     match set.into_iter().find(|(_, value)| value.is_some()) {
@@ -104,8 +104,8 @@ mod tests {
         let refused = |pairs: &[(&str, &str)]| device::parse(&map(pairs)).err().map(|wrong| wrong.key);
         assert_eq!(refused(&usb), None);
         assert_eq!(refused(&[("type", "disk"), ("path", "/"), ("pool", "p"), ("io.bus", "nvme")]), None);
-        let folder = [("type", "disk"), ("path", "/srv"), ("source", "/srv")];
-        assert_eq!(refused(&[&folder[..], &[("io.bus", "nvme")]].concat()), Some("io.bus".into()));
-        assert_eq!(refused(&[&folder[..], &[("io.cache", "none")]].concat()), Some("io.cache".into()));
+        let directory = [("type", "disk"), ("path", "/srv"), ("source", "/srv")];
+        assert_eq!(refused(&[&directory[..], &[("io.bus", "nvme")]].concat()), Some("io.bus".into()));
+        assert_eq!(refused(&[&directory[..], &[("io.cache", "none")]].concat()), Some("io.cache".into()));
     }
 }

@@ -1,11 +1,11 @@
-//! How containers mount folders and files of their member.
+//! How containers mount directories and files of their member.
 
 use super::{Properties, bad};
 use crate::keys::InvalidKey;
 use crate::keys::disk::{PATH, PROPAGATION, RAW_MOUNT_OPTIONS, RECURSIVE, SHIFT};
 use crate::mount::MountFlag;
 
-/// How a container mounts a folder or file of the host. The default is what most do.
+/// How a container mounts a directory or file of the host. The default is what most do.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MountOptions {
     /// How mounts below it spread, as in mount(8). `None`: later ones of the host appear in the guest.
@@ -29,7 +29,9 @@ impl MountOptions {
         };
         let is_mounted = PATH.text(properties).is_some_and(|path| path != "/");
         match options.first_key().filter(|_| !is_mounted) {
-            Some(key) => Err(bad(key, "is only for folders that a container mounts: they have a path other than /")),
+            Some(key) => {
+                Err(bad(key, "is only for directories that a container mounts: they have a path other than /"))
+            }
             None => Ok(options),
         }
     }

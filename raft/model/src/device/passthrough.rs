@@ -82,7 +82,7 @@ mod tests {
     use crate::testing::map;
 
     #[test]
-    fn only_machines_take_hardware_and_only_once_all_members_know_it() {
+    fn only_vms_take_hardware_and_only_once_all_members_know_it() {
         let pci: &[_] = &[("type", "pci"), ("address", "03:00.0")];
         let usb: &[_] = &[("type", "usb"), ("vendorid", "046d"), ("busnum", "001")];
         for given in [pci, usb, &[("type", "gpu")]] {

@@ -1,11 +1,11 @@
-//! Paths at which a container can have a folder or file of its member.
+//! Paths at which a container can have a directory or file of its member.
 //!
 //! LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and at last cgroups and terminals. A disk in place of
 //! one of the former would break the container, and one in place of the latter would be out of sight. In `/dev`,
-//! anything else can be added. In `/proc` and `/sys` nobody can create a file or folder: a disk has to cover one of
+//! anything else can be added. In `/proc` and `/sys` nobody can create a file or directory: a disk has to cover one of
 //! the kernel's.
 
-/// Files and folders that kernels have in `/proc`. Others may stand in for them, as those of lxcfs do, or hide them.
+/// Files and directories that kernels have in `/proc`. Others may stand in for them, as those of lxcfs do, or hide them.
 #[rustfmt::skip] // a list of words
 const PROC: &[&str] = &[
     "acpi", "asound", "buddyinfo", "bus", "cgroups", "cmdline", "config.gz", "consoles", "cpuinfo", "crypto",
@@ -16,7 +16,7 @@ const PROC: &[&str] = &[
     "sysvipc", "timer_list", "tty", "uptime", "version", "vmallocinfo", "vmstat", "zoneinfo",
 ];
 
-/// All folders in `/sys`.
+/// All directories in `/sys`.
 const SYS: &[&str] =
     &["block", "bus", "class", "dev", "devices", "firmware", "fs", "hypervisor", "kernel", "module", "power"];
 
@@ -46,7 +46,7 @@ fn names(path: &str) -> Vec<&str> {
     path.split('/').filter(|name| !matches!(*name, "" | ".")).collect()
 }
 
-/// Whether a name in `/proc` is the folder of a process, or a link into one.
+/// Whether a name in `/proc` is the directory of a process, or a link into one.
 fn is_process(name: &str) -> bool {
     matches!(name, "mounts" | "net" | "self" | "thread-self") || name.bytes().all(|b| b.is_ascii_digit())
 }

@@ -67,7 +67,7 @@ impl Proxy {
 /// Largest number of ports that a proxy can have: each needs a socket or, with `nat=true`, a rule.
 const MAX_PORTS: usize = 1000;
 
-/// Only engines that share the host's kernel with their guests can mount its folders, and let a proxy enter a guest.
+/// Only engines that share the host's kernel with their guests can mount its directories, and let a proxy enter a guest.
 const PROCESS: Need = Need {
     ability: Ability::Mounts,
     key: NAT.name(),

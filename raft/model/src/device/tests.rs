@@ -350,7 +350,7 @@ fn interfaces_refuse_keys_that_do_nothing_for_them() {
 }
 
 #[test]
-fn only_machines_have_a_tpm() {
+fn only_vms_have_a_tpm() {
     let tpm = parse(&map(TPM)).unwrap();
     assert!(tpm.references().is_empty() && tpm.check_engine(Engine::Qemu).is_ok());
     assert_eq!(tpm.check_engine(Engine::Lxc).unwrap_err().key, "type");
@@ -358,7 +358,7 @@ fn only_machines_have_a_tpm() {
 }
 
 #[test]
-fn only_interfaces_of_machines_are_on_a_bus() {
+fn only_interfaces_of_vms_are_on_a_bus() {
     let usb = |base: &[(&str, &str)]| map(&[base, &[("io.bus", "usb")]].concat());
     for base in [NIC, BRIDGED, P2P] {
         assert!(parse(&usb(base)).is_ok() && NicBus::of(&usb(base)) == NicBus::Usb);

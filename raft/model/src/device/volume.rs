@@ -5,7 +5,7 @@ use crate::keys::InvalidKey;
 use crate::keys::disk::{POOL, READONLY, RECURSIVE, REQUIRED, SHIFT, SOURCE, TYPE};
 use crate::{PoolName, VolumeName};
 
-/// A storage volume, or a folder or file in one. Containers mount it; virtual machines mount a file system, and have
+/// A storage volume, or a directory or file in one. Containers mount it; virtual machines mount a file system, and have
 /// anything else as another disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeDisk {
@@ -38,10 +38,13 @@ pub(super) fn parse(
         return Err(bad(SOURCE.name(), "must be free of .."));
     }
     if options.shift {
-        return Err(bad(SHIFT.name(), "is for folders of the member: all containers see the same owners in a volume"));
+        return Err(bad(
+            SHIFT.name(),
+            "is for directories of the member: all containers see the same owners in a volume",
+        ));
     }
     if RECURSIVE.text(properties).is_some() && RECURSIVE.checked(properties)? {
-        return Err(bad(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
+        return Err(bad(RECURSIVE.name(), "is for directories of the member: nothing is mounted below a volume"));
     }
     Ok(Device::Volume(VolumeDisk {
         pool,

@@ -4,10 +4,10 @@ mod container;
 mod describe;
 mod level;
 mod lxc;
-mod machine;
 mod names;
 mod network;
 mod seccomp;
+mod vm;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -25,9 +25,9 @@ use crate::{Mac, NetworkName};
 
 pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};
-pub use machine::MachineFormat;
-pub(super) use machine::{HARDWARE_ID, NODES, PCI_ADDRESS};
 use network::{addresses, domain, family, gateway, ranges4, remotes, subnet};
+pub use vm::VmFormat;
+pub(super) use vm::{HARDWARE_ID, NODES, PCI_ADDRESS};
 
 /// Accepted format of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum Check {
     /// A format that only keys of containers have.
     Container(Format),
     /// One that only keys of virtual machines have.
-    Machine(MachineFormat),
+    Vm(VmFormat),
     Bool,
     /// A whole number in this range.
     Number(u64, u64),
@@ -260,7 +260,7 @@ impl Check {
             },
             Check::Lxc => lxc::check(value),
             Check::Container(format) => format.accepts(value),
-            Check::Machine(format) => format.accepts(value),
+            Check::Vm(format) => format.accepts(value),
             Check::Bool => match is_true(value) || is_false(value) {
                 true => Ok(()),
                 false => Err(format!("{value:?} is neither true nor false")),

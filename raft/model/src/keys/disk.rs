@@ -10,8 +10,8 @@ use crate::mount::MountFlag;
 table! {
     "device-disk", "Disks",
     "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With another path, \
-     an instance sees a folder of its member there, and a container also a file. Without one, a virtual machine gets \
-     another disk. With a pool, the source is a storage volume instead. Of the member's folders and disks in profiles, \
+     an instance sees a directory of its member there, and a container also a file. Without one, a virtual machine gets \
+     another disk. With a pool, the source is a storage volume instead. Of the member's directories and disks in profiles, \
      containers get the former, and virtual machines the latter.";
 
     BOOT_PRIORITY: OptionalKey<u32> = "boot.priority", number(0, 4_294_967_295), "0 for the root disk",
@@ -41,11 +41,11 @@ table! {
          container; with private, they do not. Mounts of the container never appear on the member.",
         since(LEVEL_9);
     RAW_MOUNT_OPTIONS: OptionalKey<Vec<MountFlag>> = "raw.mount.options", MOUNT_FLAGS, "those of the file system",
-        "Containers: more options for a folder. File systems mounted below it keep theirs.", since(LEVEL_9);
+        "Containers: more options for a directory. File systems mounted below it keep theirs.", since(LEVEL_9);
     READONLY: Key<bool> = "readonly", BOOL, "false",
-        "Whether the instance may only read it. File systems mounted below a folder stay writable, except with shift.";
+        "Whether the instance may only read it. File systems mounted below a directory stay writable, except with shift.";
     RECURSIVE: Key<bool> = "recursive", BOOL, "true",
-        "Whether containers also see the file systems that are mounted below a folder.", since(LEVEL_9);
+        "Whether containers also see the file systems that are mounted below a directory.", since(LEVEL_9);
     REQUIRED: Key<bool> = "required", BOOL, "true",
         "Whether the instance needs the source to start. If not, it gets the disk when it starts or changes while the \
          source exists.", since(LEVEL_9);
@@ -53,12 +53,12 @@ table! {
         "Containers: whether files have the same user and group IDs as on the member. Otherwise, they belong to nobody \
          in an unprivileged container, except for those of raw.idmap.", since(LEVEL_9);
     SIZE: OptionalKey<u64> = "size", BYTES, "no limit; for virtual machines 10GiB, or the image's",
-        "Size of the root disk. A pool of plain folders (dir) does not limit containers.";
+        "Size of the root disk. A pool of plain directories (dir) does not limit containers.";
     SIZE_STATE: OptionalKey<u64> = "size.state", BYTES, "no limit",
         "Virtual machines: how much room the saved memory may take, which is compressed. For the root disk.", live,
         since(LEVEL_9);
     SOURCE: OptionalKey<String> = "source", LINE, "",
-        "Path on the member: of a folder, of a file for containers, or of a block device or disk image for virtual machines. \
+        "Path on the member: of a directory, of a file for containers, or of a block device or disk image for virtual machines. \
          With a pool: the name of a storage volume, and perhaps a path in it (VOLUME/PATH). With cloud-init:config, a \
          virtual machine gets a CD with the data for cloud-init, and with agent:config one with its agent.",
         checked_since(LEVEL_9);

@@ -8,7 +8,7 @@ use super::check::{
 };
 use super::parse::Span;
 use super::{Config, Entry, Family, Key, OptionalKey, table};
-use crate::VaultName;
+use crate::BackupTargetName;
 use crate::hardware::Nodes;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
@@ -28,7 +28,7 @@ table! {
         since(LEVEL_9), only(VirtualMachine);
     BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
         "When backups are sent to backups.target (@daily).", live, since(LEVEL_9);
-    BACKUPS_TARGET: OptionalKey<VaultName> = "backups.target", text(), "none",
+    BACKUPS_TARGET: OptionalKey<BackupTargetName> = "backups.target", text(), "none",
         "Backup target that scheduled backups are sent to.", live, since(LEVEL_9);
     BOOT_AUTORESTART: Key<bool> = "boot.autorestart", BOOL, "false",
         "Restart the guest when it stops by itself, at most 10 times a minute.";
@@ -137,14 +137,14 @@ table! {
         only(Container);
     MIGRATION_STATEFUL: Key<bool> = "migration.stateful", BOOL, "false",
         "Whether the machine's memory can be saved: when it stops, in snapshots, and when its host shuts down. It can then \
-         have no shared folders, no other disks that it writes to, no TPM, no PCI or USB devices of its member, no disk on \
+         have no shared directories, no other disks that it writes to, no TPM, no PCI or USB devices of its member, no disk on \
          nvme and no interface on usb. For Windows, this applies from the next start, and only then can the machine \
          be moved while it runs.", live, since(LEVEL_9), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
         "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
         since(LEVEL_9), mainly(Container);
     RAW_IDMAP: OptionalKey<Vec<HostIds>> = "raw.idmap", HOST_IDS, "",
-        "Users and groups of the host that the guest also has, for shared folders. Needs a storage pool whose file \
+        "Users and groups of the host that the guest also has, for shared directories. Needs a storage pool whose file \
          system has id-mapped mounts.", since(LEVEL_9), mainly(Container);
     RAW_LXC: OptionalKey<String> = "raw.lxc", LXC, "",
         "Lines to append to LXC's own configuration.", checked_since(LEVEL_9), only(Container);
@@ -181,7 +181,7 @@ table! {
          of its range.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_ISOLATED: Key<bool> = "security.idmap.isolated", BOOL, "true",
         "Whether the guest has a range of host IDs of its own. With false, it shares one with all other such guests, \
-         on every member, so that files in shared folders have the same owners; security.idmap.base and .size have no \
+         on every member, so that files in shared directories have the same owners; security.idmap.base and .size have no \
          effect.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_SIZE: Key<u32> = "security.idmap.size", number(65_536, 1_000_000_000), "1000000",
         "How many user and group IDs the guest has, from 0 on.", since(LEVEL_9), only(Container);

@@ -12,7 +12,7 @@ table! {
      new storage volumes.";
 
     BTRFS_MOUNT_OPTIONS: OptionalKey<String> = "btrfs.mount_options", LINE, "user_subvol_rm_allowed",
-        "Options with which the file system of a btrfs pool is mounted, unless its source is a folder.", live,
+        "Options with which the file system of a btrfs pool is mounted, unless its source is a directory.", live,
         since(LEVEL_9);
     RSYNC_BWLIMIT: OptionalKey<u64> = "rsync.bwlimit", check::SIZE, "no limit",
         "Most bytes per second for each volume that is copied or moved to or from the pool, between members or pools. A \
@@ -20,7 +20,7 @@ table! {
         live, since(LEVEL_9);
     SIZE: OptionalKey<u64> = "size", check::SIZE, "a fifth of the free space",
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
-    SOURCE: OptionalKey<String> = "source", LINE, "a loop file or folder of Basalt's own",
+    SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory of Basalt's own",
         "Path, device or dataset that holds the pool; per member.", local, checked_since(LEVEL_9);
     VOLUME_INITIAL_GID: OptionalKey<u32> = "volume.initial.gid", number(0, 4_294_967_294), "0",
         "Default of initial.gid.", live, since(LEVEL_9);

@@ -60,7 +60,7 @@ table! {
     RESTRICTED_DEVICES_DISK: Key<&'static str> = "restricted.devices.disk", MANAGED, "managed",
         "Disks: none but the root, those in a pool, or any.", live;
     RESTRICTED_DEVICES_DISK_PATHS: OptionalKey<String> = "restricted.devices.disk.paths", PATHS, "all",
-        "If any disk is allowed: the only folders of the host for them.", live;
+        "If any disk is allowed: the only directories of the host for them.", live;
     RESTRICTED_DEVICES_GPU: Key<&'static str> = "restricted.devices.gpu", BLOCK, "block", "Devices of type gpu.", live;
     RESTRICTED_DEVICES_INFINIBAND: Key<&'static str> = "restricted.devices.infiniband", BLOCK, "block",
         "Devices of type infiniband.", live;

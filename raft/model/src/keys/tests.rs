@@ -104,13 +104,13 @@ fn defaults_are_values() {
 }
 
 #[test]
-fn the_memory_of_machines_is_documented() {
-    let (told, gibibytes) = (instance::LIMITS_MEMORY.entry.default, crate::instance::MACHINE_MEMORY >> 30);
+fn the_memory_of_vms_is_documented() {
+    let (told, gibibytes) = (instance::LIMITS_MEMORY.entry.default, crate::instance::VM_MEMORY >> 30);
     assert!(told.contains(&format!("virtual machines: {gibibytes}GiB")), "{told}");
 }
 
 #[test]
-fn patience_is_seconds() {
+fn timeout_is_in_seconds() {
     let timeout = |text: &str| validate(instance::TABLE, &map(&[("boot.host_shutdown_timeout", text)]), 2);
     assert!(["", "0", "30", "86400"].iter().all(|text| timeout(text).is_ok()));
     for text in ["-1", "86401", "1m", "soon"] {

@@ -3,7 +3,7 @@
 use super::check::{BOOL, MODE, SIZE as BYTES, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, text};
 use super::parse::Span;
 use super::{Family, Key, OptionalKey, table};
-use crate::VaultName;
+use crate::BackupTargetName;
 use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 
@@ -14,14 +14,14 @@ table! {
 
     BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
         "When backups are sent to backups.target (@daily).", live, since(LEVEL_9);
-    BACKUPS_TARGET: OptionalKey<VaultName> = "backups.target", text(), "none",
+    BACKUPS_TARGET: OptionalKey<BackupTargetName> = "backups.target", text(), "none",
         "Backup target that scheduled backups are sent to.", live, since(LEVEL_9);
     INITIAL_GID: Key<u32> = "initial.gid", number(0, 4_294_967_294), "0",
-        "Group of the top folder in a new file system.", since(LEVEL_9);
+        "Group of the top directory in a new file system.", since(LEVEL_9);
     INITIAL_MODE: Key<u32> = "initial.mode", MODE, "711",
-        "Permissions of the top folder in a new file system.", since(LEVEL_9);
+        "Permissions of the top directory in a new file system.", since(LEVEL_9);
     INITIAL_UID: Key<u32> = "initial.uid", number(0, 4_294_967_294), "0",
-        "Owner of the top folder in a new file system.", since(LEVEL_9);
+        "Owner of the top directory in a new file system.", since(LEVEL_9);
     SECURITY_SHARED: Key<bool> = "security.shared", BOOL, "false",
         "Whether several virtual machines may have the same disk. Its file system must be made for that.", live,
         since(LEVEL_9);

@@ -40,7 +40,7 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
             Reference::Bridge(name) | Reference::Interface(name) if !opens_network(project, name) => {
                 return Err(NETWORKS.into());
             }
-            // The folders are for disks, and device files lie elsewhere.
+            // The directories are for disks, and device files lie elsewhere.
             Reference::Path(source) if kind == "disk" && !inside(project, source) => return Err(PATHS.into()),
             Reference::Pool(_)
             | Reference::Volume(..)
@@ -56,15 +56,15 @@ pub(super) fn check(project: &Project, properties: &BTreeMap<String, String>) ->
     Ok(())
 }
 
-/// Returns the restriction that forbids folders in which a guest has the users of the host. Its root could leave programs there
+/// Returns the restriction that forbids directories in which a guest has the users of the host. Its root could leave programs there
 /// that run with the rights of the member's root.
 pub(super) fn against_host_owners(project: &Project) -> Option<&'static str> {
     let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
     list(project, PATHS).map(|_| PATHS).or(blocks(project, lowlevel).then_some(lowlevel.name()))
 }
 
-/// Whether a host path is in a folder that the project's disks may use. Compares only the text of the paths.
+/// Whether a host path is in a directory that the project's disks may use. Compares only the text of the paths.
 fn inside(project: &Project, source: &str) -> bool {
-    let Some(mut folders) = list(project, PATHS) else { return true };
-    folders.any(|folder| std::path::Path::new(source).starts_with(folder))
+    let Some(mut directories) = list(project, PATHS) else { return true };
+    directories.any(|directory| std::path::Path::new(source).starts_with(directory))
 }

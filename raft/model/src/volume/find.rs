@@ -135,7 +135,7 @@ impl ClusterState {
     /// Returns the URLs of objects that use a storage volume: instances and profiles. An instance that has it through a
     /// profile counts only if that profile means another volume by the name.
     pub fn volume_users(&self, id: VolumeId) -> Vec<String> {
-        let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Doomed) else {
+        let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Vec::new();
         };
         let is_named = |i: &&Instance| {

@@ -162,14 +162,14 @@ fn report(state: &ClusterState, held: Option<&Volume>, taken: SnapshotId, [b, c]
     let reason = || "full".to_owned();
     let job = held.map_or(1, |volume| volume.job.number);
     let due = held.and_then(|volume| match (&volume.stage, &volume.job.work) {
-        (Stage::Wanted, _) if c % 8 == 1 => Some(Report::Failed { reason: reason() }),
-        (Stage::Wanted, _) => Some(Report::Ready),
-        (Stage::Doomed, _) => Some(Report::Gone),
+        (Stage::Pending, _) if c % 8 == 1 => Some(Report::Failed { reason: reason() }),
+        (Stage::Pending, _) => Some(Report::Ready),
+        (Stage::Deleting, _) => Some(Report::Gone),
         (_, Some(_)) => Some(Report::Ended { job, failed: (c % 4 == 1).then(reason) }),
         (_, None) => state.snapshots_of_volume(volume.id).find_map(|snapshot| match snapshot.stage {
-            Taken::Wanted if c % 4 == 1 => Some(Report::NotTaken { snapshot: snapshot.id, reason: reason() }),
-            Taken::Wanted => Some(Report::Taken { snapshot: snapshot.id, size: 1 }),
-            Taken::Doomed => Some(Report::Removed(snapshot.id)),
+            Taken::Pending if c % 4 == 1 => Some(Report::NotTaken { snapshot: snapshot.id, reason: reason() }),
+            Taken::Pending => Some(Report::Taken { snapshot: snapshot.id, size: 1 }),
+            Taken::Deleting => Some(Report::Removed(snapshot.id)),
             _ => None,
         }),
     });

@@ -44,7 +44,7 @@ fn a_root_that_is_made_anew_has_an_epoch_of_its_own() {
     assert_eq!(found.spec.origin, copy_of_b());
     // What it had is gone, and what comes is not there yet.
     let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
-    assert_eq!(stages, [(shot(51), Stage::Coming)]);
+    assert_eq!(stages, [(shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
     // Nobody takes the source away, and the old home's word counts no more.
     let gone = SnapshotCommand::Delete { instance: id("b"), id: shot(50) };
@@ -113,7 +113,7 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     world.ok(rebuild(&world, copy_of_b(), true));
     let found = world.get("a").clone();
     assert!(found.replaces_root() && !found.made());
-    assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Doomed), (shot(51), Stage::Coming)]);
+    assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Deleting), (shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(abort(1)), Rejected::Stale(_)), "that is over");
     // A user's change meanwhile is not lost.
     let mut spec = found.spec;
@@ -132,7 +132,7 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     assert_eq!(world.get("a").pending.former_root.as_ref().unwrap().epoch, Epoch(1));
     world.report(id("a"), 3, 2);
     assert_eq!((&world.get("a").pending.former_root, world.get("a").pending.kept_root), (&None, None));
-    assert_eq!(stages(&world), [(shot(2), Stage::Doomed), (shot(52), Stage::Ready)]);
+    assert_eq!(stages(&world), [(shot(2), Stage::Deleting), (shot(52), Stage::Ready)]);
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
 }
 
@@ -158,7 +158,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         assert!(matches!(world.refused(refresh(&[(50, 51)], &[])), Rejected::AlreadyExists { .. }));
         world.ok(refresh(&[(50, 51)], &[1]));
         let stages = |world: &World| world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect::<Vec<_>>();
-        assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Ready), (shot(51), Stage::Coming)]);
+        assert_eq!(stages(&world), [(shot(1), Stage::Former), (shot(2), Stage::Ready), (shot(51), Stage::Receiving)]);
         // The reply was lost, and the proposer asks again.
         world.ok(refresh(&[(50, 51)], &[1]));
         world.busy(refresh(&[], &[]), "must be stopped");
@@ -181,7 +181,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
         assert_eq!(ended.spec.config.contains_key("image.os"), failed.is_none());
         assert!(world.0.copies.is_empty());
         let left = match failed {
-            None => vec![(shot(1), Stage::Doomed), (shot(2), Stage::Ready), (shot(51), Stage::Ready)],
+            None => vec![(shot(1), Stage::Deleting), (shot(2), Stage::Ready), (shot(51), Stage::Ready)],
             Some(_) => vec![(shot(1), Stage::Ready), (shot(2), Stage::Ready)],
         };
         assert_eq!(stages(&world), left);
@@ -193,7 +193,7 @@ fn a_refresh_may_come_from_outside() {
     for failed in [None, Some("the other server has gone".to_owned())] {
         let mut world = with_b();
         let theirs = world.0.snapshots.get(&(id("b"), shot(50))).unwrap();
-        let sent = Snapshot { id: shot(51), instance: id("a"), stage: Stage::Wanted, ..theirs.clone() };
+        let sent = Snapshot { id: shot(51), instance: id("a"), stage: Stage::Pending, ..theirs.clone() };
         let receive = |request, obsolete: &[u128]| {
             let (id, snapshots) = (id("a"), vec![sent.clone()]);
             let obsolete = obsolete.iter().copied().map(shot).collect();
@@ -215,7 +215,7 @@ fn a_refresh_may_come_from_outside() {
         assert_eq!(world.get("a").pending.refresh_failed, failed);
         let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
         match failed {
-            None => assert_eq!(stages, [(shot(1), Stage::Doomed), (shot(51), Stage::Ready)]),
+            None => assert_eq!(stages, [(shot(1), Stage::Deleting), (shot(51), Stage::Ready)]),
             Some(_) => assert_eq!(stages, [(shot(1), Stage::Ready)]),
         }
     }

@@ -214,7 +214,7 @@ fn a_running_container_is_stopped_late_and_started_at_its_new_home() {
 }
 
 #[test]
-fn a_machine_goes_on_at_its_new_home() {
+fn a_vm_goes_on_at_its_new_home() {
     let mut world = running();
     world.ok(relocate_running(&world, B));
     world.ok(advance(2, LiveStage::Paused));

@@ -100,7 +100,7 @@ fn a_move_ends_backups() {
     let target_epoch = world.get("a").placement.moving().unwrap().target_epoch;
     let commit = InstanceCommand::CommitMove { id: found.id, target_epoch, at: Timestamp(9) };
     world.ok(Command::Instance(commit));
-    assert_eq!(stages(&world, found.id.into()), [Stage::Doomed]);
+    assert_eq!(stages(&world, found.id.into()), [Stage::Deleting]);
     world.ok(run("a", Intent::Deleted));
     let (_, epoch) = world.get("a").placement.home().unwrap();
     world.ok(Command::Instance(InstanceCommand::Forget { id: found.id, epoch }));

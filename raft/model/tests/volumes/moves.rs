@@ -143,20 +143,20 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
 }
 
 #[test]
-fn a_running_machine_keeps_its_disks_and_no_files() {
+fn a_running_vm_keeps_its_disks_and_no_files() {
     let mut world = World::attached();
     world.made(Volume { content: Content::Block, ..volume(2, "disk") });
     let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, (&instance.project, &spec));
-    let mut machine = world.get("a").clone();
-    assert_eq!(stops(&machine, machine.spec.clone()), None, "a container starts anew");
-    machine.spec.kind = Kind::VirtualMachine;
-    assert!(stops(&machine, machine.spec.clone()).unwrap().contains("storage volume data holds files"));
+    let mut vm = world.get("a").clone();
+    assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts anew");
+    vm.spec.kind = Kind::VirtualMachine;
+    assert!(stops(&vm, vm.spec.clone()).unwrap().contains("storage volume data holds files"));
     let disk = |source| map(&[("type", "disk"), ("pool", "p"), ("source", source)]);
-    machine.spec.devices.insert("data".into(), disk("disk"));
-    assert_eq!(stops(&machine, machine.spec.clone()), None);
-    let mut planned = machine.spec.clone();
+    vm.spec.devices.insert("data".into(), disk("disk"));
+    assert_eq!(stops(&vm, vm.spec.clone()), None);
+    let mut planned = vm.spec.clone();
     planned.devices.insert("data".into(), disk("other"));
-    assert!(stops(&machine, planned).unwrap().contains("would not keep storage volume disk"));
+    assert!(stops(&vm, planned).unwrap().contains("would not keep storage volume disk"));
 }
 
 #[test]

@@ -147,7 +147,7 @@ pub(crate) fn snapshot(volume: u128, number: u128) -> VolumeSnapshot {
         config: Config::new(),
         created_at: Timestamp(5),
         expires_at: Timestamp::NEVER,
-        stage: snapshot::Stage::Wanted,
+        stage: snapshot::Stage::Pending,
         size: 0,
     }
 }

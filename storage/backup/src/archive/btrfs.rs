@@ -1,8 +1,8 @@
-//! Follows a stream of `btrfs send` in any folder: the volume of an optimized backup.
+//! Follows a stream of `btrfs send` in any directory: the volume of an optimized backup.
 //!
 //! A stream is a list of commands on files, complete or against the state before it. The program `btrfs receive` would
 //! need a pool of the same kind, and the rights of the host for what a stranger has written. Here each command goes through
-//! [`basalt_storage::beneath`], in the folder of a state that nobody else knows. In a pool on Btrfs, [`apply`] has the state before
+//! [`basalt_storage::confined`], in the directory of a state that nobody else knows. In a pool on Btrfs, [`apply`] has the state before
 //! beside the one that it changes. Here there is only one, so what has changed in it is noted: no command may need that.
 //!
 //! ```text
@@ -20,9 +20,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use basalt_storage::Attached;
-use basalt_storage::beneath::{NodeKind, Tree, Visit};
 use basalt_storage::btrfs::apply;
 use basalt_storage::btrfs::stream::{Attribute as A, Command, Head, Kind as K, Stream, bad};
+use basalt_storage::confined::{NodeKind, Tree, Visit};
 use basalt_storage::disk::DISK;
 use basalt_storage::image::rules::{METADATA, TEMPLATES};
 use basalt_storage::image::unpack::is_harmless;
@@ -41,7 +41,7 @@ const PIECE: usize = 256 << 10;
 pub(super) struct Player<'a> {
     tree: &'a Tree,
     ids: &'a Ids,
-    /// The folder of a user's files: there are no others.
+    /// The directory of a user's files: there are no others.
     within: Option<&'static str>,
     /// Names that have a meaning at the top.
     known: [&'static str; 3],
@@ -58,7 +58,7 @@ impl<'a> Player<'a> {
     /// For the state in `tree`, which is attached as that.
     pub(super) fn new(tree: &'a Tree, (subject, ids): (Subject, &'a Ids), attached: &Attached) -> Self {
         let (within, root) = match attached {
-            Attached::Folder(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
+            Attached::Directory(_) => (Some(ROOTFS).filter(|_| subject == Subject::Volume), ROOTFS),
             Attached::Device { .. } => (None, DISK),
         };
         let (renamed, written) = (HashSet::new(), HashSet::new());
@@ -128,7 +128,7 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// The place of a path; `None` for the volume's own folder, which is not the stream's.
+    /// The place of a path; `None` for the volume's own directory, which is not the stream's.
     fn place(&self, path: &[u8]) -> Option<PathBuf> {
         let path = Path::new(OsStr::from_bytes(path));
         if let Some(within) = self.within {
@@ -165,7 +165,7 @@ impl<'a> Player<'a> {
             K::Clone => self.clone_range(command, me),
             K::Truncate => self.file(path)?.set_len(command.number(A::Size)?),
             K::File => tree.create(self.new_entry(path)?, 0o600).map(drop),
-            K::Folder => tree.mkdir(self.new_entry(path)?, 0o700),
+            K::Directory => tree.mkdir(self.new_entry(path)?, 0o700),
             K::Fifo => tree.mkfifo(self.new_entry(path)?, 0o600),
             K::Socket => tree.mknod(self.new_entry(path)?, NodeKind::Socket, 0o600, 0),
             K::Device => {
@@ -182,7 +182,7 @@ impl<'a> Player<'a> {
                 let (from, to) = (self.new_entry(path)?, self.new_entry(command.value(A::PathTo)?)?);
                 tree.rename(from, to)
             }
-            K::Unlink | K::RemoveFolder => {
+            K::Unlink | K::RemoveDirectory => {
                 self.open = None;
                 tree.remove(self.new_entry(path)?)
             }

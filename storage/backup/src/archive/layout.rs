@@ -4,13 +4,13 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use basalt_model::instance::{MACHINE_HARDWARE, MACHINE_TPM};
+use basalt_model::instance::{VM_HARDWARE, VM_TPM};
 use basalt_storage::disk::STATE;
 use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
 use basalt_storage::image::tarball::{Member, MemberKind};
 use basalt_storage::volume::ROOTFS;
 
-/// Longest path, and most folders in one.
+/// Longest path, and most directories in one.
 const PATH: usize = 1 << 15;
 const DEPTH: usize = 512;
 const TARGET: usize = 4095;
@@ -19,7 +19,7 @@ const TARGET: usize = 4095;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     Container,
-    Machine,
+    Vm,
     /// A storage volume of a user.
     Volume,
 }
@@ -29,21 +29,21 @@ impl Subject {
     pub(super) fn main(self) -> &'static str {
         match self {
             Subject::Container => "container",
-            Subject::Machine => "virtual-machine",
+            Subject::Vm => "virtual-machine",
             Subject::Volume => "volume",
         }
     }
 
-    /// The folder of its snapshots.
+    /// The directory of its snapshots.
     pub(super) fn snapshots(self) -> &'static str {
         match self {
             Subject::Container => "snapshots",
-            Subject::Machine => "virtual-machine-snapshots",
+            Subject::Vm => "virtual-machine-snapshots",
             Subject::Volume => "volume-snapshots",
         }
     }
 
-    /// The folder of a snapshot, or of the volume itself, which has no name.
+    /// The directory of a snapshot, or of the volume itself, which has no name.
     pub(super) fn top(self, snapshot: &str) -> String {
         match snapshot {
             "" => format!("backup/{}", self.main()),
@@ -131,12 +131,12 @@ impl Layout {
         let Some(path) = self.path(inner) else { return Ok(Action::Skip) };
         let is_top = path.components().count() == 1;
         if is_top && path != Path::new(METADATA) && member.kind != MemberKind::Dir {
-            // As a link, the root would be a folder of the host.
-            return Err("is not a folder");
+            // As a link, the root would be a directory of the host.
+            return Err("is not a directory");
         }
         let is_plain = matches!(member.kind, MemberKind::Dir | MemberKind::File | MemberKind::HardLink);
         if !path.starts_with(ROOTFS) && !is_plain || path == Path::new(METADATA) && member.kind != MemberKind::File {
-            return Err("is neither a file nor a folder");
+            return Err("is neither a file nor a directory");
         }
         Ok(match member.kind {
             MemberKind::Dir => Action::Dir(path),
@@ -164,20 +164,18 @@ impl Layout {
         })
     }
 
-    /// The path in the volume's folder; `None` for what is not kept.
+    /// The path in the volume's directory; `None` for what is not kept.
     fn path(&self, inner: &[&[u8]]) -> Option<PathBuf> {
         let inner_path = || inner.iter().map(|part| OsStr::from_bytes(part)).collect::<PathBuf>();
         match (self.subject, inner) {
             (Subject::Volume, _) => Some(Path::new(ROOTFS).join(inner_path()).components().collect()),
-            (Subject::Container | Subject::Machine, []) => None,
-            (Subject::Machine, [name]) if *name == MACHINE_HARDWARE.as_bytes() => {
-                Some(Path::new(STATE).join(MACHINE_HARDWARE))
-            }
-            (Subject::Machine, [top, rest @ ..]) if is_tpm(top) && !rest.is_empty() => {
+            (Subject::Container | Subject::Vm, []) => None,
+            (Subject::Vm, [name]) if *name == VM_HARDWARE.as_bytes() => Some(Path::new(STATE).join(VM_HARDWARE)),
+            (Subject::Vm, [top, rest @ ..]) if is_tpm(top) && !rest.is_empty() => {
                 let rest = rest.iter().map(|part| OsStr::from_bytes(part));
-                Some(Path::new(STATE).join(MACHINE_TPM).join(rest.collect::<PathBuf>()))
+                Some(Path::new(STATE).join(VM_TPM).join(rest.collect::<PathBuf>()))
             }
-            (Subject::Container | Subject::Machine, [top, ..]) => {
+            (Subject::Container | Subject::Vm, [top, ..]) => {
                 let is_kept = *top == TEMPLATES.as_bytes()
                     || *top == METADATA.as_bytes() && inner.len() == 1
                     || *top == ROOTFS.as_bytes() && self.subject == Subject::Container;
@@ -187,9 +185,9 @@ impl Layout {
     }
 }
 
-/// Whether a folder has what the machine's TPM remembers. LXD and Incus add the name of the device.
-fn is_tpm(folder: &[u8]) -> bool {
-    folder.strip_prefix(MACHINE_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
+/// Whether a directory has what the machine's TPM remembers. LXD and Incus add the name of the device.
+fn is_tpm(directory: &[u8]) -> bool {
+    directory.strip_prefix(VM_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }
 
 fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
@@ -230,23 +228,23 @@ mod tests {
         assert!(container.locate(b"backup/container_rootfs-var.bin").unwrap_err().contains("--optimized-storage"));
         assert!(container.locate(b"backup/snapshots/other/rootfs").is_err());
         assert!(container.locate(b"backup/container/../../etc").is_err());
-        let machine = layout(Subject::Machine);
-        assert_eq!(machine.locate(b"backup/virtual-machine.img"), Ok(Place::Disk(State::Main)));
-        assert_eq!(machine.locate(b"backup/virtual-machine-snapshots/snap0.img"), Ok(Place::Disk(State::Snapshot(0))));
-        assert!(machine.locate(b"backup/virtual-machine-config.bin").is_err());
+        let vm = layout(Subject::Vm);
+        assert_eq!(vm.locate(b"backup/virtual-machine.img"), Ok(Place::Disk(State::Main)));
+        assert_eq!(vm.locate(b"backup/virtual-machine-snapshots/snap0.img"), Ok(Place::Disk(State::Snapshot(0))));
+        assert!(vm.locate(b"backup/virtual-machine-config.bin").is_err());
         let volume = layout(Subject::Volume);
         assert_eq!(volume.locate(b"backup/volume"), tree(State::Main, &[]));
         assert_eq!(volume.path(&[]), Some("rootfs".into()));
         assert_eq!(volume.path(&[b"backup.yaml"]), Some("rootfs/backup.yaml".into()));
         assert_eq!(container.path(&[b"backup.yaml"]), None);
         assert_eq!(container.path(&[b"volume.json"]), None);
-        assert_eq!(machine.path(&[b"rootfs"]), None);
-        assert_eq!(machine.path(&[b"hardware.json"]), Some("state/hardware.json".into()));
-        assert_eq!((machine.path(&[b"state", b"x"]), container.path(&[b"hardware.json"])), (None, None));
-        for folder in [&b"tpm"[..], b"tpm.vtpm"] {
-            assert_eq!(machine.path(&[folder, b"tpm2-00.permall"]), Some("state/tpm/tpm2-00.permall".into()));
-            assert_eq!((machine.path(&[folder]), container.path(&[folder, b"x"])), (None, None));
+        assert_eq!(vm.path(&[b"rootfs"]), None);
+        assert_eq!(vm.path(&[b"hardware.json"]), Some("state/hardware.json".into()));
+        assert_eq!((vm.path(&[b"state", b"x"]), container.path(&[b"hardware.json"])), (None, None));
+        for directory in [&b"tpm"[..], b"tpm.vtpm"] {
+            assert_eq!(vm.path(&[directory, b"tpm2-00.permall"]), Some("state/tpm/tpm2-00.permall".into()));
+            assert_eq!((vm.path(&[directory]), container.path(&[directory, b"x"])), (None, None));
         }
-        assert_eq!(machine.path(&[b"tpms", b"x"]), None);
+        assert_eq!(vm.path(&[b"tpms", b"x"]), None);
     }
 }

@@ -192,7 +192,7 @@ impl Reader {
                 Place::Disk(state) => (state, Form::Disk(member.size)),
                 Place::Stream(state) => (state, Form::Stream),
                 // The disk must be made before them, and only its own member says how large it is.
-                Place::Tree(_, inner) if layout.subject == super::Subject::Machine => {
+                Place::Tree(_, inner) if layout.subject == super::Subject::Vm => {
                     let action = layout.action(State::Main, &inner, &member).map_err(|why| refused(&member, why))?;
                     if let Action::File(path) = action {
                         bytes += member.size;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use basalt_model::SnapshotId;
 use basalt_runtime::spawn_blocking;
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use basalt_storage::image::rules::Action;
 use basalt_storage::image::scan::{Data, broken};
 use basalt_storage::image::unpack::{Unpacker, write_run};
@@ -157,7 +157,7 @@ impl Job {
     fn fill(&self, (state, form): (State, Form), attached: &Attached, mut reader: Reader) -> Result<Reader, Error> {
         let tree = Tree::open(attached.volume()).map_err(|error| Error::io(&self.place, "open volume", error))?;
         match (form, attached) {
-            (Form::Files, Attached::Folder(_)) => self.files(state, &tree, &mut reader)?,
+            (Form::Files, Attached::Directory(_)) => self.files(state, &tree, &mut reader)?,
             (Form::Disk(_), Attached::Device { disk, .. }) => {
                 self.disk(disk, &mut reader)?;
                 for (path, content) in std::mem::take(&mut reader.small) {
@@ -165,7 +165,7 @@ impl Job {
                 }
             }
             (Form::Stream, _) => self.stream(state, (&tree, attached), &mut reader)?,
-            (Form::Files, Attached::Device { .. }) | (Form::Disk(_), Attached::Folder(_)) => {
+            (Form::Files, Attached::Device { .. }) | (Form::Disk(_), Attached::Directory(_)) => {
                 return Err(Error::invalid(WHAT, "has another kind of content than its index says"));
             }
         }
@@ -225,8 +225,8 @@ impl Job {
     fn small(&self, tree: &Tree, path: &Path, content: &[u8]) -> Result<(), Error> {
         let make = || -> io::Result<()> {
             let above: Vec<&Path> = path.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).collect();
-            for folder in above.into_iter().rev() {
-                match tree.mkdir(folder, 0o755) {
+            for directory in above.into_iter().rev() {
+                match tree.mkdir(directory, 0o755) {
                     Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                     made => made?,
                 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_model::image::Compression;
-use basalt_model::instance::{MACHINE_HARDWARE, MACHINE_TPM};
+use basalt_model::instance::{VM_HARDWARE, VM_TPM};
 use basalt_model::{Timestamp, VolumeId};
 use basalt_runtime::spawn_blocking;
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use basalt_storage::image::archive::{Archive, Entry, Kind};
 use basalt_storage::image::pack::{Fidelity, Packer, dense, sparse};
 use basalt_storage::image::publish::output::{ChunkWriter, Compressor};
@@ -24,7 +24,7 @@ use super::{CONFIG, INDEX, Streams, Subject, WHOLE};
 /// Chunks that wait for the receiver.
 const DEPTH: usize = 8;
 /// A receiver that takes nothing for so long is gone. Until then, the volume can neither be restored nor deleted.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Nobody can make a larger one. That of the hardware is much smaller.
 const MAX_METADATA: u64 = 4 << 20;
 
@@ -103,7 +103,7 @@ impl Export {
 /// Passes the chunks on. Ends with an error when the receiver is gone.
 async fn pass(mut made: mpsc::Receiver<Vec<u8>>, out: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
     while let Some(chunk) = made.recv().await {
-        match tokio::time::timeout(PATIENCE, out.send(chunk)).await {
+        match tokio::time::timeout(TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
             Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver takes nothing any more")),
@@ -153,13 +153,14 @@ impl State {
 
     /// What an instance has besides its root.
     fn surroundings(&self, volume: &Tree, top: &str, archive: &mut Out) -> io::Result<()> {
-        let folder = Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
-        archive.bare(&folder)?;
+        let directory =
+            Entry { mode: 0o100, modified: self.modified, ..Entry::new(format!("{top}/").into(), Kind::Dir) };
+        archive.bare(&directory)?;
         if let Some(config) = &self.part.config {
             put(archive, &format!("{top}/{CONFIG}"), 0o400, self.modified, config)?;
         }
-        let hardware = Path::new(disk::STATE).join(MACHINE_HARDWARE);
-        for (from, name) in [(Path::new(METADATA), METADATA), (hardware.as_path(), MACHINE_HARDWARE)] {
+        let hardware = Path::new(disk::STATE).join(VM_HARDWARE);
+        for (from, name) in [(Path::new(METADATA), METADATA), (hardware.as_path(), VM_HARDWARE)] {
             match volume.open_file(from) {
                 Ok(file) => {
                     let mut content = Vec::new();
@@ -170,8 +171,8 @@ impl State {
                 Err(error) => return Err(error),
             }
         }
-        let tpm = format!("{}/{MACHINE_TPM}", disk::STATE);
-        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), MACHINE_TPM)] {
+        let tpm = format!("{}/{VM_TPM}", disk::STATE);
+        for (from, name) in [(TEMPLATES, TEMPLATES), (tpm.as_str(), VM_TPM)] {
             if volume.exists(from)? {
                 let mut packer = Packer::new(archive, &self.progress, Fidelity::IMAGE, Unshift::of(None));
                 packer.tree(volume, from, &format!("{top}/{name}"))?;

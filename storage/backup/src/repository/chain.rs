@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::Timestamp;
-use basalt_model::vault::Keep;
+use basalt_model::backup_target::Keep;
 use basalt_storage::{Error, Guid};
 use time::OffsetDateTime;
 

@@ -49,24 +49,24 @@ impl Saved {
 
     /// The object with its manifest.
     pub(super) fn object(&self, series: VolumeId) -> String {
-        format!("{}/{self}", folder(series))
+        format!("{}/{self}", directory(series))
     }
 }
 
-/// The folder with the manifests of a series.
-pub(super) fn folder(series: VolumeId) -> String {
+/// The directory with the manifests of a series.
+pub(super) fn directory(series: VolumeId) -> String {
     format!("backups/{series}")
 }
 
-/// The folder with all data.
+/// The directory with all data.
 pub(super) const DATA: &str = "data";
 
-/// The folder with the data of all backups of a series.
+/// The directory with the data of all backups of a series.
 pub(super) fn all_data(series: VolumeId) -> String {
     format!("{DATA}/{series}")
 }
 
-/// The folder with the data of a backup.
+/// The directory with the data of a backup.
 pub(super) fn data(series: VolumeId, guid: Guid) -> String {
     format!("{}/{guid}", all_data(series))
 }

@@ -5,7 +5,7 @@ use basalt_storage::{Error, Progress};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::{Vault, WHAT};
+use super::{Repository, WHAT};
 
 /// Bytes of the stream in one part.
 pub(super) const PART: usize = 8 << 20;
@@ -26,7 +26,7 @@ fn name(stream: &str, number: u32) -> String {
     format!("{stream}{number:06}")
 }
 
-impl Vault {
+impl Repository {
     /// Stores a stream up to its end. While one part is on its way, the next one is made.
     pub(super) async fn store(
         &self,
@@ -43,7 +43,7 @@ impl Vault {
             };
             let sent = async {
                 match ready.take() {
-                    Some((name, object)) => self.shelf.put(&name, object).await,
+                    Some((name, object)) => self.store.put(&name, object).await,
                     None => Ok(()),
                 }
             };

@@ -7,13 +7,13 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::manifest::{self, Saved};
 use super::save::{CHANGES, DESCRIPTION};
-use super::{Vault, WHAT, chain};
+use super::{Repository, WHAT, chain};
 
 const BUFFER: usize = 1 << 20;
 /// What a volume is restored to, in errors.
 const PLACE: &str = "the storage pool";
 
-impl Vault {
+impl Repository {
     /// Makes a new volume of a backup. With `check`, the result is compared with the description of the backup, if that is
     /// still there: that of the newest one always is. `progress` counts bytes of the volume.
     pub async fn restore(

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::chain::{bases, chain};
 use super::manifest::{self, Manifest, Saved};
 use super::parts::Parts;
-use super::{Vault, WHAT};
+use super::{Repository, WHAT};
 
 /// Bytes between those who read the volume and those who store it.
 const BUFFER: usize = 1 << 20;
@@ -40,7 +40,7 @@ pub struct Draft {
     manifest: Manifest,
 }
 
-impl Vault {
+impl Repository {
     /// Stores all of a state that the series does not have. `None` if this backup is complete already. `progress` counts the
     /// bytes that were stored, before they were compressed.
     pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
@@ -49,9 +49,9 @@ impl Vault {
             return Ok(None);
         }
         self.sweep(source.series, |_| true).await?;
-        let folder = manifest::data(source.series, source.guid);
-        let (base, changes) = self.changes(source, &all, &folder, progress).await?;
-        let described = self.describe(source, &folder, progress).await?;
+        let directory = manifest::data(source.series, source.guid);
+        let (base, changes) = self.changes(source, &all, &directory, progress).await?;
+        let described = self.describe(source, &directory, progress).await?;
         let saved = Saved {
             at: source.at,
             guid: source.guid,
@@ -79,7 +79,7 @@ impl Vault {
         }
         let name = saved.object(series);
         let object = self.key.seal(&name, manifest.encode()?).await?;
-        self.shelf.put(&name, object).await?;
+        self.store.put(&name, object).await?;
         if let Err(error) = self.forget_descriptions(series, saved.guid).await {
             // They only take space, until their backups go.
             tracing::warn!(%series, %error, "cannot remove descriptions that no backup needs any more");
@@ -89,13 +89,13 @@ impl Vault {
 
     /// Removes a draft that is not wanted any more.
     pub async fn abandon(&self, draft: Draft) -> Result<(), Error> {
-        self.shelf.clear(&manifest::data(draft.series, draft.manifest.saved.guid)).await
+        self.store.clear(&manifest::data(draft.series, draft.manifest.saved.guid)).await
     }
 
     /// Removes what killed runs have left of series that no run will come to again: data without a manifest, of states that
     /// nobody can be sending any more.
     pub async fn tidy(&self, now: Timestamp, is_over: impl Fn(VolumeId) -> bool) -> Result<(), Error> {
-        let names = self.shelf.list(manifest::DATA).await?;
+        let names = self.store.list(manifest::DATA).await?;
         let series: Vec<VolumeId> =
             names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_over(*id)).collect();
         for series in series {
@@ -109,12 +109,12 @@ impl Vault {
         &self,
         source: &Source,
         all: &[Saved],
-        folder: &str,
+        directory: &str,
         progress: &Progress,
     ) -> Result<(Option<Manifest>, Parts), Error> {
         for base in bases(all, source.at) {
             let failed = match self.base(source.series, all, base.guid).await {
-                Ok(found) => match self.compare(source, Some(&found), folder, progress).await? {
+                Ok(found) => match self.compare(source, Some(&found), directory, progress).await? {
                     Ok(changes) => return Ok((Some(found), changes)),
                     Err(error) => error,
                 },
@@ -123,9 +123,9 @@ impl Vault {
             };
             let error = basalt_runtime::chain(&failed);
             tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can build on this one");
-            self.shelf.clear(folder).await?;
+            self.store.clear(directory).await?;
         }
-        Ok((None, self.compare(source, None, folder, progress).await??))
+        Ok((None, self.compare(source, None, directory, progress).await??))
     }
 
     /// Returns the manifest of a backup on which others can build. If anything of it or below it is missing, they cannot: nobody
@@ -150,7 +150,7 @@ impl Vault {
         &self,
         source: &Source,
         base: Option<&Manifest>,
-        folder: &str,
+        directory: &str,
         progress: &Progress,
     ) -> Result<Result<Parts, Error>, Error> {
         let (mut changes, stored) = tokio::io::duplex(BUFFER);
@@ -172,7 +172,7 @@ impl Vault {
                 }
             }
         };
-        let name = format!("{folder}/{CHANGES}");
+        let name = format!("{directory}/{CHANGES}");
         let (stored, loaded, compared) = tokio::join!(self.store(&name, stored, progress), loaded, compared);
         // Whichever fails first takes the others along: the cause is what the place says.
         let parts = stored?;
@@ -182,10 +182,10 @@ impl Vault {
         }
     }
 
-    async fn describe(&self, source: &Source, folder: &str, progress: &Progress) -> Result<Parts, Error> {
+    async fn describe(&self, source: &Source, directory: &str, progress: &Progress) -> Result<Parts, Error> {
         let (mut description, stored) = tokio::io::duplex(BUFFER);
         let described = async move { delta::describe(source.state.clone(), &mut description).await };
-        let name = format!("{folder}/{DESCRIPTION}");
+        let name = format!("{directory}/{DESCRIPTION}");
         let (stored, described) = tokio::join!(self.store(&name, stored, progress), described);
         let parts = stored?;
         described?;
@@ -200,20 +200,20 @@ impl Vault {
 
     /// Counts the parts of a backup that are there.
     async fn count(&self, series: VolumeId, manifest: &Manifest, kind: char) -> Result<usize, Error> {
-        let there = self.shelf.list(&manifest::data(series, manifest.saved.guid)).await?;
+        let there = self.store.list(&manifest::data(series, manifest.saved.guid)).await?;
         Ok(there.iter().filter(|name| name.starts_with(kind)).count())
     }
 
     /// Removes what killed runs have left: data that no manifest names. One with another name counts, too: a later release may
     /// have written it, or a program that copies files has renamed it.
     async fn sweep(&self, series: VolumeId, is_over: impl Fn(Guid) -> bool) -> Result<(), Error> {
-        let names = self.shelf.list(&manifest::all_data(series)).await?;
-        let manifests = self.shelf.list(&manifest::folder(series)).await?;
+        let names = self.store.list(&manifest::all_data(series)).await?;
+        let manifests = self.store.list(&manifest::directory(series)).await?;
         let is_named = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
         let there = names.iter().filter_map(|name| name.parse().ok());
         let left: Vec<Guid> = there.filter(|guid| is_over(*guid) && !is_named(guid)).collect();
         for guid in left {
-            self.shelf.clear(&manifest::data(series, guid)).await?;
+            self.store.clear(&manifest::data(series, guid)).await?;
         }
         Ok(())
     }
@@ -225,9 +225,9 @@ impl Vault {
         let needed = of(newest);
         let before = all.iter().rfind(|saved| saved.guid != newest).map(|saved| of(saved.guid)).unwrap_or_default();
         for saved in before.iter().filter(|saved| !needed.contains(saved)) {
-            let folder = manifest::data(series, saved.guid);
-            for name in self.shelf.list(&folder).await?.iter().filter(|name| name.starts_with(DESCRIPTION)) {
-                self.shelf.remove(&format!("{folder}/{name}")).await?;
+            let directory = manifest::data(series, saved.guid);
+            for name in self.store.list(&directory).await?.iter().filter(|name| name.starts_with(DESCRIPTION)) {
+                self.store.remove(&format!("{directory}/{name}")).await?;
             }
         }
         Ok(())

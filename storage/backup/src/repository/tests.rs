@@ -12,7 +12,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::*;
-use crate::store::dir::Folder;
+use crate::store::dir::Directory;
 
 const SERIES: VolumeId = VolumeId(Uuid::from_u128(7));
 const DAY: u64 = 86_400_000_000;
@@ -79,12 +79,12 @@ impl Bed {
         self.dir.path().join("target")
     }
 
-    fn shelf(&self) -> Arc<dyn Shelf> {
-        Arc::new(Folder::new(self.target()))
+    fn store(&self) -> Arc<dyn ObjectStore> {
+        Arc::new(Directory::new(self.target()))
     }
 
-    async fn vault(&self) -> Vault {
-        Vault::begin(self.shelf(), key("a")).await.unwrap()
+    async fn repository(&self) -> Repository {
+        Repository::begin(self.store(), key("a")).await.unwrap()
     }
 
     fn source(&self, day: usize) -> Source {
@@ -93,24 +93,24 @@ impl Bed {
         Source { series: SERIES, guid: guid(day), at, state, subject }
     }
 
-    async fn save(&self, vault: &Vault, day: usize) -> Result<(), Error> {
-        match vault.save(&self.source(day), &Progress::new()).await? {
-            Some(draft) => vault.complete(draft).await.map(drop),
+    async fn save(&self, repository: &Repository, day: usize) -> Result<(), Error> {
+        match repository.save(&self.source(day), &Progress::new()).await? {
+            Some(draft) => repository.complete(draft).await.map(drop),
             None => Ok(()),
         }
     }
 
     /// Restores the backup of a day, and says whether all is as it was.
-    async fn restored(&self, vault: &Vault, day: usize) -> Result<bool, Error> {
-        let volume = self.made(vault, day).await?;
+    async fn restored(&self, repository: &Repository, day: usize) -> Result<bool, Error> {
+        let volume = self.made(repository, day).await?;
         delta::is_same(state(&self.days[day]), state(&volume)).await
     }
 
     /// Makes a volume of the backup of a day. An error must leave none.
-    async fn made(&self, vault: &Vault, day: usize) -> Result<PathBuf, Error> {
+    async fn made(&self, repository: &Repository, day: usize) -> Result<PathBuf, Error> {
         let id = VolumeId(Uuid::new_v4());
         let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
-        let done = vault.restore((SERIES, guid(day)), (&self.store, &to), true, &Progress::new()).await;
+        let done = repository.restore((SERIES, guid(day)), (&self.store, &to), true, &Progress::new()).await;
         let made = self.store.volumes.open(id).await.unwrap();
         assert_eq!(made.is_some(), done.is_ok());
         done.map(|()| made.unwrap().volume().to_owned())
@@ -118,8 +118,8 @@ impl Bed {
 
     /// All files of the target.
     fn objects(&self) -> Vec<PathBuf> {
-        fn below(folder: &Path) -> Vec<PathBuf> {
-            let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        fn below(directory: &Path) -> Vec<PathBuf> {
+            let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
             entries.flat_map(|path| if path.is_dir() { below(&path) } else { vec![path] }).collect()
         }
         let mut objects = below(&self.target());
@@ -129,38 +129,38 @@ impl Bed {
 }
 
 #[tokio::test]
-async fn folders_are_shelves() {
+async fn directories_are_object_stores() {
     let dir = tempfile::tempdir().unwrap();
-    crate::store::conformance::shelf(&Folder::new(dir.path())).await;
-    let gone = Folder::new(dir.path().join("gone")).get("a").await.unwrap_err();
-    assert!(gone.to_string().contains("there is no folder"), "{gone}");
+    crate::store::conformance::store(&Directory::new(dir.path())).await;
+    let gone = Directory::new(dir.path().join("gone")).get("a").await.unwrap_err();
+    assert!(gone.to_string().contains("there is no directory"), "{gone}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_state_comes_back() {
     let bed = Bed::new(10, 3_000_000);
-    let vault = bed.vault().await;
+    let repository = bed.repository().await;
     for day in 0..10 {
-        bed.save(&vault, day).await.unwrap();
-        bed.save(&vault, day).await.unwrap();
+        bed.save(&repository, day).await.unwrap();
+        bed.save(&repository, day).await.unwrap();
     }
-    let saved = vault.saved(SERIES).await.unwrap();
+    let saved = repository.saved(SERIES).await.unwrap();
     assert_eq!(saved.len(), 10);
     assert!(saved[0].base.is_none() && saved[0].bytes > 1_000_000);
     assert!(saved[1..].iter().all(|saved| saved.base.is_some() && saved.bytes < 100_000), "{saved:?}");
     for (day, saved) in saved.iter().enumerate() {
-        assert!(bed.restored(&vault, day).await.unwrap(), "day {day}");
-        assert_eq!(vault.manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
+        assert!(bed.restored(&repository, day).await.unwrap(), "day {day}");
+        assert_eq!(repository.manifest(SERIES, saved).await.unwrap().subject, json!({"day": day}));
     }
-    assert_eq!(vault.series().await.unwrap(), [SERIES]);
+    assert_eq!(repository.series().await.unwrap(), [SERIES]);
     // What others build on stays until they go.
-    assert_eq!(vault.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
-    vault.prune(SERIES, Keep { daily: 2, ..Keep::default() }).await.unwrap();
-    let left: Vec<Guid> = vault.saved(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
+    assert_eq!(repository.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
+    repository.prune(SERIES, Keep { daily: 2, ..Keep::default() }).await.unwrap();
+    let left: Vec<Guid> = repository.saved(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
     assert_eq!(left, [guid(0), guid(7), guid(8), guid(9)]);
-    assert!(bed.restored(&vault, 9).await.unwrap() && bed.restored(&vault, 8).await.unwrap());
+    assert!(bed.restored(&repository, 9).await.unwrap() && bed.restored(&repository, 8).await.unwrap());
     for day in [9, 8, 7, 0, 0] {
-        vault.remove(SERIES, guid(day)).await.unwrap();
+        repository.remove(SERIES, guid(day)).await.unwrap();
     }
     assert_eq!(bed.objects(), [bed.target().join(HEAD)]);
 }
@@ -168,10 +168,10 @@ async fn each_state_comes_back() {
 #[tokio::test]
 async fn only_its_key_opens_a_target() {
     let bed = Bed::new(1, 9);
-    let empty = Vault::open(bed.shelf(), key("a")).await.unwrap_err();
+    let empty = Repository::open(bed.store(), key("a")).await.unwrap_err();
     assert!(empty.to_string().contains("not mounted"), "{empty}");
-    bed.save(&bed.vault().await, 0).await.unwrap();
-    for opened in [Vault::open(bed.shelf(), key("b")).await, Vault::begin(bed.shelf(), key("b")).await] {
+    bed.save(&bed.repository().await, 0).await.unwrap();
+    for opened in [Repository::open(bed.store(), key("b")).await, Repository::begin(bed.store(), key("b")).await] {
         let refused = opened.unwrap_err();
         assert!(refused.to_string().contains("another key"), "{refused}");
     }
@@ -187,7 +187,7 @@ async fn only_its_key_opens_a_target() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_manifests_prove_the_key_as_well() {
     let bed = Bed::new(1, 9);
-    bed.save(&bed.vault().await, 0).await.unwrap();
+    bed.save(&bed.repository().await, 0).await.unwrap();
     let head = bed.target().join(HEAD);
     let whole = std::fs::read(&head).unwrap();
     for content in [None, Some(&whole[..whole.len() - 1])] {
@@ -195,11 +195,11 @@ async fn the_manifests_prove_the_key_as_well() {
             Some(content) => std::fs::write(&head, content).unwrap(),
             None => std::fs::remove_file(&head).unwrap(),
         }
-        for opened in [Vault::open(bed.shelf(), key("b")).await, Vault::begin(bed.shelf(), key("b")).await] {
+        for opened in [Repository::open(bed.store(), key("b")).await, Repository::begin(bed.store(), key("b")).await] {
             assert!(opened.unwrap_err().to_string().contains("another key"));
         }
-        let vault = Vault::open(bed.shelf(), key("a")).await.unwrap();
-        assert!(bed.restored(&vault, 0).await.unwrap());
+        let repository = Repository::open(bed.store(), key("a")).await.unwrap();
+        assert!(bed.restored(&repository, 0).await.unwrap());
         assert!(key("a").open(HEAD, std::fs::read(&head).unwrap().into()).await.is_ok(), "it is there again");
     }
 }
@@ -208,30 +208,30 @@ async fn the_manifests_prove_the_key_as_well() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_builds_on_half_a_backup() {
     let bed = Bed::new(4, 50_000);
-    let vault = bed.vault().await;
+    let repository = bed.repository().await;
     for day in 0..2 {
-        bed.save(&vault, day).await.unwrap();
+        bed.save(&repository, day).await.unwrap();
     }
     let first = bed.target().join(manifest::data(SERIES, guid(0)));
     std::fs::remove_file(first.join("c000000")).unwrap();
-    bed.save(&vault, 2).await.unwrap();
-    let saved = vault.saved(SERIES).await.unwrap();
+    bed.save(&repository, 2).await.unwrap();
+    let saved = repository.saved(SERIES).await.unwrap();
     assert_eq!(saved[2].base, None);
-    assert!(bed.restored(&vault, 2).await.unwrap());
+    assert!(bed.restored(&repository, 2).await.unwrap());
     let manifest = bed.target().join(saved[2].object(SERIES));
     let renamed = manifest.with_file_name(format!("{} (conflicted copy)", saved[2]));
     std::fs::rename(&manifest, &renamed).unwrap();
-    bed.save(&vault, 3).await.unwrap();
+    bed.save(&repository, 3).await.unwrap();
     std::fs::rename(&renamed, &manifest).unwrap();
-    assert!(bed.restored(&vault, 2).await.unwrap() && bed.restored(&vault, 3).await.unwrap());
+    assert!(bed.restored(&repository, 2).await.unwrap() && bed.restored(&repository, 3).await.unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn altered_and_missing_objects_are_found() {
     let bed = Bed::new(2, 50_000);
-    let vault = bed.vault().await;
+    let repository = bed.repository().await;
     for day in 0..2 {
-        bed.save(&vault, day).await.unwrap();
+        bed.save(&repository, day).await.unwrap();
     }
     let objects = bed.objects();
     assert!(objects.len() >= 7, "{objects:?}");
@@ -247,18 +247,18 @@ async fn altered_and_missing_objects_are_found() {
                 Some(content) => std::fs::write(object, content).unwrap(),
                 None => std::fs::remove_file(object).unwrap(),
             }
-            let outcome = bed.restored(&vault, 1).await;
+            let outcome = bed.restored(&repository, 1).await;
             // Without its description, there is nothing to compare the result with.
             let may_pass = !matters || (name.starts_with('d') && content.is_none());
             assert!(outcome.is_err() || may_pass, "{name} {:?}", content.map(|content| content.len()));
         }
         std::fs::write(object, &whole).unwrap();
     }
-    assert!(bed.restored(&vault, 1).await.unwrap());
+    assert!(bed.restored(&repository, 1).await.unwrap());
     // Two objects that have changed places.
     let parts: Vec<&PathBuf> = objects.iter().filter(|object| object.ends_with("c000000")).collect();
     std::fs::copy(parts[0], parts[1]).unwrap();
-    assert!(bed.restored(&vault, 1).await.is_err());
+    assert!(bed.restored(&repository, 1).await.is_err());
 }
 
 /// A target with the backups of two days, as the first release writes it. It has to open for ever: backups are needed when
@@ -272,9 +272,9 @@ async fn backups_of_the_first_release_can_be_restored() {
     }
     let bed = Bed::new(2, 3_000);
     if std::env::var_os("BASALT_BLESS").is_some() {
-        let vault = bed.vault().await;
+        let repository = bed.repository().await;
         for day in 0..2 {
-            bed.save(&vault, day).await.unwrap();
+            bed.save(&repository, day).await.unwrap();
         }
         let _ = std::fs::remove_dir_all(SAMPLE);
         for object in bed.objects() {
@@ -283,21 +283,21 @@ async fn backups_of_the_first_release_can_be_restored() {
             std::fs::copy(object, copy).unwrap();
         }
     }
-    let vault = Vault::open(Arc::new(Folder::new(SAMPLE)), key("a")).await.unwrap();
+    let repository = Repository::open(Arc::new(Directory::new(SAMPLE)), key("a")).await.unwrap();
     for day in 0..2 {
-        let root = bed.made(&vault, day).await.unwrap().join("rootfs");
+        let root = bed.made(&repository, day).await.unwrap().join("rootfs");
         assert!(std::fs::read(root.join("large")).unwrap() == noise(3_000));
         assert_eq!(std::fs::read_to_string(root.join(format!("of-day{day}"))).unwrap(), format!("it is day {day}"));
         assert_eq!(std::fs::read_dir(root).unwrap().count(), 2);
     }
-    let saved = vault.saved(SERIES).await.unwrap();
-    assert_eq!(vault.manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
+    let saved = repository.saved(SERIES).await.unwrap();
+    assert_eq!(repository.manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
 }
 
 /// A place that cannot be reached any more after so many calls. The last one may have been carried out all the same.
 #[derive(Debug)]
 struct Cut {
-    inner: Folder,
+    inner: Directory,
     left: AtomicUsize,
     loses_reply: bool,
 }
@@ -317,7 +317,7 @@ impl Cut {
 }
 
 #[async_trait]
-impl Shelf for Cut {
+impl ObjectStore for Cut {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
         self.call(self.inner.put(name, object)).await
     }
@@ -326,16 +326,16 @@ impl Shelf for Cut {
         self.call(self.inner.get(name)).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
-        self.call(self.inner.list(folder)).await
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
+        self.call(self.inner.list(directory)).await
     }
 
     async fn remove(&self, name: &str) -> Result<(), Error> {
         self.call(self.inner.remove(name)).await
     }
 
-    async fn clear(&self, folder: &str) -> Result<(), Error> {
-        self.call(self.inner.clear(folder)).await
+    async fn clear(&self, directory: &str) -> Result<(), Error> {
+        self.call(self.inner.clear(directory)).await
     }
 }
 
@@ -347,27 +347,27 @@ async fn only_whole_backups_are_ever_visible() {
         let (mut calls, mut done) = (2, false);
         while !done {
             let bed = Bed::new(4, 50_000);
-            let vault = bed.vault().await;
+            let repository = bed.repository().await;
             for day in 0..3 {
-                bed.save(&vault, day).await.unwrap();
+                bed.save(&repository, day).await.unwrap();
             }
-            let cut = Cut { inner: Folder::new(bed.target()), left: AtomicUsize::new(calls), loses_reply };
+            let cut = Cut { inner: Directory::new(bed.target()), left: AtomicUsize::new(calls), loses_reply };
             let run = async {
-                let vault = Vault::open(Arc::new(cut), key("a")).await?;
-                bed.save(&vault, 3).await?;
-                vault.prune(SERIES, keep).await
+                let repository = Repository::open(Arc::new(cut), key("a")).await?;
+                bed.save(&repository, 3).await?;
+                repository.prune(SERIES, keep).await
             };
             done = run.await.is_ok();
-            for saved in vault.saved(SERIES).await.unwrap() {
+            for saved in repository.saved(SERIES).await.unwrap() {
                 let day = (0..4).find(|day| guid(*day) == saved.guid).unwrap();
-                assert!(bed.restored(&vault, day).await.unwrap(), "{calls} calls, day {day}");
+                assert!(bed.restored(&repository, day).await.unwrap(), "{calls} calls, day {day}");
             }
             // The next run finishes, and removes what this one has left.
-            bed.save(&vault, 3).await.unwrap();
-            vault.prune(SERIES, keep).await.unwrap();
-            let left = vault.saved(SERIES).await.unwrap();
+            bed.save(&repository, 3).await.unwrap();
+            repository.prune(SERIES, keep).await.unwrap();
+            let left = repository.saved(SERIES).await.unwrap();
             assert_eq!(left.iter().map(|saved| saved.guid).collect::<Vec<_>>(), [guid(0), guid(3)], "{calls} calls");
-            assert!(bed.restored(&vault, 3).await.unwrap());
+            assert!(bed.restored(&repository, 3).await.unwrap());
             calls += 1;
         }
         assert!(calls > 15, "{calls}");
@@ -378,29 +378,29 @@ async fn only_whole_backups_are_ever_visible() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_manifest_makes_no_backup() {
     let bed = Bed::new(2, 50_000);
-    let vault = bed.vault().await;
-    let draft = vault.save(&bed.source(0), &Progress::new()).await.unwrap().unwrap();
-    bed.save(&vault, 1).await.unwrap();
-    assert!(vault.complete(draft).await.unwrap_err().to_string().contains("removed by somebody else"));
-    assert_eq!(vault.saved(SERIES).await.unwrap().len(), 1);
+    let repository = bed.repository().await;
+    let draft = repository.save(&bed.source(0), &Progress::new()).await.unwrap().unwrap();
+    bed.save(&repository, 1).await.unwrap();
+    assert!(repository.complete(draft).await.unwrap_err().to_string().contains("removed by somebody else"));
+    assert_eq!(repository.saved(SERIES).await.unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_stays_of_runs_without_an_end() {
     let bed = Bed::new(3, 50_000);
-    let vault = bed.vault().await;
-    bed.save(&vault, 0).await.unwrap();
+    let repository = bed.repository().await;
+    bed.save(&repository, 0).await.unwrap();
     let (before, long_after) = (bed.objects().len(), Timestamp(MONDAY));
-    let abandoned = vault.save(&bed.source(1), &Progress::new()).await.unwrap().unwrap();
+    let abandoned = repository.save(&bed.source(1), &Progress::new()).await.unwrap().unwrap();
     assert!(bed.objects().len() > before);
-    vault.abandon(abandoned).await.unwrap();
+    repository.abandon(abandoned).await.unwrap();
     assert_eq!(bed.objects().len(), before);
     // As of a killed member: nobody comes back to a series whose volume was deleted.
-    drop(vault.save(&bed.source(2), &Progress::new()).await.unwrap());
-    vault.tidy(long_after, |_| false).await.unwrap();
-    vault.tidy(Timestamp(1), |_| true).await.unwrap();
+    drop(repository.save(&bed.source(2), &Progress::new()).await.unwrap());
+    repository.tidy(long_after, |_| false).await.unwrap();
+    repository.tidy(Timestamp(1), |_| true).await.unwrap();
     assert!(bed.objects().len() > before);
-    vault.tidy(long_after, |series| series == SERIES).await.unwrap();
+    repository.tidy(long_after, |series| series == SERIES).await.unwrap();
     assert_eq!(bed.objects().len(), before);
-    assert!(bed.restored(&vault, 0).await.unwrap());
+    assert!(bed.restored(&repository, 0).await.unwrap());
 }

@@ -1,4 +1,4 @@
-//! Objects as files in a folder of this host.
+//! Objects as files in a directory of this host.
 
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -6,26 +6,26 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use basalt_runtime::spawn_blocking;
 use basalt_storage::Error;
-use basalt_storage::beneath::Tree;
+use basalt_storage::confined::Tree;
 use bytes::Bytes;
 
-use super::{LARGEST, Shelf};
+use super::{LARGEST, ObjectStore};
 use crate::repository::WHAT;
 
 /// Only the agent needs the files.
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// A folder that exists. Whatever it contains, nothing outside of it is touched.
+/// A directory that exists. Whatever it contains, nothing outside of it is touched.
 #[derive(Debug, Clone)]
-pub struct Folder {
+pub struct Directory {
     path: PathBuf,
 }
 
-impl Folder {
-    /// The folder is opened anew by each call: its disk may come and go.
+impl Directory {
+    /// The directory is opened anew by each call: its disk may come and go.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Folder { path: path.into() }
+        Directory { path: path.into() }
     }
 
     async fn work<T: Send + 'static>(
@@ -40,20 +40,20 @@ impl Folder {
             let tree = Tree::open(&path).map_err(|error| (true, error))?;
             work(&tree, &name).map_err(|error| (false, error))
         });
-        done.await?.map_err(|(is_folder, error)| match error.kind() {
-            ErrorKind::NotFound if is_folder => Error::invalid(WHAT, format!("there is no folder {place}")),
+        done.await?.map_err(|(is_directory, error)| match error.kind() {
+            ErrorKind::NotFound if is_directory => Error::invalid(WHAT, format!("there is no directory {place}")),
             ErrorKind::NotFound => Error::not_found(object),
             _ => Error::io(place, step, error),
         })
     }
 }
 
-/// Makes the folders that an object is in. Each is durable before anything is put into it.
+/// Makes the directories that an object is in. Each is durable before anything is put into it.
 fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
     let above: Vec<&Path> = name.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).collect();
-    for folder in above.into_iter().rev() {
-        match tree.mkdir(folder, FOLDER_MODE) {
-            Ok(()) => sync(tree, folder)?,
+    for directory in above.into_iter().rev() {
+        match tree.mkdir(directory, DIRECTORY_MODE) {
+            Ok(()) => sync(tree, directory)?,
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
@@ -61,7 +61,7 @@ fn make_parents(tree: &Tree, name: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the entry of a file or folder durable.
+/// Makes the entry of a file or directory durable.
 fn sync(tree: &Tree, name: &Path) -> io::Result<()> {
     match name.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         Some(parent) => tree.subtree(parent)?.sync(),
@@ -78,7 +78,7 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 }
 
 #[async_trait]
-impl Shelf for Folder {
+impl ObjectStore for Directory {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
         self.work("store backup", name, move |tree, name| {
             make_parents(tree, name)?;
@@ -100,9 +100,9 @@ impl Shelf for Folder {
         .await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
-        self.work("list backups", folder, |tree, folder| {
-            let entries = unless_missing(tree.read_dir(folder))?;
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
+        self.work("list backups", directory, |tree, directory| {
+            let entries = unless_missing(tree.read_dir(directory))?;
             let names = entries.into_iter().filter_map(|entry| entry.name.into_string().ok());
             // Files that are being written have a dot in front.
             Ok(names.filter(|name| !name.starts_with('.')).collect())
@@ -115,7 +115,7 @@ impl Shelf for Folder {
             .await
     }
 
-    async fn clear(&self, folder: &str) -> Result<(), Error> {
-        self.work("remove backup", folder, |tree, folder| unless_missing(tree.remove_all(folder))).await
+    async fn clear(&self, directory: &str) -> Result<(), Error> {
+        self.work("remove backup", directory, |tree, directory| unless_missing(tree.remove_all(directory))).await
     }
 }

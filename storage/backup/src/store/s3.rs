@@ -8,9 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use axum::body::Body;
 use basalt_model::Cluster;
+use basalt_model::backup_target::BackupTarget;
 use basalt_model::instance::Config;
-use basalt_model::keys::{cluster, vault as keys};
-use basalt_model::vault::Vault;
+use basalt_model::keys::{backup_target as keys, cluster};
 use basalt_remote::error::Error;
 use basalt_remote::fetch::{Answer, Fetcher, ServerAccess};
 use basalt_remote::proxy::Proxies;
@@ -24,12 +24,12 @@ use http::{Method, Request, StatusCode};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
-use crate::store::{LARGEST, Shelf};
+use crate::store::{LARGEST, ObjectStore};
 
 /// How long a signed URL is valid: the clocks of both sides may differ.
 const VALID: Duration = Duration::from_secs(900);
 /// Time limit for one object, over the slowest connection that is of any use.
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 /// How often a request is sent if the store cannot be reached, or is overloaded.
 const TRIES: usize = 5;
 /// Number of objects that are removed at once.
@@ -42,9 +42,9 @@ pub struct Stores {
     fetcher: Arc<Fetcher>,
 }
 
-/// A folder in a bucket.
+/// A directory in a bucket.
 #[derive(Debug)]
-struct BucketShelf {
+struct BucketStore {
     stores: Stores,
     bucket: Bucket,
     credentials: Credentials,
@@ -86,15 +86,19 @@ impl Stores {
     ///
     /// # Errors
     /// The endpoint is no URL, or cannot be combined with the bucket.
-    pub(crate) fn shelf(&self, vault: &Vault, login: Login) -> Result<Arc<dyn Shelf>, StorageError> {
-        let config = &vault.config;
+    pub(crate) fn store(
+        &self,
+        backup_target: &BackupTarget,
+        login: Login,
+    ) -> Result<Arc<dyn ObjectStore>, StorageError> {
+        let config = &backup_target.config;
         let bucket = bucket(config)?;
         let prefix = keys::S3_PREFIX.of(config).unwrap_or_default();
         let prefix = match prefix.trim_matches('/') {
             "" => String::new(),
-            folder => format!("{folder}/"),
+            directory => format!("{directory}/"),
         };
-        Ok(Arc::new(BucketShelf { stores: self.clone(), bucket, credentials: login.0, prefix }))
+        Ok(Arc::new(BucketStore { stores: self.clone(), bucket, credentials: login.0, prefix }))
     }
 
     async fn access(&self) -> Result<ServerAccess, Error> {
@@ -104,13 +108,13 @@ impl Stores {
     }
 }
 
-impl BucketShelf {
+impl BucketStore {
     /// Sends a request, again if it fails for a reason that may pass: it can be repeated. Returns the body of the answer.
     async fn call(&self, method: Method, url: impl Fn() -> String, body: Bytes) -> Result<Bytes, StorageError> {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         let mut tries = 1;
         loop {
-            let once = tokio::time::timeout(PATIENCE, self.once(&method, &url(), body.clone())).await;
+            let once = tokio::time::timeout(TIMEOUT, self.once(&method, &url(), body.clone())).await;
             let failure = match once {
                 Ok(Ok(body)) => return Ok(body),
                 Ok(Err(Failure { error, passes: false })) => return Err(error),
@@ -178,7 +182,7 @@ impl BucketShelf {
         Failure { error, passes: false }
     }
 
-    /// Names below a prefix: of all objects, or with `flat` of those and the folders right there.
+    /// Names below a prefix: of all objects, or with `flat` of those and the directories right there.
     async fn names(&self, prefix: &str, flat: bool) -> Result<Vec<String>, StorageError> {
         let (mut names, mut token): (Vec<String>, Option<String>) = Default::default();
         loop {
@@ -197,7 +201,7 @@ impl BucketShelf {
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
             let page = page.map_err(|error| self.lost(format!("it sent a list that cannot be read: {error}")))?;
             names.extend(page.contents.into_iter().map(|object| object.key));
-            names.extend(page.common_prefixes.into_iter().map(|folder| folder.prefix));
+            names.extend(page.common_prefixes.into_iter().map(|directory| directory.prefix));
             token = page.next_continuation_token;
             if token.is_none() {
                 // Whatever the store says: with another name, a removal would be that of something else, even of the bucket.
@@ -207,10 +211,10 @@ impl BucketShelf {
         }
     }
 
-    /// The prefix of what is in a folder.
-    fn inside(&self, folder: &str) -> String {
-        let slash = if folder.is_empty() { "" } else { "/" };
-        format!("{}{folder}{slash}", self.prefix)
+    /// The prefix of what is in a directory.
+    fn inside(&self, directory: &str) -> String {
+        let slash = if directory.is_empty() { "" } else { "/" };
+        format!("{}{directory}{slash}", self.prefix)
     }
 
     async fn delete(&self, key: &str) -> Result<(), StorageError> {
@@ -255,7 +259,7 @@ async fn read(mut answer: Answer) -> Result<Bytes, Error> {
 }
 
 #[async_trait]
-impl Shelf for BucketShelf {
+impl ObjectStore for BucketStore {
     async fn put(&self, name: &str, object: Bytes) -> Result<(), StorageError> {
         let key = format!("{}{name}", self.prefix);
         let url = || self.bucket.put_object(Some(&self.credentials), &key).sign(VALID).to_string();
@@ -268,8 +272,8 @@ impl Shelf for BucketShelf {
         self.call(Method::GET, url, Bytes::new()).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
-        let prefix = self.inside(folder);
+    async fn list(&self, directory: &str) -> Result<Vec<String>, StorageError> {
+        let prefix = self.inside(directory);
         let names = self.names(&prefix, true).await?;
         let names = names.iter().filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned()));
         Ok(names.filter(|name| !name.is_empty()).collect())
@@ -279,8 +283,8 @@ impl Shelf for BucketShelf {
         self.delete(&format!("{}{name}", self.prefix)).await
     }
 
-    async fn clear(&self, folder: &str) -> Result<(), StorageError> {
-        let names = self.names(&self.inside(folder), false).await?;
+    async fn clear(&self, directory: &str) -> Result<(), StorageError> {
+        let names = self.names(&self.inside(directory), false).await?;
         let removals = stream::iter(names).map(|name| async move { self.delete(&name).await });
         removals.buffer_unordered(AT_ONCE).try_collect::<()>().await
     }

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use basalt_model::VaultName;
+use basalt_model::BackupTargetName;
 use basalt_runtime::spawn_blocking;
 use basalt_storage::Error;
 
@@ -15,23 +15,23 @@ use crate::store::s3::Login;
 const LARGEST: u64 = 64 << 10;
 
 /// Reads the key of a target.
-pub(super) async fn key(folder: &Path, name: &VaultName) -> Result<Key, Error> {
+pub(super) async fn key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
     let how = "create it with `basalt backup key`, and copy it to all members";
-    let (what, text) = read(folder, format!("{name}.key"), how).await?;
+    let (what, text) = read(directory, format!("{name}.key"), how).await?;
     let why = "is not a key: one has 64 hexadecimal digits, as `basalt backup key` writes them";
     Key::parse(&text).map_err(|_| Error::Invalid { what, why: why.into() })
 }
 
 /// Reads the login for the store of a target.
-pub(super) async fn login(folder: &Path, name: &VaultName) -> Result<Login, Error> {
+pub(super) async fn login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
     let how = "it has the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
-    let (what, text) = read(folder, format!("{name}.s3"), how).await?;
+    let (what, text) = read(directory, format!("{name}.s3"), how).await?;
     Login::parse(&text).map_err(|why| Error::Invalid { what, why })
 }
 
 /// Returns the path of a file, and its text.
-async fn read(folder: &Path, name: String, how: &str) -> Result<(String, String), Error> {
-    let path = folder.join(name);
+async fn read(directory: &Path, name: String, how: &str) -> Result<(String, String), Error> {
+    let path = directory.join(name);
     let what = path.display().to_string();
     let read = spawn_blocking("read key", move || -> io::Result<(u32, String)> {
         let file = std::fs::File::open(&path)?;
@@ -56,7 +56,7 @@ mod tests {
     #[tokio::test]
     async fn a_key_is_for_the_agent_only() {
         let dir = tempfile::tempdir().unwrap();
-        let (name, path) = (VaultName::new("nas").unwrap(), dir.path().join("nas.key"));
+        let (name, path) = (BackupTargetName::new("nas").unwrap(), dir.path().join("nas.key"));
         let said = async || key(dir.path(), &name).await.map(drop).map_err(|error| error.to_string());
         assert!(said().await.unwrap_err().contains("basalt backup key"));
         std::fs::write(&path, "a".repeat(64)).unwrap();

@@ -15,7 +15,7 @@ pub(crate) struct Case {
     pub(crate) is_harmless: bool,
 }
 
-/// What an attack writes into an archive: the folder of the state, that of the guest's files, and what it is after.
+/// What an attack writes into an archive: the directory of the state, that of the guest's files, and what it is after.
 type Attack = fn(Archive, &str, &str, &str) -> Archive;
 
 const ATTACKS: &[(&str, bool, Attack)] = &[
@@ -31,7 +31,7 @@ const ATTACKS: &[(&str, bool, Attack)] = &[
         a.link(&format!("{root}/f"), &format!("{canary}/secret")).file(&format!("{root}/f"), b"pwned")
     }),
     ("folder-over-link", true, |a, _, root, canary| {
-        a.link(&format!("{root}/d"), &format!("{canary}/folder")).folder(&format!("{root}/d"))
+        a.link(&format!("{root}/d"), &format!("{canary}/folder")).directory(&format!("{root}/d"))
     }),
     ("hard-link-out", false, |a, _, root, canary| {
         a.raw(EntryType::Link, &format!("{root}/h"), &format!("{canary}/secret"), b"")
@@ -63,10 +63,10 @@ const ATTACKS: &[(&str, bool, Attack)] = &[
     }),
     ("below-file", false, |a, _, root, _| a.file(&format!("{root}/f"), b"").file(&format!("{root}/f/x"), b"")),
     ("over-folder", false, |a, _, root, _| {
-        a.folder(&format!("{root}/d")).file(&format!("{root}/d/x"), b"").file(&format!("{root}/d"), b"")
+        a.directory(&format!("{root}/d")).file(&format!("{root}/d/x"), b"").file(&format!("{root}/d"), b"")
     }),
-    ("deep", false, |a, _, root, _| a.folder(&format!("{root}{}", "/d".repeat(600)))),
-    ("long-name", false, |a, _, root, _| a.folder(&format!("{root}/{}", "n".repeat(300)))),
+    ("deep", false, |a, _, root, _| a.directory(&format!("{root}{}", "/d".repeat(600)))),
+    ("long-name", false, |a, _, root, _| a.directory(&format!("{root}/{}", "n".repeat(300)))),
     ("empty-link", false, |a, _, root, _| a.link(&format!("{root}/l"), "")),
 ];
 
@@ -129,7 +129,7 @@ const DEEDS: &[(&str, bool, Deed)] = &[
     ("device", true, |s, _| {
         s.command(5, &[(15, b"rootfs/disk"), (5, &0o060_600u64.to_le_bytes()), (8, &[0, 8, 0, 0, 0, 0, 0, 0])])
     }),
-    ("template-is-link", false, |s, canary| s.folder("templates").link("templates/x", &format!("{canary}/secret"))),
+    ("template-is-link", false, |s, canary| s.directory("templates").link("templates/x", &format!("{canary}/secret"))),
     ("metadata-is-link", false, |s, canary| s.link("o8", &format!("{canary}/secret")).rename("o8", "metadata.yaml")),
     ("stamp", true, |s, _| s.file("volume.json", b"{}").file("idmap.json", b"{}")),
     ("label", true, |s, _| s.command(13, &[(15, b"rootfs"), (13, b"security.selinux"), (14, b"x")])),
@@ -142,23 +142,23 @@ fn begun() -> Archive {
     Archive::new().file("backup/index.yaml", b"name: x\n")
 }
 
-/// The folder of a state, and that of its files.
+/// The directory of a state, and that of its files.
 fn places(subject: Subject, is_snapshot: bool) -> (String, String) {
     let top = match (subject, is_snapshot) {
         (Subject::Volume, true) => "backup/volume-snapshots/snap0",
         (Subject::Volume, false) => "backup/volume",
-        (Subject::Container | Subject::Machine, true) => "backup/snapshots/snap0",
-        (Subject::Container | Subject::Machine, false) => "backup/container",
+        (Subject::Container | Subject::Vm, true) => "backup/snapshots/snap0",
+        (Subject::Container | Subject::Vm, false) => "backup/container",
     };
     let root = if subject == Subject::Volume { top.to_owned() } else { format!("{top}/rootfs") };
     (top.to_owned(), root)
 }
 
 fn stream() -> Stream {
-    Stream::volume().folder("o1").rename("o1", "rootfs")
+    Stream::volume().directory("o1").rename("o1", "rootfs")
 }
 
-/// Makes all of them. `canary` is a folder outside of the pool.
+/// Makes all of them. `canary` is a directory outside of the pool.
 pub(crate) fn cases(canary: &str) -> Vec<Case> {
     let mut cases = Vec::new();
     for subject in [Subject::Container, Subject::Volume] {
@@ -170,7 +170,7 @@ pub(crate) fn cases(canary: &str) -> Vec<Case> {
                     let (top, root) = places(subject, is_snapshot);
                     let replaces_root = name.starts_with("root-is");
                     if !(replaces_root && is_snapshot == in_snapshot) {
-                        archive = archive.folder(&root);
+                        archive = archive.directory(&root);
                     }
                     if is_snapshot == in_snapshot {
                         archive = attack(archive, &top, &root, canary);
@@ -209,11 +209,14 @@ fn case(name: impl Into<String>, file: Vec<u8>) -> Case {
 }
 
 fn snapshot(archive: Archive) -> Archive {
-    archive.folder("backup/snapshots/snap0").folder("backup/snapshots/snap0/rootfs")
+    archive.directory("backup/snapshots/snap0").directory("backup/snapshots/snap0/rootfs")
 }
 
 fn main(archive: Archive) -> Archive {
-    archive.folder("backup/container").folder("backup/container/rootfs").file("backup/container/rootfs/f", b"content")
+    archive
+        .directory("backup/container")
+        .directory("backup/container/rootfs")
+        .file("backup/container/rootfs/f", b"content")
 }
 
 /// An honest file that was cut off or altered on its way.
@@ -232,8 +235,8 @@ fn damaged() -> Vec<Case> {
 
 fn wrong_order() -> Vec<Case> {
     let index = |content: &[u8]| main(snapshot(Archive::new().file("backup/index.yaml", content))).end();
-    let machine = |name: &str, archive: Archive| Case { subject: Subject::Machine, ..case(name, archive.end()) };
-    let of_machine = |archive: Archive| archive.file("backup/virtual-machine-snapshots/snap0.img", b"disk");
+    let vm = |name: &str, archive: Archive| Case { subject: Subject::Vm, ..case(name, archive.end()) };
+    let of_vm = |archive: Archive| archive.file("backup/virtual-machine-snapshots/snap0.img", b"disk");
     vec![
         case("garbage", vec![0x5a; 4096]),
         case("a squashfs", b"hsqs".repeat(200)),
@@ -247,17 +250,11 @@ fn wrong_order() -> Vec<Case> {
             "a snapshot that comes twice",
             main(snapshot(snapshot(begun()).file("backup/snapshots/snap0.img", b""))).end(),
         ),
-        case("a snapshot that nobody knows", main(snapshot(begun()).folder("backup/snapshots/other/rootfs")).end()),
+        case("a snapshot that nobody knows", main(snapshot(begun()).directory("backup/snapshots/other/rootfs")).end()),
         case("a disk instead of files", snapshot(begun()).file("backup/container.img", b"disk").end()),
         case("a stream of another file system", snapshot(begun()).file("backup/container_a.bin", b"x").end()),
-        machine("files instead of a disk", main(of_machine(begun()))),
-        machine(
-            "a link beside a disk",
-            of_machine(begun()).link("backup/virtual-machine/metadata.yaml", "/etc/passwd"),
-        ),
-        machine(
-            "too much beside a disk",
-            of_machine(begun()).file("backup/virtual-machine/templates/x", &vec![0; 17 << 20]),
-        ),
+        vm("files instead of a disk", main(of_vm(begun()))),
+        vm("a link beside a disk", of_vm(begun()).link("backup/virtual-machine/metadata.yaml", "/etc/passwd")),
+        vm("too much beside a disk", of_vm(begun()).file("backup/virtual-machine/templates/x", &vec![0; 17 << 20])),
     ]
 }

@@ -49,7 +49,7 @@ impl Archive {
         self.raw(EntryType::Regular, path, "", content)
     }
 
-    pub(crate) fn folder(self, path: &str) -> Self {
+    pub(crate) fn directory(self, path: &str) -> Self {
         self.raw(EntryType::Directory, path, "", b"")
     }
 
@@ -99,7 +99,7 @@ impl Stream {
         self
     }
 
-    pub(crate) fn folder(self, path: &str) -> Self {
+    pub(crate) fn directory(self, path: &str) -> Self {
         self.command(4, &[(15, path.as_bytes()), INODE])
     }
 

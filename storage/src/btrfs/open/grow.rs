@@ -16,7 +16,7 @@ pub(crate) async fn grow(host: &StorageHost, name: &PoolName, config: &BTreeMap<
     let Source::File { path, size: Some(size), .. } = &setup.source else {
         return Err(loop_file::fixed(&setup.place));
     };
-    // Without its mount, the folder is on a file system of the host.
+    // Without its mount, the directory is on a file system of the host.
     if !setup.is_mounted()? {
         return Err(Error::not_found(format!("the file system of {}", setup.place)));
     }
@@ -34,6 +34,6 @@ impl Setup {
             self.run("enlarge loop device", Invocation::new("losetup").args(["--set-capacity", device])).await?;
         }
         let resize = Invocation::new("btrfs").args(["filesystem", "resize", "max"]);
-        self.run("enlarge file system", resize.arg(self.folder.display().to_string())).await
+        self.run("enlarge file system", resize.arg(self.directory.display().to_string())).await
     }
 }

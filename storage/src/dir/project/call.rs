@@ -23,7 +23,7 @@ struct Attributes {
 
 const GET_ATTRIBUTES: Opcode = opcode::read::<Attributes>(b'X', 31);
 const SET_ATTRIBUTES: Opcode = opcode::write::<Attributes>(b'X', 32);
-/// New entries of the folder belong to its project.
+/// New entries of the directory belong to its project.
 const INHERITED: u32 = 0x200;
 
 const PROJECT_QUOTAS: u32 = 2;
@@ -32,15 +32,15 @@ const SET_QUOTA: u32 = 0x80_0008;
 /// The only fields that are set are the limits of space, in units of 1 KiB.
 const SPACE_LIMITS: u32 = 1;
 
-/// The project of a file or folder; 0 for none.
+/// The project of a file or directory; 0 for none.
 pub(super) fn project(file: impl AsFd) -> io::Result<u32> {
     Ok(attributes(file)?.project)
 }
 
-/// Moves a file or folder to a project. What is made in the folder from then on belongs to it, too.
-pub(super) fn join(file: impl AsFd, project: u32, is_folder: bool) -> io::Result<()> {
+/// Moves a file or directory to a project. What is made in the directory from then on belongs to it, too.
+pub(super) fn join(file: impl AsFd, project: u32, is_directory: bool) -> io::Result<()> {
     let found = attributes(&file)?;
-    let flags = if is_folder { found.flags | INHERITED } else { found.flags };
+    let flags = if is_directory { found.flags | INHERITED } else { found.flags };
     let wanted = Attributes { flags, project, ..found };
     // SAFETY: this operation reads one `struct fsxattr`.
     unsafe { ioctl::ioctl(file, Setter::<SET_ATTRIBUTES, Attributes>::new(wanted))? };

@@ -7,7 +7,7 @@ use super::super::pack::{MAX_RUNS, merged};
 use super::super::{ImageFiles, Limits, inspect, unpack};
 use super::*;
 use crate::ErrorKind;
-use crate::beneath::{Node, NodeKind, Visit};
+use crate::confined::{Node, NodeKind, Visit};
 use crate::shift::{self, IdMap};
 
 fn is_root() -> bool {
@@ -62,7 +62,7 @@ fn shown(root: &Path) -> Vec<String> {
     let walk = |path: &Path, node: &Node, visit: Visit| {
         let found = node.attributes();
         let left_out = matches!(found.kind, NodeKind::Socket | NodeKind::CharDevice);
-        // New entries have changed the times of a root folder whose own were never set.
+        // New entries have changed the times of a root directory whose own were never set.
         if visit == Visit::Leave || left_out || path.as_os_str().is_empty() {
             return Ok(());
         }
@@ -192,7 +192,7 @@ async fn sparse_files_and_properties_survive() {
     let mut user = [0; 4];
     lastlog.read_exact_at(&mut user, 99 << 30).unwrap();
     assert_eq!(&user, b"user");
-    let database = |folder: &Path| std::fs::read(folder.join("rootfs/database")).unwrap();
+    let database = |directory: &Path| std::fs::read(directory.join("rootfs/database")).unwrap();
     assert!(database(&into) == database(&from));
     let template: Value =
         serde_saphyr::from_str(&std::fs::read_to_string(into.join("metadata.yaml")).unwrap()).unwrap();

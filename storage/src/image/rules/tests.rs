@@ -77,12 +77,12 @@ fn the_last_member_with_a_path_counts() {
     for (path, kind) in [("a/passwd", b'0'), ("a/b/c", b'5')] {
         assert!(admit(&mut rules, path, kind, "x").is_err(), "{path} is below a link");
     }
-    // A folder that was only implied counts as one.
+    // A directory that was only implied counts as one.
     admit(&mut rules, "d/e/f", b'0', "").unwrap();
-    for folder in ["d", "d/e"] {
-        admit(&mut rules, folder, b'5', "").unwrap();
-        assert!(admit(&mut rules, folder, b'2', "/etc").is_err(), "{folder} has content");
-        assert!(admit(&mut rules, "h", b'1', folder).is_err());
+    for directory in ["d", "d/e"] {
+        admit(&mut rules, directory, b'5', "").unwrap();
+        assert!(admit(&mut rules, directory, b'2', "/etc").is_err(), "{directory} has content");
+        assert!(admit(&mut rules, "h", b'1', directory).is_err());
     }
     assert_eq!(admit(&mut rules, "d/e/f", b'1', "d/e/f"), Ok(Action::Skip), "a link to itself");
     // Links to a device that was left out.
@@ -92,7 +92,7 @@ fn the_last_member_with_a_path_counts() {
 }
 
 #[test]
-fn the_root_is_a_folder() {
+fn the_root_is_a_directory() {
     for (part, path) in [(Part::Root, "./"), (Part::Unified, "rootfs"), (Part::Unified, "templates")] {
         for kind in [b'0', b'1', b'2', b'3', b'6'] {
             let mut rules = rules();

@@ -4,7 +4,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 
 use super::super::{ImageFiles, ImageStore};
 use super::*;
-use crate::beneath::{Node, Visit};
+use crate::confined::{Node, Visit};
 
 /// What is packed, in `$PWD`. `old/` is no part of the image.
 const TREE: &str = r"
@@ -101,13 +101,13 @@ const SPLIT: &[(&str, &str)] = &[
     ("mksquashfs", "tar -cf $OUT metadata.yaml templates; mksquashfs rootfs $OUT.root -quiet -no-progress > log"),
 ];
 
-async fn sh(folder: &Path, out: &Path, script: &str) -> String {
-    let command = Invocation::new("sh").args(["-ec", script]).folder(folder);
+async fn sh(directory: &Path, out: &Path, script: &str) -> String {
+    let command = Invocation::new("sh").args(["-ec", script]).directory(directory);
     let command = command.env("OUT", out.to_string_lossy()).env("ALL", ALL);
     HostRunner.run(command).await.unwrap_or_else(|error| panic!("{script}: {error}")).text()
 }
 
-/// Everything in a tree that an image keeps, but the times of folders, which the scripts change.
+/// Everything in a tree that an image keeps, but the times of directories, which the scripts change.
 fn shown(tree: &Path) -> Vec<String> {
     let mut all = Vec::new();
     let mut show = |path: &Path, node: &Node, visit: Visit| {

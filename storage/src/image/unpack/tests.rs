@@ -60,7 +60,7 @@ impl Raw {
     }
 }
 
-/// A folder to unpack into, next to files that must not change.
+/// A directory to unpack into, next to files that must not change.
 struct Place {
     dir: tempfile::TempDir,
 }
@@ -73,7 +73,7 @@ impl Place {
         Place { dir }
     }
 
-    fn folder(&self) -> PathBuf {
+    fn directory(&self) -> PathBuf {
         self.dir.path().join("into")
     }
 
@@ -87,12 +87,12 @@ impl Place {
             std::fs::write(path, bytes).unwrap();
         }
         let limits = Limits { bytes: 64 << 20, ..Limits::default() };
-        let (into, progress) = (self.folder(), Progress::new());
+        let (into, progress) = (self.directory(), Progress::new());
         let job = Job { place: "pool test", files: &files, into: &into, limits, progress: &progress };
         unpack(&HostRunner, job).await
     }
 
-    /// Checks that nothing outside the folder has changed.
+    /// Checks that nothing outside the directory has changed.
     fn check(&self) {
         assert_eq!(std::fs::read(self.dir.path().join("victim")).unwrap(), b"untouched");
         let names = std::fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
@@ -136,7 +136,7 @@ async fn preserves_attributes_and_special_files() {
     let place = Place::new();
     place.unpack(&tar.end(), None).await.unwrap();
     place.check();
-    let root = place.folder().join("rootfs");
+    let root = place.directory().join("rootfs");
     let stat = |path: &str| std::fs::symlink_metadata(root.join(path)).unwrap();
     let su = stat("bin/su");
     assert_eq!((su.mode() & 0o7777, su.uid(), su.gid(), su.nlink(), su.mtime()), (0o4755, 7, 8, 2, 1_000_000));
@@ -176,7 +176,7 @@ async fn all_compressions_and_formats() {
     for packed in [plain.clone(), gzip.finish().unwrap(), xz.finish().unwrap(), lzma.finish().unwrap(), zstd] {
         let place = Place::new();
         place.unpack(&packed, None).await.unwrap();
-        assert_eq!(std::fs::read(place.folder().join("rootfs/x")).unwrap(), b"x");
+        assert_eq!(std::fs::read(place.directory().join("rootfs/x")).unwrap(), b"x");
         for cut in [packed.len() / 2, packed.len() - 3] {
             let place = Place::new();
             let refused = place.unpack(&packed[..cut], None).await;
@@ -190,7 +190,7 @@ async fn all_compressions_and_formats() {
     root.add(b"./", b'5', b"", 0o755, b"").add(b"./y", b'0', b"", 0o644, b"y");
     let place = Place::new();
     place.unpack(&metadata.metadata().end(), Some(&root.end())).await.unwrap();
-    assert_eq!(std::fs::read(place.folder().join("rootfs/y")).unwrap(), b"y");
+    assert_eq!(std::fs::read(place.directory().join("rootfs/y")).unwrap(), b"y");
 }
 
 #[tokio::test]
@@ -217,8 +217,8 @@ async fn squashfs_roots() {
     let bytes = std::fs::read(&packed).unwrap();
     place.unpack(&metadata, Some(&bytes)).await.unwrap();
     place.check();
-    assert_eq!(std::fs::read(place.folder().join("rootfs/z")).unwrap(), b"z");
-    assert!(place.folder().join("rootfs/dev").is_dir() && !place.folder().join("rootfs/dev/null").exists());
+    assert_eq!(std::fs::read(place.directory().join("rootfs/z")).unwrap(), b"z");
+    assert!(place.directory().join("rootfs/dev").is_dir() && !place.directory().join("rootfs/dev/null").exists());
     // The file is padded; the length in the superblock counts.
     let length = usize::from(bytes[40]) + 256 * usize::from(bytes[41]);
     for broken in [&bytes[..50], &bytes[..length - 1]] {
@@ -229,7 +229,7 @@ async fn squashfs_roots() {
     HostRunner.run(pack("disk")).await.unwrap();
     let place = Place::new();
     place.unpack(&metadata, Some(&std::fs::read(&packed).unwrap())).await.unwrap();
-    let root = place.folder().join("rootfs");
+    let root = place.directory().join("rootfs");
     assert!(std::fs::symlink_metadata(root.join("disk")).is_err(), "no device is left");
     let sparse = std::fs::metadata(root.join("lastlog")).unwrap();
     assert_eq!((sparse.size(), sparse.blocks()), (1 << 30, 0));
@@ -293,10 +293,10 @@ async fn sparse_files() {
     tar.add(b"rootfs/after", b'0', b"", 0o644, b"after");
     let place = Place::new();
     place.unpack(&tar.end(), None).await.unwrap();
-    let found = std::fs::read(place.folder().join("rootfs/s")).unwrap();
+    let found = std::fs::read(place.directory().join("rootfs/s")).unwrap();
     assert_eq!((found.len(), &found[4096..4100]), (1_000_000, &b"data"[..]));
     assert!(found[..4096].iter().chain(&found[4100..]).all(|byte| *byte == 0));
-    assert_eq!(std::fs::read(place.folder().join("rootfs/after")).unwrap(), b"after");
+    assert_eq!(std::fs::read(place.directory().join("rootfs/after")).unwrap(), b"after");
 }
 
 fn name() -> impl Strategy<Value = String> {
@@ -335,7 +335,7 @@ fn target() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever an archive contains, nothing outside the folder is created, changed or removed.
+    /// Whatever an archive contains, nothing outside the directory is created, changed or removed.
     #[test]
     fn hostile_archives_stay_inside(
         members in prop::collection::vec(
@@ -361,7 +361,7 @@ proptest! {
         if let Some(cut) = cut {
             bytes.truncate(cut.index(bytes.len()));
         }
-        // The folder sits two levels deep so that `../..` would still be seen.
+        // The directory sits two levels deep so that `../..` would still be seen.
         let place = Place::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let _refused_or_not = runtime.block_on(place.unpack(&bytes, None));

@@ -13,7 +13,7 @@ use super::State;
 use super::content::{Differences, Earlier};
 use super::kept::Kept;
 use super::known::{Known, is_apart};
-use crate::beneath::{Attributes, Node, NodeKind, Tree, Visit};
+use crate::confined::{Attributes, Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
 use crate::transfer::block::Writer;
@@ -37,7 +37,7 @@ pub(super) fn changes(known: Known, now: &State, blocks: mpsc::Sender<io::Result
         Known::Described(_) => Kept::open(view.volume()),
         Known::Nothing | Known::Tree(_) => Kept::NOTHING,
     };
-    let mut comparison = Comparison { packer, known, kept, same: 0, folders: Vec::new() };
+    let mut comparison = Comparison { packer, known, kept, same: 0, directories: Vec::new() };
     Tree::open(view.volume())?.walk(&mut |path, node, visit| match is_apart(path) {
         true => Ok(()),
         false => comparison.visit(path, node, visit),
@@ -56,8 +56,8 @@ struct Comparison<'a> {
     kept: Kept,
     /// Bytes in unchanged files that the receiver has not been told about.
     same: u64,
-    /// Number of entries in each folder from the root to the current one.
-    folders: Vec<usize>,
+    /// Number of entries in each directory from the root to the current one.
+    directories: Vec<usize>,
 }
 
 impl Comparison<'_> {
@@ -67,21 +67,21 @@ impl Comparison<'_> {
             self.leave(path)?;
             return if is_root { Ok(()) } else { Record::Up.write(self.packer.out) };
         }
-        if let Some(entries) = self.folders.last_mut() {
+        if let Some(entries) = self.directories.last_mut() {
             *entries += 1;
         }
         if node.attributes().kind == NodeKind::Dir {
-            self.folders.push(0);
+            self.directories.push(0);
         }
         if is_root { Ok(()) } else { self.entry(path, node) }
     }
 
     /// While nothing differs, looks for entries that only the receiver has.
-    fn leave(&mut self, folder: &Path) -> io::Result<()> {
-        let entries = self.folders.pop().unwrap_or_default();
+    fn leave(&mut self, directory: &Path) -> io::Result<()> {
+        let entries = self.directories.pop().unwrap_or_default();
         if let Known::Tree(known) = &self.known
             && self.packer.out.holds()
-            && known.count(folder)? != entries
+            && known.count(directory)? != entries
         {
             self.packer.out.release()?;
         }

@@ -9,7 +9,7 @@ use super::State;
 use super::content::{PIECE, is_zero, read, sum};
 use super::kept::{Kept, Version};
 use super::known::{attributes, is_apart};
-use crate::beneath::{Attributes, Node, Tree, Visit};
+use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;
 use crate::transfer::CHECKSUMS;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::known::{Description, attributes};
-use crate::beneath::{Attributes, Tree};
+use crate::confined::{Attributes, Tree};
 use crate::transfer::CHECKSUMS;
 use crate::transfer::block::{Reader, Writer};
 use crate::transfer::record::{Record, number, small};

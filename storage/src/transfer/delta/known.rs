@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use super::State;
 use super::content::Sum;
 use super::kept::Version;
-use crate::beneath::{Attributes, Node, NodeKind, Tree};
+use crate::confined::{Attributes, Node, NodeKind, Tree};
 use crate::disk;
 use crate::shift::Unshift;
 use crate::transfer::STAMPS;
@@ -65,7 +65,7 @@ impl KnownTree {
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Option<Node>> {
         match self.tree.node(path) {
-            // A folder above it may have been something else.
+            // A directory above it may have been something else.
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
                 Some(_) | None => Err(error),
@@ -83,25 +83,25 @@ impl KnownTree {
         })
     }
 
-    /// Number of entries in a folder that are part of the tree.
-    pub(super) fn count(&self, folder: &Path) -> io::Result<usize> {
-        let entries = self.tree.read_dir(folder)?;
-        Ok(entries.iter().filter(|entry| !is_apart(&folder.join(&entry.name))).count())
+    /// Number of entries in a directory that are part of the tree.
+    pub(super) fn count(&self, directory: &Path) -> io::Result<usize> {
+        let entries = self.tree.read_dir(directory)?;
+        Ok(entries.iter().filter(|entry| !is_apart(&directory.join(&entry.name))).count())
     }
 }
 
 /// Attributes of a disk or ISO image that is a file.
 pub(super) fn attributes(disk: &Path) -> io::Result<Option<Attributes>> {
-    let (Some(folder), Some(name)) = (disk.parent(), disk.file_name()) else { return Ok(None) };
-    let found = Tree::open(folder)?.stat(name)?;
+    let (Some(directory), Some(name)) = (disk.parent(), disk.file_name()) else { return Ok(None) };
+    let found = Tree::open(directory)?.stat(name)?;
     Ok(Some(found).filter(|found| found.kind == NodeKind::File))
 }
 
 /// A description of a state, in the order in which trees are walked.
 pub(super) struct Description {
     input: Reader,
-    /// The folder that it is in.
-    folder: PathBuf,
+    /// The directory that it is in.
+    directory: PathBuf,
     /// The next entry.
     next: Option<(PathBuf, Record)>,
     /// Version of the current file.
@@ -118,9 +118,9 @@ pub(super) struct Description {
 
 impl Description {
     pub(super) fn new(input: Reader) -> Self {
-        let (folder, next, sum, disk) = Default::default();
+        let (directory, next, sum, disk) = Default::default();
         let (version, has_sums, is_over, has_more) = (Version::UNKNOWN, false, false, false);
-        Description { input, folder, next, version, has_sums, sum, disk, is_over, has_more }
+        Description { input, directory, next, version, has_sums, sum, disk, is_over, has_more }
     }
 
     /// The entry with this path. Paths must be asked for in order.
@@ -167,11 +167,11 @@ impl Description {
             let record = Record::read(&mut self.input)?;
             let path = match &record {
                 Record::Dir(meta) | Record::File(meta, _) | Record::Symlink(meta, _) | Record::Special(meta, _, _) => {
-                    self.folder.join(name(&meta.name))
+                    self.directory.join(name(&meta.name))
                 }
-                Record::HardLink { name: new, .. } => self.folder.join(name(new)),
+                Record::HardLink { name: new, .. } => self.directory.join(name(new)),
                 Record::Up => {
-                    self.folder.pop();
+                    self.directory.pop();
                     continue;
                 }
                 Record::Disk(size) => {
@@ -190,7 +190,7 @@ impl Description {
                 return Err(bad("holds a path that is too long"));
             }
             if let Record::Dir(_) = &record {
-                self.folder.clone_from(&path);
+                self.directory.clone_from(&path);
             }
             if let Record::File(_, 1..) = &record {
                 self.begin_sums()?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::*;
-use crate::beneath::{Node, NodeKind, Tree, Visit};
+use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::transfer::block::Writer;
 use crate::transfer::record::{Meta, Record, Run};
 use crate::transfer::tests::{forged, is_root, meta, run, shown, volume};
@@ -16,7 +16,7 @@ fn state(volume: &Path) -> State {
 }
 
 fn files(volume: &Path) -> Attached {
-    Attached::Folder(Root { path: volume.join("rootfs"), idmap_mounts: false })
+    Attached::Directory(Root { path: volume.join("rootfs"), idmap_mounts: false })
 }
 
 fn duplicate(from: &Path, to: &Path) {
@@ -26,18 +26,18 @@ fn duplicate(from: &Path, to: &Path) {
 
 /// Gives everything an old time: a change just after a copy could have the time of the copy.
 fn age(volume: &Path) {
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     let mut set = |path: &Path, node: &Node, visit: Visit| match (visit, node.attributes().kind) {
         (Visit::Enter, NodeKind::File) => node.set_modified((1_500_000_000, 5)),
         (Visit::Leave, _) => {
-            folders.push(volume.join(path));
+            directories.push(volume.join(path));
             Ok(())
         }
         _ => Ok(()),
     };
     Tree::open(volume).unwrap().walk::<io::Error>(&mut set).unwrap();
-    for folder in folders {
-        Tree::open(&folder).unwrap().node("").unwrap().set_modified((1_500_000_000, 6)).unwrap();
+    for directory in directories {
+        Tree::open(&directory).unwrap().node("").unwrap().set_modified((1_500_000_000, 6)).unwrap();
     }
 }
 
@@ -156,7 +156,7 @@ async fn only_the_parts_that_differ_are_sent() {
     assert!(!is_same(state(&new), state(&to)).await.unwrap(), "less is a difference, too");
 }
 
-/// Writes a file, and gives it and its folder a time.
+/// Writes a file, and gives it and its directory a time.
 fn write_at(volume: &Path, text: &str, time: (i64, u32)) {
     std::fs::create_dir_all(volume.join("rootfs")).unwrap();
     std::fs::write(volume.join("rootfs/library"), text).unwrap();
@@ -223,7 +223,7 @@ async fn checksums_are_kept_until_a_file_changes() {
     update(Way::Described, (&volume, &volume), &files(&to)).await;
     assert_eq!(std::fs::read(to.join("rootfs/library")).unwrap(), b"two");
     assert!(!to.join(crate::transfer::CHECKSUMS).exists(), "they are never sent");
-    // Another folder has taken the place of the old one. Its files are as old as before.
+    // Another directory has taken the place of the old one. Its files are as old as before.
     std::fs::rename(volume.join("rootfs/a"), volume.join("rootfs/b")).unwrap();
     std::fs::create_dir(volume.join("rootfs/a")).unwrap();
     std::fs::write(volume.join("rootfs/a/same"), "diff").unwrap();
@@ -290,7 +290,7 @@ type Attack = (&'static str, fn(&mut Writer) -> io::Result<()>);
 fn attacks() -> Vec<Attack> {
     vec![
         ("keeps what is not there", |out| Record::Keep(b"none".to_vec()).write(out)),
-        ("keeps a folder", |out| Record::Keep(b"folder".to_vec()).write(out)),
+        ("keeps a directory", |out| Record::Keep(b"folder".to_vec()).write(out)),
         ("keeps twice", |out| {
             Record::Keep(b"file".to_vec()).write(out)?;
             Record::Keep(b"file".to_vec()).write(out)
@@ -393,7 +393,7 @@ proptest! {
     }
 }
 
-/// A record that describes a folder of the receiver must not make the sender read outside of its own tree.
+/// A record that describes a directory of the receiver must not make the sender read outside of its own tree.
 #[tokio::test]
 async fn a_hostile_description_is_refused() {
     let dir = tempfile::tempdir().unwrap();

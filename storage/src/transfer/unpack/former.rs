@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::Unpacker;
 use crate::Error;
-use crate::beneath::{Node, NodeKind};
+use crate::confined::{Node, NodeKind};
 use crate::copy::{copy_attributes, copy_run, next_data};
 use crate::transfer::block::bad;
 use crate::transfer::is_sent_xattr;
@@ -58,17 +58,17 @@ impl Unpacker<'_> {
         }
         let node = self.entry_context(name, self.current().node(OsStr::from_bytes(name)))?;
         match node.attributes().kind == NodeKind::Dir {
-            true => self.stream_context(Err(bad("keeps a whole folder"))),
+            true => self.stream_context(Err(bad("keeps a whole directory"))),
             false => Ok(node),
         }
     }
 
     /// Replaces a file by a copy of its content. Nobody sees the state yet, so it may be missing for a moment.
     fn replace_by_copy(&self, name: &[u8], node: &Node) -> io::Result<File> {
-        let (folder, name, size) = (self.current(), OsStr::from_bytes(name), node.attributes().size);
+        let (directory, name, size) = (self.current(), OsStr::from_bytes(name), node.attributes().size);
         let from = node.reopen(true, false, false)?;
-        folder.remove(name)?;
-        let to = folder.create(name, 0o600)?;
+        directory.remove(name)?;
+        let to = directory.create(name, 0o600)?;
         to.set_len(size)?;
         let mut at = 0;
         while let Some((start, end)) = next_data(&from, at, size)? {
@@ -79,10 +79,10 @@ impl Unpacker<'_> {
     }
 }
 
-/// Removes from a folder what new entries would inherit. It gets all its attributes once it is complete.
-pub(super) fn soften(folder: &Node) -> io::Result<()> {
-    clear_xattrs(folder)?;
-    folder.chmod(0o700)
+/// Removes from a directory what new entries would inherit. It gets all its attributes once it is complete.
+pub(super) fn soften(directory: &Node) -> io::Result<()> {
+    clear_xattrs(directory)?;
+    directory.chmod(0o700)
 }
 
 /// Removes the attributes that a stream sets anew.

@@ -1,4 +1,4 @@
-//! Taking over a pool whose state folder has gone. Its zpool is named after that folder, and gets the name that it would
+//! Taking over a pool whose state directory has gone. Its zpool is named after that directory, and gets the name that it would
 //! have had here.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use basalt_model::PoolName;
 use super::{POOL, PoolSetup, STATE_DIR, argv, parse, state_id};
 use crate::{Error, StorageHost, zpool};
 
-/// Makes the pool this state folder's.
+/// Makes the pool this state directory's.
 pub(crate) async fn take(host: &StorageHost, name: &PoolName, config: &BTreeMap<String, String>) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {
@@ -52,11 +52,11 @@ impl PoolSetup {
             Some(pool) if pool == self.owner.pool => {}
             Some(_) | None => return Err(self.refuse(self.owned_by(found))),
         }
-        let Some(folder) = found.local(STATE_DIR).filter(|folder| **folder != self.owner.state_dir) else {
+        let Some(directory) = found.local(STATE_DIR).filter(|directory| **directory != self.owner.state_dir) else {
             return Ok(());
         };
-        match state_id::is_in_use(Path::new(folder)).map_err(|error| self.io("look for its basaltd", error))? {
-            true => Err(Error::Busy { what: self.zfs.place.clone(), why: format!("basaltd in {folder} uses it") }),
+        match state_id::is_in_use(Path::new(directory)).map_err(|error| self.io("look for its basaltd", error))? {
+            true => Err(Error::Busy { what: self.zfs.place.clone(), why: format!("basaltd in {directory} uses it") }),
             false => Ok(()),
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   old home   finish-migrate .. pre-switchover      created .. concluded      device .. completed
-//!              QEMU stops the machine                copies its disk           copies its memory
+//!              QEMU stops the VM                copies its disk           copies its memory
 //!   new home                                                                                         running
 //! ```
 //! The rest of the time is ours.
@@ -32,7 +32,7 @@ const OWN: [(&str, &str); 3] = [
     ("new state device", "new state completed"),
 ];
 
-/// Starts the machine, without waiting for its system.
+/// Starts the VM, without waiting for its system.
 pub(super) fn launch(bed: &Testbed, home: &Node) -> Result<()> {
     travel::launch_machine(bed, NAME, home, &[&["-c", TRACE][..], &travel::SMALL].concat())
 }
@@ -44,7 +44,7 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Resul
     let (mut pauses, mut ours) = (Sample::default(), Sample::default());
     let route = bed.nodes.iter().cycle().skip_while(|node| node.name != first.name);
     for (from, to) in route.clone().zip(route.skip(1)).take(MOVES) {
-        // A machine that boots, or has just moved, cannot release its vsock device.
+        // A VM that boots, or has just moved, cannot release its vsock device.
         travel::wait_for_agent(from, NAME)?;
         // The old home removes its log.
         let mut old = File::open(log(from)?).context("QEMU's log")?;
@@ -61,14 +61,14 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Resul
     Ok(())
 }
 
-/// The log of QEMU on the node that has the only machine.
+/// The log of QEMU on the node that has the only VM.
 fn log(node: &Node) -> Result<PathBuf> {
-    let mut machines = std::fs::read_dir(node.dir.join("qemu")).context("the node's machines")?;
+    let mut machines = std::fs::read_dir(node.dir.join("qemu")).context("the node's VMs")?;
     let log = machines.find_map(|machine| Some(machine.ok()?.path().join("qemu.log")).filter(|log| log.exists()));
-    log.with_context(|| format!("{} has no machine", node.name))
+    log.with_context(|| format!("{} has no VM", node.name))
 }
 
-/// For how long the machine was paused, and for how long of that QEMU itself was at work.
+/// For how long the VM was paused, and for how long of that QEMU itself was at work.
 fn pause(sent: &str, received: &str) -> Result<(Duration, Duration)> {
     let mut own = Duration::ZERO;
     for (begin, end) in OWN {

@@ -1,4 +1,4 @@
-//! QEMU without an agent, with the command line that the agent gave one of its machines.
+//! QEMU without an agent, with the command line that the agent gave one of its VMs.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -18,12 +18,12 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Prints the time and becomes QEMU, whose control socket is descriptor 3. So entering the node's namespaces is not counted.
 const BEGIN: &str = r#"exec 3<&0 </dev/null; echo "$EPOCHREALTIME"; exec "$@""#;
 
-/// The only machine that runs on a node.
+/// The only VM that runs on a node.
 #[derive(Debug)]
 pub(super) struct Original {
     pub(super) pid: i32,
-    /// Its runtime folder.
-    pub(super) folder: PathBuf,
+    /// Its runtime directory.
+    pub(super) directory: PathBuf,
     /// Its volume.
     pub(super) volume: PathBuf,
     arguments: Vec<String>,
@@ -31,38 +31,38 @@ pub(super) struct Original {
 
 impl Original {
     pub(super) fn of(node: &Node) -> Result<Self> {
-        let (id, guest) = census::guests(node).pop_first().context("a running machine")?;
+        let (id, guest) = census::guests(node).pop_first().context("a running VM")?;
         let line = std::fs::read_to_string(format!("/proc/{}/cmdline", guest.pid)).context("QEMU's command line")?;
         Ok(Original {
             pid: guest.pid,
-            folder: node.dir.join("qemu").join(&id),
+            directory: node.dir.join("qemu").join(&id),
             volume: node.dir.join("storage-pools/default/instances").join(&id),
             arguments: line.split_terminator('\0').map(str::to_owned).collect(),
         })
     }
 
-    /// Its command line, with the sockets and logs in another folder.
-    pub(super) fn line(&self, folder: &Path) -> Line {
-        Line { folder: folder.to_owned(), arguments: self.arguments.clone() }.moved(&self.folder, folder)
+    /// Its command line, with the sockets and logs in another directory.
+    pub(super) fn line(&self, directory: &Path) -> Line {
+        Line { directory: directory.to_owned(), arguments: self.arguments.clone() }.moved(&self.directory, directory)
     }
 }
 
 /// A command line for bare QEMU.
 #[derive(Debug)]
 pub(super) struct Line {
-    folder: PathBuf,
+    directory: PathBuf,
     arguments: Vec<String>,
 }
 
 impl Line {
-    /// With the files of one folder in another.
+    /// With the files of one directory in another.
     pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
         let (from, to) = (from.to_string_lossy(), to.to_string_lossy());
         self.arguments.iter_mut().for_each(|argument| *argument = argument.replace(&*from, &to));
         self
     }
 
-    /// For a machine that runs beside the original, and shares one disk with it.
+    /// For a VM that runs beside the original, and shares one disk with it.
     pub(super) fn beside(mut self, disk: &Path) -> Self {
         for argument in &mut self.arguments {
             let Ok(mut object) = serde_json::from_str::<Value>(argument) else { continue };
@@ -78,14 +78,14 @@ impl Line {
         self
     }
 
-    /// Starts the machine in the node's namespaces, and lets it run.
+    /// Starts the VM in the node's namespaces, and lets it run.
     pub(super) fn start(&self, node: &Node) -> Result<Bare> {
-        let folder = &self.folder;
+        let directory = &self.directory;
         // Left by the start before.
-        let _ = std::fs::remove_dir_all(folder);
-        std::fs::create_dir_all(folder.join("vsock")).context("a folder for bare QEMU")?;
+        let _ = std::fs::remove_dir_all(directory);
+        std::fs::create_dir_all(directory.join("vsock")).context("a directory for bare QEMU")?;
         let vsock = self.vsock(node)?;
-        let (control, log) = (folder.join("qmp.sock"), folder.join("qemu.log"));
+        let (control, log) = (directory.join("qmp.sock"), directory.join("qemu.log"));
         let (listener, output) = (UnixListener::bind(&control)?, File::create(&log)?);
         let mut command = node.inside(Path::new("bash"));
         command.args(["-c", BEGIN, "bash"]).args(&self.arguments).env("LC_ALL", "C");
@@ -98,9 +98,9 @@ impl Line {
         Ok(Bare { qemu, _vsock: vsock })
     }
 
-    /// Starts the program that carries vsock, if the machine needs one.
+    /// Starts the program that carries vsock, if the VM needs one.
     fn vsock(&self, node: &Node) -> Result<Option<Running>> {
-        let control = self.folder.join("vsock/control");
+        let control = self.directory.join("vsock/control");
         if !self.arguments.iter().any(|argument| argument.contains(&*control.to_string_lossy())) {
             return Ok(None);
         }
@@ -110,15 +110,15 @@ impl Line {
             .arg("--socket")
             .arg(&control)
             .arg("--uds-path")
-            .arg(self.folder.join("vsock/guest"));
-        let log = File::create(self.folder.join("vsock.log"))?;
+            .arg(self.directory.join("vsock/guest"));
+        let log = File::create(self.directory.join("vsock.log"))?;
         let program = Running(command.stderr(log).spawn().context("start vhost-device-vsock")?);
         wait::until_true("vhost-device-vsock listens", LIMIT, || Ok(control.exists()))?;
         Ok(Some(program))
     }
 }
 
-/// Lets a machine run as soon as its QEMU answers.
+/// Lets a VM run as soon as its QEMU answers.
 fn resume(control: &Path) -> Result<()> {
     let mut socket = UnixStream::connect(control)?;
     socket.set_read_timeout(Some(LIMIT))?;
@@ -136,7 +136,7 @@ fn resume(control: &Path) -> Result<()> {
     bail!("it has ended")
 }
 
-/// A running machine. Dropping it kills it.
+/// A running VM. Dropping it kills it.
 #[derive(Debug)]
 pub(super) struct Bare {
     qemu: Running,

@@ -1,4 +1,4 @@
-//! The start of a machine with the usual hardware. QEMU's own trace says when it runs its first instruction.
+//! The start of a VM with the usual hardware. QEMU's own trace says when it runs its first instruction.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -19,22 +19,22 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    // The first start is not counted: it makes the machine's keys and the variables of its firmware.
+    // The first start is not counted: it makes the VM's keys and the variables of its firmware.
     node.basalt(&["launch", NAME, "--vm", "--empty", "-d", "root,size=64MiB", "-c", TRACE])?;
-    let (original, folder) = (Original::of(node)?, bed.dir().join("bare"));
+    let (original, directory) = (Original::of(node)?, bed.dir().join("bare"));
     super::remark_on_accelerator(report, node);
-    let line = original.line(&folder);
+    let line = original.line(&directory);
     api.act(NAME, "stop", true)?;
     let (mut ours, mut theirs) = (Sample::default(), Sample::default());
     for is_ours in turns(ROUNDS) {
         if is_ours {
             let asked = SystemTime::now();
             api.act(NAME, "start", false)?;
-            ours.push_time(between(asked, ran(&original.folder)?.0));
+            ours.push_time(between(asked, ran(&original.directory)?.0));
             api.act(NAME, "stop", true)?;
         } else {
             node.freeze()?;
-            let took = bare(node, &line, &folder);
+            let took = bare(node, &line, &directory);
             node.thaw()?;
             theirs.push_time(took?);
         }
@@ -46,16 +46,16 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     api.delete(NAME).map(drop)
 }
 
-fn bare(node: &Node, line: &Line, folder: &Path) -> Result<Duration> {
+fn bare(node: &Node, line: &Line, directory: &Path) -> Result<Duration> {
     let _machine = line.start(node)?;
-    let (ran, log) = ran(folder)?;
+    let (ran, log) = ran(directory)?;
     Ok(between(log.lines().next().and_then(moment).context("the time at which bare QEMU was started")?, ran))
 }
 
-/// When the machine with this runtime folder began to run, and its log.
-fn ran(folder: &Path) -> Result<(SystemTime, String)> {
-    wait::until("the machine runs", LIMIT, || {
-        let log = std::fs::read_to_string(folder.join("qemu.log"))?;
+/// When the VM with this runtime directory began to run, and its log.
+fn ran(directory: &Path) -> Result<(SystemTime, String)> {
+    wait::until("the VM runs", LIMIT, || {
+        let log = std::fs::read_to_string(directory.join("qemu.log"))?;
         Ok(Some((last(&log, "(running)")?, log)))
     })
 }

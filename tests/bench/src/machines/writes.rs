@@ -1,4 +1,4 @@
-//! Writes of a guest to a disk in a file. Our machine and a copy of it in bare QEMU have the same file, and take turns.
+//! Writes of a guest to a disk in a file. Our VM and a copy of it in bare QEMU have the same file, and take turns.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ const MEBIBYTES: u32 = 128;
 
 pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     let (node, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let (disk, folder, volume) = (bed.dir().join("disk.img"), bed.dir().join("bare"), bed.dir().join("bare-volume"));
+    let (disk, directory, volume) = (bed.dir().join("disk.img"), bed.dir().join("bare"), bed.dir().join("bare-volume"));
     File::create(&disk)?.set_len(u64::from(MEBIBYTES) << 20)?;
     let device = format!("data,type=disk,source={}", disk.display());
     // Without an interface, which only one of the two could have.
@@ -35,8 +35,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;
     api.act(NAME, "start", false)?;
     let original = Original::of(node)?;
-    let bare = original.line(&folder).moved(&original.volume, &volume).beside(&disk).start(node)?;
-    let (mut ours, mut theirs) = (Guest::of(original.pid, &original.folder)?, Guest::of(bare.pid(), &folder)?);
+    let bare = original.line(&directory).moved(&original.volume, &volume).beside(&disk).start(node)?;
+    let (mut ours, mut theirs) = (Guest::of(original.pid, &original.directory)?, Guest::of(bare.pid(), &directory)?);
     for guest in [&mut ours, &mut theirs] {
         guest.prepare()?;
     }
@@ -63,13 +63,13 @@ struct Guest {
 }
 
 impl Guest {
-    /// Waits for the shell of the machine with this runtime folder.
-    fn of(qemu: i32, folder: &Path) -> Result<Self> {
-        let log = folder.join("console.log");
+    /// Waits for the shell of the VM with this runtime directory.
+    fn of(qemu: i32, directory: &Path) -> Result<Self> {
+        let log = directory.join("console.log");
         wait::until_true("the guest has a shell", BOOT, || {
             Ok(String::from_utf8_lossy(&std::fs::read(&log)?).contains("built-in shell"))
         })?;
-        let console = UnixStream::connect(folder.join("console.sock")).context("the guest's console")?;
+        let console = UnixStream::connect(directory.join("console.sock")).context("the guest's console")?;
         console.set_read_timeout(Some(BOOT))?;
         Ok(Guest { qemu: Pid::from_raw(qemu), console, rates: Sample::default() })
     }

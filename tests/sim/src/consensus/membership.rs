@@ -13,7 +13,7 @@ use crate::world::World;
 /// A learner with fewer entries to apply may vote.
 const MAX_LAG: usize = 50;
 /// Steps after which a removal is refused if the member still votes.
-const PATIENCE: u64 = 40;
+const TIMEOUT: u64 = 40;
 /// Steps after which a request for removal no longer counts, because nobody repeats it.
 const VALIDITY: u64 = 80;
 
@@ -74,7 +74,7 @@ pub(crate) fn admit(world: &mut World, command: &Command) -> Result<Admission, S
         world.removals.remove(id);
         return Ok(Admission::Now);
     }
-    if world.now - begun <= PATIENCE {
+    if world.now - begun <= TIMEOUT {
         return Ok(Admission::Later);
     }
     world.removals.remove(id);

@@ -178,7 +178,7 @@ fn check_snapshots(world: &World, before: &ClusterState, after: &ClusterState) -
         if after.snapshots.contains_key(&(*instance, *id)) || !after.instances.contains_key(instance) {
             continue;
         }
-        if old.stage != Stage::Doomed {
+        if old.stage != Stage::Deleting {
             return Err(format!("snapshot {} of {instance} was lost", old.name));
         }
         if snapshot_content(world, before, *instance, *id).is_some() {

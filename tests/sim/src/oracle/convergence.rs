@@ -89,7 +89,7 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     if let Some(member) = head.members.values().find(|m| !world.nodes[&m.id].up()) {
         return Some(format!("member {} is down", member.name));
     }
-    let busy = |s: &&Snapshot| matches!(s.stage, Stage::Wanted | Stage::Doomed | Stage::Failed { .. });
+    let busy = |s: &&Snapshot| matches!(s.stage, Stage::Pending | Stage::Deleting | Stage::Failed { .. });
     if let Some(snapshot) = head.snapshots.values().find(busy) {
         return Some(format!("snapshot {} of {} is {:?}", snapshot.name, snapshot.instance, snapshot.stage));
     }

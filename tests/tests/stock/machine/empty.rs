@@ -1,4 +1,4 @@
-//! A machine without a system, `v2`: nothing has to boot.
+//! A VM without a system, `v2`: nothing has to boot.
 
 use basalt_tests::wait;
 use serde_json::json;
@@ -10,7 +10,7 @@ fn create(bed: &Bed) {
     bed.run(&[&line[..], &["-c", "limits.memory=256MiB", "--target", &bed.home]].concat());
 }
 
-/// Only QEMU tells what the machine has.
+/// Only QEMU tells what the VM has.
 pub(super) fn info(bed: &Bed) {
     create(bed);
     bed.run(&["start", "v2"]);
@@ -38,7 +38,7 @@ pub(super) fn info(bed: &Bed) {
     bed.run(&["delete", "--force", "v2"]);
 }
 
-/// A member without KVM says so, and does not stop a machine that it could not start again.
+/// A member without KVM says so, and does not stop a VM that it could not start again.
 fn no_microvms(bed: &Bed) {
     let pid = || bed.json(&["query", "/1.0/instances/v2/state"])["pid"].clone();
     let before = pid();

@@ -1,4 +1,4 @@
-//! Changes to the hardware of the machine while it runs, as its system sees them.
+//! Changes to the hardware of the VM while it runs, as its system sees them.
 
 use basalt_tests::wait;
 
@@ -14,7 +14,7 @@ fn succeeds(bed: &Bed, script: &str) {
 pub(super) fn limits(bed: &Bed) {
     ready(bed);
     let start: i64 = guest(bed, "awk '/MemTotal/ { print $2 }' /proc/meminfo").parse().unwrap();
-    // Emulated machines get more memory only when they start, and with secure boot also more CPUs.
+    // Emulated VMs get more memory only when they start, and with secure boot also more CPUs.
     let is_emulated = guest(bed, "grep -q 'QEMU TCG' /proc/cpuinfo && echo yes || echo no") == "yes";
     // It has started with 1GiB. Less comes first: later, it could return pages of the additional memory, which is slow.
     for (limit, more) in [("896MiB", -128_i64), ("1152MiB", if is_emulated { 0 } else { 128 })] {
@@ -65,15 +65,15 @@ const BIND_LATE: &str = "cd /sys/bus/virtio; echo 0 >drivers_autoprobe; (
     echo 1 >drivers_autoprobe; for device in $(ls devices); do echo $device >drivers_probe; done
 ) </dev/null >/dev/null 2>&1 &";
 
-pub(super) fn folder(bed: &Bed) {
+pub(super) fn directory(bed: &Bed) {
     ready(bed);
-    let folder = bed.home().join("shared");
-    std::fs::create_dir_all(&folder).unwrap();
-    let source = format!("source={}", folder.display());
+    let directory = bed.home().join("shared");
+    std::fs::create_dir_all(&directory).unwrap();
+    let source = format!("source={}", directory.display());
     guest(bed, BIND_LATE);
     bed.run(&["config", "device", "add", "v1", "files", "disk", &source, "path=/srv/files"]);
     guest(bed, "printf hello >/srv/files/note");
-    assert_eq!(std::fs::read(folder.join("note")).unwrap(), b"hello");
+    assert_eq!(std::fs::read(directory.join("note")).unwrap(), b"hello");
     bed.run(&["config", "device", "remove", "v1", "files"]);
     succeeds(bed, "[ ! -e /srv/files/note ]");
 }

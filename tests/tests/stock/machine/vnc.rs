@@ -64,7 +64,7 @@ fn view(server: &mut UnixStream) {
     }
 }
 
-/// Connects as noVNC does, through a member that does not have the machine.
+/// Connects as noVNC does, through a member that does not have the VM.
 fn browser(bed: &Bed) {
     let api = bed.bed.nodes.iter().find(|node| node.name != bed.home).unwrap().api();
     let started = api.call("POST", "/1.0/instances/v1/console", &json!({"type": "vnc", "force": true})).unwrap();

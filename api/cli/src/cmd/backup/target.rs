@@ -29,7 +29,7 @@ pub(crate) enum Command {
     /// S3 store, NAME.s3 beside it has the lines aws_access_key_id = ... and
     /// aws_secret_access_key = ...
     ///
-    /// A folder exists already, and belongs to this cluster alone:
+    /// A directory exists already, and belongs to this cluster alone:
     ///
     ///     basalt backup target create nas dir path=/mnt/nas --target node1
     ///     basalt backup target create far s3 s3.endpoint=https://s3.example.org s3.bucket=safe
@@ -45,7 +45,7 @@ pub(crate) enum Command {
         driver: String,
         #[arg(value_name = "KEY=VALUE")]
         pairs: Vec<String>,
-        /// The member that has the folder [default: the one that answers]
+        /// The member that has the directory [default: the one that answers]
         #[arg(long, value_name = "MEMBER")]
         target: Option<String>,
         #[arg(long, default_value = "")]

@@ -59,8 +59,8 @@ pub(super) async fn offer(screen: Screen, protocol: ScreenProtocol, port: u16) -
 /// Shows the screen until the user closes the viewer, the guest stops, or another user takes over.
 pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()> {
     let Viewers { programs, unix, advice, .. } = viewers(protocol);
-    let folder = Folder::new()?;
-    let socket = folder.0.join("screen");
+    let directory = Directory::new()?;
+    let socket = directory.0.join("screen");
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let address = format!("{unix}{}", socket.display());
     let viewer = start(programs, &address)?;
@@ -97,10 +97,10 @@ fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'s
     Ok(None)
 }
 
-/// A temporary folder that only this user can enter, removed on drop.
-struct Folder(PathBuf);
+/// A temporary directory that only this user can enter, removed on drop.
+struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     fn new() -> Result<Self> {
         let stamp = time::OffsetDateTime::now_utc().unix_timestamp_nanos();
         let path = std::env::temp_dir().join(format!("basalt-{}-{stamp}", std::process::id()));
@@ -109,9 +109,9 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
-        // A leftover in the folder for temporary files does no harm.
+        // A leftover in the directory for temporary files does no harm.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

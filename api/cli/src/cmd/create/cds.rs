@@ -36,14 +36,14 @@ impl Cd {
 
 /// The ISO volumes of the project, and the members among which the new machine can be placed.
 #[derive(Debug)]
-pub(super) struct Shelf {
+pub(super) struct IsoVolumes {
     /// Those in the machine's pool first.
     all: Vec<Cd>,
     /// `None` is any member.
     members: Option<Vec<String>>,
 }
 
-impl Shelf {
+impl IsoVolumes {
     /// `pool` is that of the machine's root disk, and `target` a member or @GROUP.
     pub(super) async fn read(client: &Client, pool: &str, target: Option<&str>) -> Result<Self> {
         let mut all = Vec::new();
@@ -61,7 +61,7 @@ impl Shelf {
             }
             None => target.map(|member| vec![member.to_owned()]),
         };
-        Ok(Shelf { all, members })
+        Ok(IsoVolumes { all, members })
     }
 
     fn is_usable(&self, cd: &Cd) -> bool {
@@ -151,29 +151,29 @@ mod tests {
         Cd { pool: "default".to_owned(), name: name.to_owned(), member: Some(member.to_owned()) }
     }
 
-    fn shelf(members: &[&str]) -> Shelf {
+    fn isos(members: &[&str]) -> IsoVolumes {
         let all = vec![cd("win", "n1"), cd("win", "n2"), cd(DRIVERS, "n2"), cd("old", "n3")];
         let members = (!members.is_empty()).then(|| members.iter().map(|member| (*member).to_owned()).collect());
-        Shelf { all, members }
+        IsoVolumes { all, members }
     }
 
     #[test]
     fn all_cds_are_on_one_member() {
-        assert_eq!(shelf(&[]).find("win", false).unwrap(), cd("win", "n1"));
-        assert_eq!(shelf(&[]).find("win", true).unwrap(), cd("win", "n2"));
-        assert_eq!(shelf(&["n1"]).find("win", true).unwrap(), cd("win", "n1"));
-        assert_eq!(shelf(&["n1"]).drivers(None), None);
-        assert_eq!(shelf(&[]).drivers(Some(&cd("old", "n3"))), None);
-        assert!(shelf(&[]).advice("fast", Some(&cd("old", "n3"))).contains("import fast virtio-win.iso --target n3`"));
-        assert!(shelf(&["n1", "n2"]).find("old", false).unwrap_err().to_string().contains("on member n3"));
+        assert_eq!(isos(&[]).find("win", false).unwrap(), cd("win", "n1"));
+        assert_eq!(isos(&[]).find("win", true).unwrap(), cd("win", "n2"));
+        assert_eq!(isos(&["n1"]).find("win", true).unwrap(), cd("win", "n1"));
+        assert_eq!(isos(&["n1"]).drivers(None), None);
+        assert_eq!(isos(&[]).drivers(Some(&cd("old", "n3"))), None);
+        assert!(isos(&[]).advice("fast", Some(&cd("old", "n3"))).contains("import fast virtio-win.iso --target n3`"));
+        assert!(isos(&["n1", "n2"]).find("old", false).unwrap_err().to_string().contains("on member n3"));
         let file = std::env::current_dir().unwrap().join("new.iso");
-        let missing = shelf(&[]).find("new.iso", false).unwrap_err().to_string();
+        let missing = isos(&[]).find("new.iso", false).unwrap_err().to_string();
         assert!(missing.contains(&format!("neither a file {} on", file.display())), "{missing}");
     }
 
     #[test]
-    fn a_file_goes_where_the_machine_will_be() {
-        let place = |members, file: &str, windows| shelf(members).place(FilePath::new(file), "default", windows);
+    fn a_file_goes_where_the_vm_will_be() {
+        let place = |members, file: &str, windows| isos(members).place(FilePath::new(file), "default", windows);
         assert_eq!(place(&[], "/tmp/new.iso", true).unwrap(), cd("new", "n2"));
         assert_eq!(place(&[], "new.iso", false).unwrap().member, None);
         assert_eq!(place(&["n3"], "win.iso", true).unwrap(), cd("win", "n3"));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Content, Download};
 
-use super::{Folders, Place};
+use super::{Directories, Place};
 use crate::context::Context;
 use crate::progress;
 
@@ -18,16 +18,16 @@ pub(crate) async fn pull(
     context: &Context,
     client: &Client,
     (sources, target): (Vec<Place>, &str),
-    folders: Folders,
+    directories: Directories,
 ) -> Result<()> {
     let target_path = Path::new(target);
     let into = sources.len() > 1 || target.ends_with('/') || target_path.is_dir();
-    if folders.create_dirs {
-        let folder = if into { Some(target_path) } else { target_path.parent() };
-        folder
+    if directories.create_dirs {
+        let directory = if into { Some(target_path) } else { target_path.parent() };
+        directory
             .map(fs::create_dir_all)
             .transpose()
-            .with_context(|| format!("cannot create the parent folder of {target}"))?;
+            .with_context(|| format!("cannot create the parent directory of {target}"))?;
     }
     for source in sources {
         if target == "-" {
@@ -37,7 +37,7 @@ pub(crate) async fn pull(
             continue;
         }
         let to = if into { target_path.join(last(&source.path)?) } else { target_path.to_owned() };
-        tree(context, client, &source, &to, folders.recursive).await?;
+        tree(context, client, &source, &to, directories.recursive).await?;
     }
     Ok(())
 }
@@ -54,16 +54,16 @@ fn is_file_name(name: &str) -> bool {
 
 async fn tree(context: &Context, client: &Client, from: &Place, to: &Path, recursive: bool) -> Result<()> {
     let mut open = vec![(from.clone(), to.to_owned())];
-    // Set the permissions of folders at the end: read-only folders could not be filled.
-    let mut folders: Vec<(PathBuf, u32)> = Vec::new();
+    // Set the permissions of directories at the end: read-only directories could not be filled.
+    let mut directories: Vec<(PathBuf, u32)> = Vec::new();
     while let Some((from, to)) = open.pop() {
         let found = client.read_file(&from.tree, &from.path).await?;
         let writing = || format!("cannot write {}", to.display());
         match found.content {
-            Content::Folder(_) if !recursive => bail!("{from} is a folder: add --recursive"),
-            Content::Folder(names) => {
-                make_folder(&to).with_context(writing)?;
-                folders.push((to.clone(), found.mode));
+            Content::Directory(_) if !recursive => bail!("{from} is a directory: add --recursive"),
+            Content::Directory(names) => {
+                make_directory(&to).with_context(writing)?;
+                directories.push((to.clone(), found.mode));
                 let names: BTreeSet<String> = names.into_iter().collect();
                 for name in names.into_iter().rev() {
                     if !is_file_name(&name) {
@@ -76,14 +76,14 @@ async fn tree(context: &Context, client: &Client, from: &Place, to: &Path, recur
             Content::File(content) => file(context, &from, content, &to, found.mode).await?,
         }
     }
-    for (folder, mode) in folders.into_iter().rev() {
-        fs::set_permissions(&folder, PermissionsExt::from_mode(mode & 0o777)).context("cannot set permissions")?;
+    for (directory, mode) in directories.into_iter().rev() {
+        fs::set_permissions(&directory, PermissionsExt::from_mode(mode & 0o777)).context("cannot set permissions")?;
     }
     Ok(())
 }
 
-/// Creates a folder, or accepts an existing one, but not a symlink to one: it may come from the guest, copied just now.
-fn make_folder(path: &Path) -> io::Result<()> {
+/// Creates a directory, or accepts an existing one, but not a symlink to one: it may come from the guest, copied just now.
+fn make_directory(path: &Path) -> io::Result<()> {
     match fs::create_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_dir() => Ok(()),
         made => made,
@@ -115,11 +115,11 @@ mod tests {
         }
         assert_eq!(last("/srv/tree/").unwrap(), "tree");
         assert!(last("/").is_err());
-        let folder = tempfile::tempdir().unwrap();
-        let link = folder.path().join("link");
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("link");
         symlink("/", &link).unwrap();
-        assert!(make_folder(&link).is_err());
-        make_folder(&folder.path().join("real")).unwrap();
-        make_folder(&folder.path().join("real")).unwrap();
+        assert!(make_directory(&link).is_err());
+        make_directory(&directory.path().join("real")).unwrap();
+        make_directory(&directory.path().join("real")).unwrap();
     }
 }

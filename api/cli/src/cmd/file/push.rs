@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Attributes, Client, Content, NewFile, Source, Tree};
 
-use super::{Folders, Place, Set, write};
+use super::{Directories, Place, Set, write};
 use crate::context::Context;
 use crate::progress;
 
@@ -16,13 +16,13 @@ pub(crate) async fn push(
     context: &Context,
     client: &Client,
     (sources, target): (&[String], Place),
-    folders: Folders,
+    directories: Directories,
     set: Set,
 ) -> Result<()> {
-    let into = sources.len() > 1 || target.path.ends_with('/') || is_folder(client, &target).await;
-    if folders.create_dirs {
-        let folder = if into { target.path.as_str() } else { parent(&target.path) };
-        make_folders(client, &target.tree, folder).await?;
+    let into = sources.len() > 1 || target.path.ends_with('/') || is_directory(client, &target).await;
+    if directories.create_dirs {
+        let directory = if into { target.path.as_str() } else { parent(&target.path) };
+        make_directories(client, &target.tree, directory).await?;
     }
     for source in sources {
         if source == "-" {
@@ -33,47 +33,47 @@ pub(crate) async fn push(
         let source = Path::new(source);
         let name = own_name(source)?;
         let to = if into { target.join(&name) } else { target.clone() };
-        if source.is_dir() && !folders.recursive {
-            bail!("{} is a folder: add --recursive", source.display());
+        if source.is_dir() && !directories.recursive {
+            bail!("{} is a directory: add --recursive", source.display());
         }
         tree(context, client, source, &to, set.into()).await?;
     }
     Ok(())
 }
 
-/// The file name of a path; for paths such as `.`, the name of the folder.
+/// The file name of a path; for paths such as `.`, the name of the directory.
 fn own_name(path: &Path) -> Result<String> {
     let whole = path.canonicalize().with_context(|| format!("cannot read {}", path.display()))?;
     let name = path.file_name().or_else(|| whole.file_name()).and_then(|name| name.to_str());
     Ok(name.with_context(|| format!("the name of {} is not valid UTF-8", path.display()))?.to_owned())
 }
 
-async fn is_folder(client: &Client, place: &Place) -> bool {
+async fn is_directory(client: &Client, place: &Place) -> bool {
     let found = client.read_file(&place.tree, &place.path).await;
-    found.is_ok_and(|file| matches!(file.content, Content::Folder(_)))
+    found.is_ok_and(|file| matches!(file.content, Content::Directory(_)))
 }
 
 pub(super) fn parent(path: &str) -> &str {
-    path.trim_end_matches('/').rsplit_once('/').map_or("/", |(folder, _)| folder)
+    path.trim_end_matches('/').rsplit_once('/').map_or("/", |(directory, _)| directory)
 }
 
-/// Creates the missing folders of a path.
-pub(super) async fn make_folders(client: &Client, tree: &Tree, path: &str) -> Result<()> {
+/// Creates the missing directories of a path.
+pub(super) async fn make_directories(client: &Client, tree: &Tree, path: &str) -> Result<()> {
     let mut so_far = String::new();
     for name in path.split('/').filter(|name| !name.is_empty()) {
         so_far = format!("{so_far}/{name}");
-        let folder = Place { tree: tree.clone(), path: so_far.clone() };
+        let directory = Place { tree: tree.clone(), path: so_far.clone() };
         if client.read_file(tree, &so_far).await.is_err() {
             let new = Attributes { mode: Some(0o755), ..Attributes::default() };
-            write(client, &folder, new, Source::Folder).await?;
+            write(client, &directory, new, Source::Directory).await?;
         }
     }
     Ok(())
 }
 
-/// Copies a file, or a folder and then its content. Permissions are those of the local files, unless `set` has others.
+/// Copies a file, or a directory and then its content. Permissions are those of the local files, unless `set` has others.
 async fn tree(context: &Context, client: &Client, from: &Path, to: &Place, set: Attributes) -> Result<()> {
-    // Follow a symlink on the command line, but copy symlinks inside of folders as such.
+    // Follow a symlink on the command line, but copy symlinks inside of directories as such.
     let whole = from.canonicalize().with_context(|| format!("cannot read {}", from.display()))?;
     let mut open = vec![(whole, to.clone())];
     while let Some((from, to)) = open.pop() {
@@ -81,7 +81,7 @@ async fn tree(context: &Context, client: &Client, from: &Path, to: &Place, set: 
         let facts = fs::symlink_metadata(&from).with_context(reading)?;
         let with = Attributes { mode: set.mode.or(Some(facts.permissions().mode() & 0o7777)), ..set };
         if facts.is_dir() {
-            write(client, &to, with, Source::Folder).await?;
+            write(client, &to, with, Source::Directory).await?;
             let mut entries: Vec<PathBuf> =
                 fs::read_dir(&from).with_context(reading)?.map(|e| e.map(|e| e.path())).collect::<Result<_, _>>()?;
             entries.sort();
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_of_a_path() {
+    fn the_directory_of_a_path() {
         assert_eq!(parent("/a/b/c"), "/a/b");
         assert_eq!(parent("/a/b/"), "/a");
         assert_eq!(parent("/a"), "");

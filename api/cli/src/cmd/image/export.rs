@@ -7,7 +7,7 @@ use basalt_client::Client;
 
 use crate::{progress, terminal};
 
-/// Downloads the files of an image into the folder `target`, or under that name. A second file, the root file system,
+/// Downloads the files of an image into the directory `target`, or under that name. A second file, the root file system,
 /// gets the ending `.root`, as with Incus.
 pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) -> Result<Vec<PathBuf>> {
     let name = target.file_name().and_then(|name| name.to_str());

@@ -1,6 +1,6 @@
 //! What starts from a disk, and how, by its partition table alone.
 
-use super::machine::Firmware;
+use super::vm::Firmware;
 
 /// Bytes from the beginning of a disk that are enough to tell.
 pub(super) const HEAD: usize = 64 << 10;

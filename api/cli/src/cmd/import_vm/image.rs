@@ -136,7 +136,7 @@ fn is_whole(head: &[u8]) -> bool {
 /// Checks the files that the text of a VMDK names.
 fn pieces(file: &Stored, text: &str) -> Result<()> {
     ensure!(file.part.is_none(), "is in several files: unpack the archive, and import the .ovf");
-    let folder = file.path.parent().context("is in no folder")?;
+    let directory = file.path.parent().context("is in no directory")?;
     for line in text.lines().map(str::trim) {
         if let Some(parent) = line.strip_prefix("parentCID=") {
             ensure!(parent.trim().eq_ignore_ascii_case("ffffffff"), NOT_WHOLE);
@@ -148,7 +148,7 @@ fn pieces(file: &Stored, text: &str) -> Result<()> {
         let parts: Vec<&str> = line.split('"').collect();
         let [_, name, _] = parts[..] else { bail!("has the unknown line {line:?}") };
         // QEMU takes what is before a colon for a protocol.
-        let piece = Stored::beside(folder, name).filter(|_| !name.contains(':'));
+        let piece = Stored::beside(directory, name).filter(|_| !name.contains(':'));
         let piece = piece.with_context(|| format!("needs the file {name:?}, which is not beside it"))?;
         let head = piece.head(HEAD)?;
         let is_sparse = head.starts_with(b"KDMV") || head.starts_with(b"COWD");

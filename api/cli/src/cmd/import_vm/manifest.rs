@@ -84,9 +84,9 @@ mod tests {
 
     #[test]
     fn files_have_their_checksums() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("a (1).ovf"), "abc").unwrap();
-        let find = |name: &str| Stored::beside(folder.path(), name);
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("a (1).ovf"), "abc").unwrap();
+        let find = |name: &str| Stored::beside(directory.path(), name);
         let check = |text: &str| verify(&read(text, find)?, Box::new(|_, _| {}));
         let (sha1, sha256) = (
             "a9993e364706816aba3e25717850c26c9cd0d89d",

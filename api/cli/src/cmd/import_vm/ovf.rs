@@ -3,12 +3,12 @@
 //! ```text
 //!  VirtualSystem/VirtualHardwareSection/Item (a disk) ──HostResource──> DiskSection/Disk ──fileRef──> References/File
 //! ```
-//! What the standard has no words for is in extensions: `Config` of VMware, and `Machine` of VirtualBox, which is a whole
+//! What the standard has no words for is in extensions: `Config` of VMware, and `Vm` of VirtualBox, which is a whole
 //! description in its own format.
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::machine::{Bus, Disk, Firmware, Machine, Nic, mac};
+use super::vm::{Bus, Disk, Firmware, Nic, Vm, mac};
 use super::xml::Element;
 use crate::output;
 
@@ -31,7 +31,7 @@ const OTHERS: &[(&str, &str)] = &[
 ///
 /// # Errors
 /// Says what is wrong with it, as the end of a sentence about the file.
-pub(super) fn read(text: &str) -> Result<Machine> {
+pub(super) fn read(text: &str) -> Result<Vm> {
     let envelope = Element::parse(text)?;
     ensure!(envelope.name == "Envelope", "is not an OVF description");
     let inner = envelope.find("VirtualSystemCollection").unwrap_or(&envelope);
@@ -43,33 +43,33 @@ pub(super) fn read(text: &str) -> Result<Machine> {
     let extension = system.find("Machine");
     let names = [system.text_of("Name"), system.attribute("id")];
     let name = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default().to_owned();
-    let mut machine = Machine { name, is_windows: is_windows(system), ..Machine::default() };
-    (machine.firmware, machine.secure_boot) = firmware(hardware, extension);
+    let mut vm = Vm { name, is_windows: is_windows(system), ..Vm::default() };
+    (vm.firmware, vm.secure_boot) = firmware(hardware, extension);
     let items = items(&envelope, hardware);
     for item in &items {
         let quantity = || item.text_of("VirtualQuantity").parse::<u64>().ok();
         match item.text_of("ResourceType") {
-            CPU => machine.cpus = quantity(),
+            CPU => vm.cpus = quantity(),
             MEMORY => {
                 let unit = unit(item.text_of("AllocationUnits"), 1 << 20);
-                machine.memory = quantity().and_then(|count| count.checked_mul(unit));
+                vm.memory = quantity().and_then(|count| count.checked_mul(unit));
             }
             NIC => {
                 let network = item.text_of("Connection").to_owned();
-                machine.nics.push(Nic { mac: mac(item.text_of("Address")), network, ..Nic::default() });
+                vm.nics.push(Nic { mac: mac(item.text_of("Address")), network, ..Nic::default() });
             }
-            DISK => add_disk(&mut machine, &envelope, &items, item)?,
+            DISK => add_disk(&mut vm, &envelope, &items, item)?,
             other => {
                 if let Some((_, name)) = OTHERS.iter().find(|(kind, _)| *kind == other) {
-                    machine.leave_out(*name);
+                    vm.leave_out(*name);
                 }
             }
         }
     }
     if let Some(extension) = extension {
-        extend(&mut machine, extension);
+        extend(&mut vm, extension);
     }
-    Ok(machine)
+    Ok(vm)
 }
 
 /// The hardware of the usual configuration. Appliances may have others, such as a large one.
@@ -112,7 +112,7 @@ fn firmware(hardware: &Element, extension: Option<&Element>) -> (Option<Firmware
 }
 
 /// Adds a disk to the machine. An empty one has no file.
-fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item: &Element) -> Result<()> {
+fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element) -> Result<()> {
     let resource = item.text_of("HostResource");
     let id = resource.rsplit('/').next().unwrap_or_default();
     let disks = envelope.find("DiskSection");
@@ -126,7 +126,7 @@ fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item:
             bail!("has only the changes of disk {id}: export the machine without snapshots")
         }
         Some(disk) if disk.attribute("fileRef").is_empty() => {
-            machine.leave_out(format!("an empty disk of {}", output::bytes(size.unwrap_or(0))));
+            vm.leave_out(format!("an empty disk of {}", output::bytes(size.unwrap_or(0))));
             return Ok(());
         }
         Some(disk) => disk.attribute("fileRef"),
@@ -140,7 +140,7 @@ fn add_disk(machine: &mut Machine, envelope: &Element, items: &[&Element], item:
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
     ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} in pieces: export it in one");
     let (id, source) = (id.to_owned(), href.to_owned());
-    machine.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
+    vm.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
     Ok(())
 }
 
@@ -165,19 +165,19 @@ fn is_windows(system: &Element) -> bool {
 }
 
 /// Adds what only VirtualBox's own description says.
-fn extend(machine: &mut Machine, extension: &Element) {
+fn extend(vm: &mut Vm, extension: &Element) {
     let network = extension.find("Hardware/Network");
     let adapters = network.into_iter().flat_map(|network| network.all("Adapter"));
     let adapters = adapters.filter(|adapter| adapter.attribute("enabled") == "true");
-    for (nic, adapter) in machine.nics.iter_mut().zip(adapters) {
+    for (nic, adapter) in vm.nics.iter_mut().zip(adapters) {
         nic.mac = nic.mac.take().or_else(|| mac(adapter.attribute("MACAddress")));
     }
-    let folders = extension.find("Hardware/SharedFolders");
-    for folder in folders.into_iter().flat_map(|folders| folders.all("SharedFolder")) {
-        machine.leave_out(format!("the shared folder {}", folder.attribute("name")));
+    let directories = extension.find("Hardware/SharedFolders");
+    for directory in directories.into_iter().flat_map(|directories| directories.all("SharedFolder")) {
+        vm.leave_out(format!("the shared directory {}", directory.attribute("name")));
     }
     if extension.find("Snapshot").is_some() {
-        machine.leave_out("its snapshots");
+        vm.leave_out("its snapshots");
     }
 }
 

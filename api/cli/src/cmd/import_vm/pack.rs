@@ -90,14 +90,14 @@ mod tests {
             let index = Index { name: "v1".into(), kind: "virtual-machine".into(), ..Index::default() };
             let stored = vec![7; usize::try_from(runs.bytes()).unwrap()];
             let file = [before(&index, &runs).unwrap(), stored, after(&runs)].concat();
-            let folder = tempfile::tempdir().unwrap();
-            std::fs::write(folder.path().join("a.tar"), file).unwrap();
-            let tar = std::process::Command::new("tar").args(["-xf", "a.tar"]).current_dir(&folder).status();
+            let directory = tempfile::tempdir().unwrap();
+            std::fs::write(directory.path().join("a.tar"), file).unwrap();
+            let tar = std::process::Command::new("tar").args(["-xf", "a.tar"]).current_dir(&directory).status();
             assert!(tar.unwrap().success());
-            let disk = std::fs::read(folder.path().join("backup/virtual-machine.img")).unwrap();
+            let disk = std::fs::read(directory.path().join("backup/virtual-machine.img")).unwrap();
             let wanted = (0..size).map(|at| if data.contains(&(at / PART)) { 7u8 } else { 0 });
             assert!(wanted.eq(disk), "{data:?}");
-            let text = std::fs::read(folder.path().join("backup/index.yaml")).unwrap();
+            let text = std::fs::read(directory.path().join("backup/index.yaml")).unwrap();
             assert_eq!(serde_json::from_slice::<Index>(&text).unwrap(), index);
         }
     }

@@ -6,7 +6,7 @@ use basalt_types::metadata::Configuration;
 use basalt_types::{Devices, Map, instance, volume};
 use serde::Serialize;
 
-use super::machine::{Bus, Disk, Firmware, Machine, Nic, PROTECTED};
+use super::vm::{Bus, Disk, Firmware, Nic, PROTECTED, Vm};
 use crate::reference::{self, INSTANCE, Objects};
 
 const DISK: Objects = &["device-disk"];
@@ -78,19 +78,19 @@ pub(super) struct Extra {
 impl Plan {
     /// Plans an instance for a machine whose disks have these sizes. Adds to `warnings` what it will lack.
     pub(super) fn new(
-        (machine, firmware, sizes): (&Machine, Firmware, &[u64]),
+        (vm, firmware, sizes): (&Vm, Firmware, &[u64]),
         wanted: Wanted,
         cluster: &Cluster,
         warnings: &mut Vec<String>,
     ) -> Result<Self> {
         let Wanted { name, profiles, pool, networks, bus } = wanted;
-        let name = name.or_else(|| instance_name(&machine.name));
+        let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the machine has no name: give one with --name")?;
-        let mut config = config(machine, firmware, &cluster.keys)?;
-        config.extend(known(machine.config.clone(), (&cluster.keys, INSTANCE), warnings));
-        let buses = buses(machine, bus, &cluster.keys, warnings);
+        let mut config = config(vm, firmware, &cluster.keys)?;
+        config.extend(known(vm.config.clone(), (&cluster.keys, INSTANCE), warnings));
+        let buses = buses(vm, bus, &cluster.keys, warnings);
         let mut disks = Vec::new();
-        for (number, ((disk, bus), bytes)) in (1..).zip(machine.disks.iter().zip(buses).zip(sizes)) {
+        for (number, ((disk, bus), bytes)) in (1..).zip(vm.disks.iter().zip(buses).zip(sizes)) {
             let keys = known(disk_keys(disk, number == 1, bus.as_deref(), warnings), (&cluster.keys, DISK), warnings);
             let device = format!("disk{number}");
             disks.push(Extra { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
@@ -101,20 +101,20 @@ impl Plan {
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
         let root = root.filter_map(|(key, value)| Some((key.to_owned(), value?))).chain(keys);
-        let mut devices = nics(machine, &networks, &cluster.devices)?;
+        let mut devices = nics(vm, &networks, &cluster.devices)?;
         for nic in devices.values_mut().filter(|nic| **nic != hidden()) {
-            adapt(nic, machine.is_windows && !has_virtio, &cluster.keys, warnings);
+            adapt(nic, vm.is_windows && !has_virtio, &cluster.keys, warnings);
         }
         devices.insert("root".to_owned(), root.collect());
-        match (machine.has_tpm, reference::find(&cluster.keys, TPM, "type")) {
+        match (vm.has_tpm, reference::find(&cluster.keys, TPM, "type")) {
             (true, Some(_)) => _ = devices.insert("tpm".to_owned(), [("type".to_owned(), "tpm".to_owned())].into()),
             (true, None) => warnings.push(format!("{UNKNOWN}: the TPM")),
             (false, _) => {}
         }
-        if !machine.left_out.is_empty() {
-            warnings.push(format!("left out: {}", machine.left_out.join(", ")));
+        if !vm.left_out.is_empty() {
+            warnings.push(format!("left out: {}", vm.left_out.join(", ")));
         }
-        Ok(Self { name, description: machine.description.clone(), profiles, config, devices, volumes: disks.collect() })
+        Ok(Self { name, description: vm.description.clone(), profiles, config, devices, volumes: disks.collect() })
     }
 
     /// Whether the instance cannot be deleted as it is.
@@ -198,10 +198,10 @@ fn hidden() -> Map {
     [("type".to_owned(), "none".to_owned())].into()
 }
 
-fn config(machine: &Machine, firmware: Firmware, keys: &Configuration) -> Result<Map> {
+fn config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
     let mut config = Map::new();
-    config.extend(machine.cpus.map(|count| ("limits.cpu".to_owned(), count.to_string())));
-    config.extend(machine.memory.map(|bytes| ("limits.memory".to_owned(), size(bytes))));
+    config.extend(vm.cpus.map(|count| ("limits.cpu".to_owned(), count.to_string())));
+    config.extend(vm.memory.map(|bytes| ("limits.memory".to_owned(), size(bytes))));
     if firmware == Firmware::Bios {
         ensure!(
             reference::find(keys, INSTANCE, BIOS).is_some(),
@@ -210,32 +210,27 @@ fn config(machine: &Machine, firmware: Firmware, keys: &Configuration) -> Result
         );
         config.insert(BIOS.to_owned(), "true".to_owned());
     }
-    if firmware == Firmware::Bios || !machine.secure_boot {
+    if firmware == Firmware::Bios || !vm.secure_boot {
         config.insert(SIGNED.to_owned(), "false".to_owned());
     }
-    if machine.is_windows {
+    if vm.is_windows {
         config.insert(SYSTEM.to_owned(), "Windows".to_owned());
     }
     Ok(config)
 }
 
 /// The bus of each disk, if it is not the usual one.
-fn buses(
-    machine: &Machine,
-    wanted: Option<Bus>,
-    keys: &Configuration,
-    warnings: &mut Vec<String>,
-) -> Vec<Option<String>> {
+fn buses(vm: &Vm, wanted: Option<Bus>, keys: &Configuration, warnings: &mut Vec<String>) -> Vec<Option<String>> {
     let mut buses: Vec<Option<String>> = Vec::new();
-    for disk in &machine.disks {
+    for disk in &vm.disks {
         // Windows itself has no driver for virtio. All its releases know SATA, and the newer ones NVMe.
-        let best = wanted.or(disk.bus).or(machine.is_windows.then_some(Bus::Sata));
+        let best = wanted.or(disk.bus).or(vm.is_windows.then_some(Bus::Sata));
         let on_sata = buses.iter().filter(|bus| bus.as_deref() == Some(Bus::Sata.as_str())).count();
         let best = match best {
             Some(Bus::Sata)
                 if on_sata == SATA_PORTS || wanted.is_none() && !has_bus(keys, DISK, Bus::Sata.as_str()) =>
             {
-                machine.is_windows.then_some(Bus::Nvme)
+                vm.is_windows.then_some(Bus::Nvme)
             }
             best => best,
         };
@@ -255,20 +250,20 @@ fn has_bus(keys: &Configuration, devices: Objects, bus: &str) -> bool {
 
 /// The interfaces with their old addresses, each on the network that the user has chosen for it, or on that of the profiles.
 /// One that was not connected may have been a danger to others: only its name is kept.
-fn nics(machine: &Machine, networks: &Map, profiles: &Devices) -> Result<Devices> {
-    let is_unknown = |source: &str| !source.is_empty() && machine.nics.iter().all(|nic| nic.network != source);
+fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
+    let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
-        let known: Vec<&str> = machine.nics.iter().map(|nic| nic.network.as_str()).collect();
+        let known: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
         bail!("the machine has no network {unknown:?}: it has {known:?}");
     }
     let usual = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
     let first = usual.map_or("eth0", |(name, _)| name.as_str());
     // A bare disk says nothing of interfaces.
     let unsaid = [Nic::default()];
-    let is_unsaid = machine.nics.is_empty() && !networks.is_empty();
-    let nics = if is_unsaid { unsaid.as_slice() } else { machine.nics.as_slice() };
+    let is_unsaid = vm.nics.is_empty() && !networks.is_empty();
+    let nics = if is_unsaid { unsaid.as_slice() } else { vm.nics.as_slice() };
     let mut devices = Devices::new();
-    if machine.is_isolated && nics.is_empty() && usual.is_some() {
+    if vm.is_isolated && nics.is_empty() && usual.is_some() {
         devices.insert(first.to_owned(), hidden());
     }
     for nic in nics {

@@ -20,7 +20,7 @@ use anyhow::{Result, ensure};
 
 use self::file::File;
 use self::options::Options;
-use super::machine::{Bus, Firmware, Machine};
+use super::vm::{Bus, Firmware, Vm};
 
 /// In MiB, if the file has none.
 const MEMORY: u64 = 512;
@@ -31,70 +31,70 @@ const DRIVES: [&str; 4] = ["ide", "scsi", "virtio", "sata"];
 ///
 /// # Errors
 /// Says what is wrong with it, as the end of a sentence about the file.
-pub(super) fn read(text: &str) -> Result<Machine> {
+pub(super) fn read(text: &str) -> Result<Vm> {
     let File { description, mut keys, left_out } = File::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
     let architecture = keys.remove("arch").unwrap_or("x86_64");
     ensure!(architecture == "x86_64", "describes a machine for {architecture}, and only x86_64 is supported");
     let has_memory = keys.contains_key("memory");
-    let mut machine = Machine { description, ..Machine::default() };
+    let mut vm = Vm { description, ..Vm::default() };
     let scsi = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
     for (kind, bus) in DRIVES.into_iter().zip([Some(Bus::Sata), scsi, Some(Bus::VirtioBlk), Some(Bus::Sata)]) {
         for (key, value) in file::take_numbered(&mut keys, kind) {
-            devices::drive(&mut machine, (key, value), bus);
+            devices::drive(&mut vm, (key, value), bus);
         }
     }
-    ensure!(has_memory || !machine.disks.is_empty(), "describes no virtual machine of Proxmox");
+    ensure!(has_memory || !vm.disks.is_empty(), "describes no virtual machine of Proxmox");
     for (key, value) in file::take_numbered(&mut keys, "net") {
-        devices::nic(&mut machine, (key, value));
+        devices::nic(&mut vm, (key, value));
     }
-    machine.is_isolated = machine.nics.is_empty();
-    boot_order(&mut machine, keys.remove("boot"), keys.remove("bootdisk"));
-    size(&mut machine, &mut keys);
-    machine.name = keys.remove("name").unwrap_or_default().to_owned();
-    machine.is_windows = keys.remove("ostype").is_some_and(|system| system.starts_with('w'));
-    machine.firmware = Some(if keys.remove("bios") == Some("ovmf") { Firmware::Uefi } else { Firmware::Bios });
+    vm.is_isolated = vm.nics.is_empty();
+    boot_order(&mut vm, keys.remove("boot"), keys.remove("bootdisk"));
+    size(&mut vm, &mut keys);
+    vm.name = keys.remove("name").unwrap_or_default().to_owned();
+    vm.is_windows = keys.remove("ostype").is_some_and(|system| system.starts_with('w'));
+    vm.firmware = Some(if keys.remove("bios") == Some("ovmf") { Firmware::Uefi } else { Firmware::Bios });
     for (key, value) in keys {
-        settings::read(&mut machine, key, value);
+        settings::read(&mut vm, key, value);
     }
-    machine.left_out.extend(left_out);
-    Ok(machine)
+    vm.left_out.extend(left_out);
+    Ok(vm)
 }
 
 /// Takes the CPUs and the memory out of the keys. What is no number stays there.
-fn size(machine: &mut Machine, keys: &mut file::Keys<'_>) {
+fn size(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     let mut number = |key: &str| {
         let number = keys.get(key)?.parse::<u64>().ok()?;
         keys.remove(key);
         Some(number)
     };
     let all = number("cores").unwrap_or(1).saturating_mul(number("sockets").or(number("smp")).unwrap_or(1));
-    machine.cpus = Some(number("vcpus").unwrap_or(all));
+    vm.cpus = Some(number("vcpus").unwrap_or(all));
     let Some(memory) = keys.remove("memory") else {
-        machine.memory = Some(MEMORY << 20);
+        vm.memory = Some(MEMORY << 20);
         return;
     };
     let mut options = Options::parse(memory, "current");
-    machine.memory = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
-    options.leave_out(machine, "memory");
+    vm.memory = options.take_as("current", |mib| mib.parse::<u64>().ok()?.checked_mul(1 << 20));
+    options.leave_out(vm, "memory");
 }
 
 /// Puts the disk first that the machine starts from: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
-fn boot_order(machine: &mut Machine, boot: Option<&str>, disk: Option<&str>) {
+fn boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let (order, letters) = (options.take("order"), options.take("legacy"));
     let order: Vec<&str> = order.or(disk).unwrap_or_default().split(';').collect();
-    let position = |id: &str| machine.disks.iter().position(|disk| disk.id == id);
+    let position = |id: &str| vm.disks.iter().position(|disk| disk.id == id);
     let mut before = order.iter().take_while(|id| position(id).is_none());
     let tries_network = before.any(|id| id.starts_with("net"))
         || letters.is_some_and(|letters| letters.split('c').next().unwrap_or_default().contains('n'));
     if let Some(first) = order.iter().find_map(|id| position(id)) {
-        machine.disks[..=first].rotate_right(1);
+        vm.disks[..=first].rotate_right(1);
     }
     if tries_network {
-        machine.leave_out("booting from the network");
+        vm.leave_out("booting from the network");
     }
-    options.leave_out(machine, "boot");
+    options.leave_out(vm, "boot");
 }
 
 #[cfg(test)]

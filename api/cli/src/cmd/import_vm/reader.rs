@@ -1,7 +1,7 @@
 //! Reads a disk of any format in place, through QEMU's own programs.
 //!
 //! ```text
-//!  disk ──qemu-nbd──> socket in a folder of our own ──NBD──> Reader        content, as the machine saw it
+//!  disk ──qemu-nbd──> socket in a directory of our own ──NBD──> Reader        content, as the machine saw it
 //!  disk ──qemu-img map──> Runs                                             where that is no zeros
 //! ```
 //! So there is never an unpacked copy. `qemu-nbd` ends with the connection, whatever happens to this program.
@@ -45,7 +45,7 @@ pub(super) struct Reader {
     socket: UnixStream,
     /// Killed when this is dropped.
     _program: Child,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 /// A part of a disk in the output of `qemu-img map`.
@@ -59,8 +59,8 @@ struct Part {
 
 impl Reader {
     pub(super) async fn open(image: Image) -> Result<Self> {
-        let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
-        let path = folder.path().join("nbd");
+        let directory = tempfile::tempdir().context("cannot create a temporary directory")?;
+        let path = directory.path().join("nbd");
         let mut program = start("qemu-nbd", &image, |command| {
             command.arg("--read-only").arg("--socket").arg(&path).stdout(Stdio::null());
         })?;
@@ -78,7 +78,7 @@ impl Reader {
             drop(socket);
             bail!(failure(&mut program, &image).await);
         };
-        Ok(Self { image, size, socket, _program: program, _folder: folder })
+        Ok(Self { image, size, socket, _program: program, _directory: directory })
     }
 
     /// Reads the beginning of the disk.

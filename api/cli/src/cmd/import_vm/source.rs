@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use basalt_types::Map;
 
-use super::machine::{Disk, Machine};
 use super::manifest::{self, Sum};
 use super::stored::{Stored, members};
+use super::vm::{Disk, Vm};
 use super::{ovf, proxmox};
 use crate::output;
 
@@ -28,7 +28,7 @@ const ROUNDING: u64 = 8 << 20;
 /// A machine that can be imported.
 #[derive(Debug)]
 pub(super) struct Source {
-    pub(super) machine: Machine,
+    pub(super) vm: Vm,
     /// The files of its disks.
     pub(super) disks: Vec<Stored>,
     /// The checksums that came with it.
@@ -38,7 +38,7 @@ pub(super) struct Source {
 /// The files around a description.
 enum Around {
     Archive(Vec<(String, Stored)>),
-    Folder(PathBuf),
+    Directory(PathBuf),
 }
 
 impl Around {
@@ -47,7 +47,7 @@ impl Around {
             Around::Archive(members) => {
                 members.iter().find(|(known, _)| known == name).map(|(_, member)| member.clone())
             }
-            Around::Folder(folder) => Stored::beside(folder, name),
+            Around::Directory(directory) => Stored::beside(directory, name),
         }
     }
 }
@@ -58,7 +58,7 @@ impl Source {
         let file = Stored::chosen(path)?;
         let shown = path.display();
         let has_ending = |ending: &str| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(ending));
-        let folder = || Around::Folder(file.path.parent().unwrap_or(Path::new("/")).to_owned());
+        let directory = || Around::Directory(file.path.parent().unwrap_or(Path::new("/")).to_owned());
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let source = if file.head(512)?.get(257..262).is_some_and(|magic| magic == b"ustar") {
             let members = members(&file.path).map_err(|why| anyhow!("{shown} {why:#}"))?;
@@ -68,36 +68,36 @@ impl Source {
             let stem = name[..name.len() - ".ovf".len()].to_owned();
             Self::described(&text, given, &Around::Archive(members), &stem)
         } else if has_ending("ovf") {
-            Self::described(&file, given, &folder(), &stem)
+            Self::described(&file, given, &directory(), &stem)
         } else if has_ending("conf") {
-            Self::configured(&file, given, &folder())
+            Self::configured(&file, given, &directory())
         } else if FOREIGN.iter().any(|ending| has_ending(ending)) {
             bail!("{shown} is no disk: import an export of the machine (.ova), or its disk");
         } else {
             let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
-            let machine = Machine { disks: vec![disk], ..Machine::default() };
-            Ok(Self { machine, disks: vec![file.clone()], sums: Vec::new() })
+            let vm = Vm { disks: vec![disk], ..Vm::default() };
+            Ok(Self { vm, disks: vec![file.clone()], sums: Vec::new() })
         };
         let mut source = source.map_err(|why| anyhow!("{shown} {why:#}"))?;
         ensure!(!source.disks.is_empty(), "{shown} has no disk with content");
-        if let Some(unknown) = given.keys().find(|id| source.machine.disks.iter().all(|disk| disk.id != **id)) {
-            let known: Vec<&str> = source.machine.disks.iter().map(|disk| disk.id.as_str()).collect();
+        if let Some(unknown) = given.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
+            let known: Vec<&str> = source.vm.disks.iter().map(|disk| disk.id.as_str()).collect();
             bail!("the machine has no disk {unknown:?}: it has {known:?}");
         }
-        for (disk, file) in source.machine.disks.iter_mut().zip(&source.disks) {
+        for (disk, file) in source.vm.disks.iter_mut().zip(&source.disks) {
             // There is no doubt about a file that the user has chosen, or that came in one archive with its description.
             disk.size = disk.size.filter(|_| !given.contains_key(&disk.id) && file.part.is_none());
         }
-        if source.machine.name.is_empty() {
-            source.machine.name = stem;
+        if source.vm.name.is_empty() {
+            source.vm.name = stem;
         }
         Ok(source)
     }
 
     /// A machine with an OVF description, whose manifest has the same name.
     fn described(description: &Stored, given: &Map, around: &Around, stem: &str) -> Result<Self> {
-        let machine = ovf::read(&description.text()?)?;
-        let disks = locate(&machine, given, |disk| {
+        let vm = ovf::read(&description.text()?)?;
+        let disks = locate(&vm, given, |disk| {
             // The standard wants URLs, but not all programs know.
             around.file(&disk.source).or_else(|| around.file(&basalt_client::Path::last_name(&disk.source)))
         })?;
@@ -105,24 +105,24 @@ impl Source {
             Some(file) => manifest::read(&file.text()?, |name| around.file(name)).context("has a wrong manifest")?,
             None => Vec::new(),
         };
-        Ok(Self { machine, disks, sums })
+        Ok(Self { vm, disks, sums })
     }
 
     /// A machine of Proxmox. Its file only has names of volumes.
     fn configured(description: &Stored, given: &Map, around: &Around) -> Result<Self> {
-        let machine = proxmox::read(&description.text()?)?;
-        let disks = locate(&machine, given, |disk| {
+        let vm = proxmox::read(&description.text()?)?;
+        let disks = locate(&vm, given, |disk| {
             let volume = disk.source.rsplit([':', '/']).next().unwrap_or_default();
             let names = ENDINGS.iter().map(|ending| format!("{volume}{ending}"));
             // This is how `vma extract` calls it.
             names.chain([format!("disk-drive-{}.raw", disk.id)]).find_map(|name| around.file(&name))
         })?;
-        Ok(Self { machine, disks, sums: Vec::new() })
+        Ok(Self { vm, disks, sums: Vec::new() })
     }
 }
 
 /// The files of the disks: those that the user gives, or else what `find` finds.
-fn locate(machine: &Machine, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Result<Vec<Stored>> {
+fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Result<Vec<Stored>> {
     let one = |disk: &Disk| match given.get(&disk.id) {
         Some(file) => Stored::chosen(Path::new(file)).context("needs a disk"),
         None => find(disk).with_context(|| {
@@ -130,8 +130,8 @@ fn locate(machine: &Machine, given: &Map, find: impl Fn(&Disk) -> Option<Stored>
             format!("needs the disk {source:?}, which is not there: say where it is with --disk {id}=FILE")
         }),
     };
-    let files = machine.disks.iter().map(one).collect::<Result<Vec<_>>>()?;
-    let all = || machine.disks.iter().zip(&files);
+    let files = vm.disks.iter().map(one).collect::<Result<Vec<_>>>()?;
+    let all = || vm.disks.iter().zip(&files);
     // Volumes on different storages may have the same name.
     for (disk, file) in all().rev().filter(|(disk, _)| !given.contains_key(&disk.id)) {
         if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is(file)) {
@@ -163,9 +163,9 @@ mod tests {
 
     const OVF: &str = include_str!("ovf/virtualbox.ovf");
 
-    fn write(folder: &Path, files: &[(&str, &str)]) {
+    fn write(directory: &Path, files: &[(&str, &str)]) {
         for (name, content) in files {
-            std::fs::write(folder.join(name), content).unwrap();
+            std::fs::write(directory.join(name), content).unwrap();
         }
     }
 
@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn an_archive_has_all_its_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("lab.ova");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("lab.ova");
         let pack = |files: &[(&str, &str)]| {
             let mut builder = tar::Builder::new(std::fs::File::create(&path).unwrap());
             for (name, content) in files {
@@ -190,11 +190,11 @@ mod tests {
         let (sum, disk) = ("SHA1(lab-disk001.vmdk)= 00", "lab-disk001.vmdk");
         pack(&[("lab.ovf", OVF), ("lab.mf", sum), (disk, "data")]);
         let source = read(&path, &[]).unwrap();
-        assert_eq!((source.machine.name.as_str(), source.sums.len()), ("lab", 1));
+        assert_eq!((source.vm.name.as_str(), source.sums.len()), ("lab", 1));
         assert_eq!(source.disks[0].text().unwrap(), "data");
         // A file beside the archive is none of it.
         pack(&[("lab.ovf", OVF)]);
-        write(folder.path(), &[(disk, "other")]);
+        write(directory.path(), &[(disk, "other")]);
         assert!(read(&path, &[]).unwrap_err().contains("\"lab-disk001.vmdk\", which is not there"));
         pack(&[(disk, "data")]);
         assert!(read(&path, &[]).unwrap_err().ends_with("has no .ovf"));
@@ -203,10 +203,10 @@ mod tests {
     #[test]
     fn a_description_names_files_beside_it() {
         let outer = tempfile::tempdir().unwrap();
-        let folder = outer.path().join("lab");
-        std::fs::create_dir(&folder).unwrap();
+        let directory = outer.path().join("lab");
+        std::fs::create_dir(&directory).unwrap();
         write(outer.path(), &[("secret", "data")]);
-        write(&folder, &[("my lab.vmdk", "data")]);
+        write(&directory, &[("my lab.vmdk", "data")]);
         for (name, is_there) in [
             ("my lab.vmdk", true),
             ("my%20lab.vmdk", true),
@@ -215,30 +215,30 @@ mod tests {
             ("/etc/hostname", false),
             ("https://example.org/disk.vmdk", false),
         ] {
-            write(&folder, &[("lab.ovf", &OVF.replace("lab-disk001.vmdk", name))]);
-            assert_eq!(read(&folder.join("lab.ovf"), &[]).is_ok(), is_there, "{name}");
+            write(&directory, &[("lab.ovf", &OVF.replace("lab-disk001.vmdk", name))]);
+            assert_eq!(read(&directory.join("lab.ovf"), &[]).is_ok(), is_there, "{name}");
         }
     }
 
     #[test]
     fn other_descriptions_do_not_pass_for_disks() {
-        let folder = tempfile::tempdir().unwrap();
-        write(folder.path(), &[("web.vmx", "memsize = \"512\""), ("web.img", "data")]);
-        assert!(read(&folder.path().join("web.vmx"), &[]).unwrap_err().contains(".ova"));
-        assert_eq!(read(&folder.path().join("web.img"), &[]).unwrap().machine.name, "web");
+        let directory = tempfile::tempdir().unwrap();
+        write(directory.path(), &[("web.vmx", "memsize = \"512\""), ("web.img", "data")]);
+        assert!(read(&directory.path().join("web.vmx"), &[]).unwrap_err().contains(".ova"));
+        assert_eq!(read(&directory.path().join("web.img"), &[]).unwrap().vm.name, "web");
     }
 
     #[test]
     fn disks_of_proxmox_are_given_or_beside() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("100.conf");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("100.conf");
         let text = "memory: 512\nscsi0: lvm:vm-100-disk-0,size=1G\nscsi1: local:100/vm-100-disk-1.qcow2\nscsi2: a:b";
-        write(folder.path(), &[("100.conf", text), ("vm-100-disk-1.qcow2", "1"), ("disk-drive-scsi2.raw", "2")]);
-        let other = folder.path().join("other");
+        write(directory.path(), &[("100.conf", text), ("vm-100-disk-1.qcow2", "1"), ("disk-drive-scsi2.raw", "2")]);
+        let other = directory.path().join("other");
         std::fs::write(&other, "0").unwrap();
         let source = read(&path, &[("scsi0", other.to_str().unwrap())]).unwrap();
         let found: Vec<_> = source.disks.iter().map(|disk| disk.text().unwrap()).collect();
-        assert_eq!((found.concat().as_str(), source.machine.name.as_str()), ("012", "100"));
+        assert_eq!((found.concat().as_str(), source.vm.name.as_str()), ("012", "100"));
         assert!(read(&path, &[]).unwrap_err().contains("--disk scsi0=FILE"));
         let twice = [("scsi0", other.to_str().unwrap()), ("scsi7", "x")];
         assert!(read(&path, &twice).unwrap_err().contains("no disk \"scsi7\""));

@@ -29,13 +29,13 @@ impl Stored {
     /// A file that the user has chosen.
     pub(super) fn chosen(path: &Path) -> Result<Self> {
         let facts = path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
-        ensure!(!facts.is_dir(), "{} is a folder", path.display());
+        ensure!(!facts.is_dir(), "{} is a directory", path.display());
         Ok(Self { path: absolute(path)?, part: None })
     }
 
-    /// The file that a stranger names in this folder. The name may lead nowhere else, be it by itself or by a link.
-    pub(super) fn beside(folder: &Path, name: &str) -> Option<Self> {
-        let path = folder.join(name);
+    /// The file that a stranger names in this directory. The name may lead nowhere else, be it by itself or by a link.
+    pub(super) fn beside(directory: &Path, name: &str) -> Option<Self> {
+        let path = directory.join(name);
         let is_name = Path::new(name).file_name() == Some(OsStr::new(name));
         let is_file = is_name && path.symlink_metadata().is_ok_and(|facts| facts.is_file());
         is_file.then_some(Self { path, part: None })
@@ -137,8 +137,8 @@ mod tests {
     use super::*;
 
     /// An archive in one of the two forms for long names.
-    fn archive(folder: &Path, files: &[(&str, &[u8])]) -> PathBuf {
-        let path = folder.join("a.ova");
+    fn archive(directory: &Path, files: &[(&str, &[u8])]) -> PathBuf {
+        let path = directory.join("a.ova");
         let mut builder = tar::Builder::new(File::create(&path).unwrap());
         for (name, content) in files {
             let mut header = Header::new_gnu();
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn members_are_read_in_place() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let long = "x".repeat(150);
-        let path = archive(folder.path(), &[("web.ovf", b"<a/>"), (long.as_str(), &[7; 1000]), ("empty", b"")]);
+        let path = archive(directory.path(), &[("web.ovf", b"<a/>"), (long.as_str(), &[7; 1000]), ("empty", b"")]);
         let members = members(&path).unwrap();
         let found: Vec<_> = members.iter().map(|(name, file)| (name.as_str(), file.head(2000).unwrap())).collect();
         assert_eq!(found, [("web.ovf", b"<a/>".to_vec()), (long.as_str(), vec![7; 1000]), ("empty", Vec::new())]);
@@ -163,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_damaged_archive_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = archive(folder.path(), &[("web.ovf", b"<a/>"), ("disk", &[7; 1000])]);
+        let directory = tempfile::tempdir().unwrap();
+        let path = archive(directory.path(), &[("web.ovf", b"<a/>"), ("disk", &[7; 1000])]);
         let whole = std::fs::read(&path).unwrap();
         let mut changed = whole.clone();
         changed[1024] ^= 1;
@@ -177,15 +177,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_does_not_lead_out_of_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let inner = folder.path().join("inner");
+    fn a_name_does_not_lead_out_of_its_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let inner = directory.path().join("inner");
         std::fs::create_dir_all(inner.join("sub")).unwrap();
         for name in ["secret", "inner/disk", "inner/sub/disk"] {
-            std::fs::write(folder.path().join(name), "").unwrap();
+            std::fs::write(directory.path().join(name), "").unwrap();
         }
         std::os::unix::fs::symlink("../secret", inner.join("link")).unwrap();
-        let secret = folder.path().join("secret");
+        let secret = directory.path().join("secret");
         for name in ["../secret", "link", "sub/disk", "sub", "", "..", "disk/", secret.to_str().unwrap()] {
             assert_eq!(Stored::beside(&inner, name), None, "{name}");
         }

@@ -20,7 +20,7 @@ pub(crate) fn complete(address: &str) -> String {
 }
 
 /// The address that the member listens on, else the address of the default route, else that of any interface.
-pub(crate) async fn of_this_machine(client: &Client) -> Result<String> {
+pub(crate) async fn of_this_host(client: &Client) -> Result<String> {
     let said = client.server().await?.value.environment.and_then(|e| e.addresses.into_iter().next());
     Ok(said.filter(|address| !address.is_empty()).unwrap_or_else(|| guess(&[DEFAULT_ROUTE])))
 }

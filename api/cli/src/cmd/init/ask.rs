@@ -18,7 +18,7 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
         return Ok(Plan { begin: Begin::Join { token, address }, resources: Resources::default() });
     }
     let name = ask("Name of this member", Some(&plan::host_name()?))?;
-    let usual = address::of_this_machine(client).await?;
+    let usual = address::of_this_host(client).await?;
     let address = address::complete(&ask("Address of this member's API", Some(&usual))?);
     let mut resources = Resources::default();
     let driver = plan::best_driver(client).await?;

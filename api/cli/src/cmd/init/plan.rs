@@ -140,7 +140,7 @@ impl Cluster {
         }
         let address = match self.server_address {
             Some(address) => address::complete(&address),
-            None => address::of_this_machine(client).await?,
+            None => address::of_this_host(client).await?,
         };
         Ok(Begin::Bootstrap { name: self.server_name.map_or_else(host_name, Ok)?, address })
     }
@@ -160,7 +160,7 @@ pub(crate) async fn best_driver(client: &Client) -> Result<String> {
     Ok(best_of(&found).to_owned())
 }
 
-/// Plain folders are always possible.
+/// Plain directories are always possible.
 fn best_of(found: &[&str]) -> &'static str {
     DRIVERS.into_iter().find(|driver| found.contains(driver)).unwrap_or("dir")
 }

@@ -7,7 +7,7 @@ use basalt_types::instance::{Instance, Post, Rename, Source};
 use basalt_types::operation::Status;
 
 use super::{Copy, Destination, Move};
-use crate::cmd::{afar, state};
+use crate::cmd::{remote_copy, state};
 use crate::context::Context;
 use crate::pairs;
 
@@ -16,8 +16,8 @@ const VOLATILE: &str = "volatile.";
 const BASE_IMAGE: &str = "volatile.base_image";
 
 pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    let (from, source) = afar::place(context, &args.source)?;
-    let (to, name) = afar::place(context, args.name.as_deref().unwrap_or_default())?;
+    let (from, source) = remote_copy::place(context, &args.source)?;
+    let (to, name) = remote_copy::place(context, args.name.as_deref().unwrap_or_default())?;
     let (instance, snapshot) = source.split_once('/').map_or((source, None), |(name, point)| (name, Some(point)));
     let mut found = from.instance(instance).await.map_err(state::named(instance))?.value;
     let mut path = Path::of("instances").segment(instance);
@@ -37,12 +37,12 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     };
     let name = if name.is_empty() { instance } else { name };
     Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
-    context.say(format!("Copied {} to {}", args.source, afar::shown(args.name.as_deref(), name)))
+    context.say(format!("Copied {} to {}", args.source, remote_copy::shown(args.name.as_deref(), name)))
 }
 
 pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
-    let (from, source) = afar::place(context, &args.name)?;
-    let (to, name) = afar::place(context, args.new_name.as_deref().unwrap_or_default())?;
+    let (from, source) = remote_copy::place(context, &args.name)?;
+    let (to, name) = remote_copy::place(context, args.new_name.as_deref().unwrap_or_default())?;
     if source.contains('/') {
         bail!("a snapshot stays with its instance: copy it");
     }
@@ -58,7 +58,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let path = Path::of("instances").segment(source);
     Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
-    let copy = afar::shown(args.new_name.as_deref(), name);
+    let copy = remote_copy::shown(args.new_name.as_deref(), name);
     deleted.await.with_context(|| format!("{copy} is complete, but {} still exists, too", args.name))?;
     context.say(format!("Moved {} to {copy}", args.name))
 }
@@ -110,5 +110,5 @@ async fn send(
         post.source.secrets = other.secrets;
         to.create_instance(&post).await
     };
-    Box::pin(afar::copy(context, (from, &to), (destination.mode, &doing), send, receive)).await
+    Box::pin(remote_copy::copy(context, (from, &to), (destination.mode, &doing), send, receive)).await
 }

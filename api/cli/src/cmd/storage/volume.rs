@@ -41,7 +41,7 @@ pub(crate) enum Command {
     Info(Chosen),
     /// Create an empty volume
     ///
-    /// A filesystem volume is a folder in the instances that it is attached to; several can share it. A block volume is
+    /// A filesystem volume is a directory in the instances that it is attached to; several can share it. A block volume is
     /// one more disk of a virtual machine.
     ///
     /// Reads YAML from standard input if that is not a terminal.

@@ -40,7 +40,7 @@ pub(super) async fn member(call: &Call, project: &ProjectName, request: Request)
 fn with_volumes(view: &StateView, project: &ProjectName, index: &Index, me: NodeId) -> Option<MemberName> {
     let homes = index.config.container.as_ref()?.devices.values().filter_map(|device| {
         let pool = PoolName::new(keys::disk::POOL.text(device)?).ok()?;
-        // A folder in the volume may follow its name.
+        // A directory in the volume may follow its name.
         let name = VolumeName::new(keys::disk::SOURCE.text(device)?.split('/').next()?).ok()?;
         let homes: Vec<NodeId> = view.volumes_named(&pool, project, &name).map(|volume| volume.home).collect();
         (!homes.is_empty()).then_some(homes)

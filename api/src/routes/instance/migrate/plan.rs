@@ -4,7 +4,7 @@
 use axum::extract::Request;
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, InstanceId};
-use basalt_scheduler::{Choice, choice, departure};
+use basalt_scheduler::{Choice, choice, migration_id};
 use basalt_types::instance::Rename;
 use basalt_types::migration as wire;
 
@@ -53,7 +53,7 @@ fn tried(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> R
     let mut state = ClusterState::clone(&call.view);
     let known = render::plan(&call.view, instance, live);
     let (known, hindrance) = match proposal.guest {
-        Guest::RunsOn => match call.view.live_move_obstacle(instance) {
+        Guest::RunsOn => match call.view.live_migration_blocker(instance) {
             Some(why) => (wire::Plan { guest: wire::Guest::Stops, ..known }, Some(why)),
             None => (render::on_its_way(known, instance, live), None),
         },
@@ -75,6 +75,6 @@ fn tried(call: &Call, instance: &Instance, proposal: Proposal, live: &Live) -> R
 /// Returns the destination that the leader would choose for a move that has begun, or why there is none; `None` if the
 /// instance stays on its member.
 fn destination(state: &ClusterState, loads: &Loads<'_>, id: InstanceId) -> Option<Result<Choice, String>> {
-    let request = departure(state, state.instances.get(&id)?)?;
+    let request = migration_id(state, state.instances.get(&id)?)?;
     Some(choice(state, loads, &request).map_err(|why| why.to_string()))
 }

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use basalt_model::SnapshotId;
 use basalt_model::backup::Subject;
 use basalt_model::instance::{Instance, Kind};
-use basalt_port::migration::{Cargo, Parcel};
+use basalt_port::migration::{Payload, PayloadKind};
 use basalt_types::instance::Rename;
 
 use crate::call::Call;
@@ -66,16 +66,16 @@ fn send(
     let new = call.instance_operation("Migrating instance", &instance);
     let pool = call.view.root_pool(&instance.project, &instance.spec);
     let pool = pool.ok_or_else(|| Error::Refused("the instance has no root disk".into()))?;
-    let cargo = cargo(instance.spec.kind);
-    let runs = cargo == Cargo::Container && point.is_none() && instance.runs();
+    let payload_kind = payload_kind(instance.spec.kind);
+    let runs = payload_kind == PayloadKind::Container && point.is_none() && instance.runs();
     let volume = instance.id.into();
     let (config, snapshots) = describe(&call.view, &Owner::Instance(Box::new(instance)), &subject, |_| !alone);
-    migration::send(call, new, body.target, Parcel { cargo, volume, pool, point, snapshots, config, runs })
+    migration::send(call, new, body.target, Payload { payload_kind, volume, pool, point, snapshots, config, runs })
 }
 
-pub(super) fn cargo(kind: Kind) -> Cargo {
+pub(super) fn payload_kind(kind: Kind) -> PayloadKind {
     match kind {
-        Kind::Container => Cargo::Container,
-        Kind::VirtualMachine => Cargo::Machine,
+        Kind::Container => PayloadKind::Container,
+        Kind::VirtualMachine => PayloadKind::Vm,
     }
 }

@@ -46,7 +46,9 @@ fn has_use(content: Content, key: &str) -> bool {
 pub(super) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result<Map, Error> {
     let config = checked(state, given, present)?;
     match INITIAL.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
-        Some(key) => Err(Error::invalid(format!("config.{key}"), "is only for new volumes: change the folder itself")),
+        Some(key) => {
+            Err(Error::invalid(format!("config.{key}"), "is only for new volumes: change the directory itself"))
+        }
         None => Ok(config),
     }
 }

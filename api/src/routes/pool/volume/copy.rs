@@ -104,7 +104,7 @@ pub(super) fn visible(call: &Call, name: &str) -> Result<ProjectName, Error> {
 pub(super) fn copied(state: &ClusterState, source: &Volume, to: VolumeId) -> Vec<(SnapshotId, VolumeSnapshot)> {
     let copy = |snapshot: &VolumeSnapshot| {
         let id = SnapshotId(uuid::Uuid::now_v7());
-        (snapshot.id, VolumeSnapshot { id, volume: to, stage: Stage::Coming, ..snapshot.clone() })
+        (snapshot.id, VolumeSnapshot { id, volume: to, stage: Stage::Receiving, ..snapshot.clone() })
     };
     state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy).collect()
 }

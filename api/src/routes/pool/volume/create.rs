@@ -13,10 +13,10 @@ use basalt_service::wait;
 use basalt_types::volume::Post;
 
 use super::{Place, config, copy, edit, home, migrate, upload, url};
+use crate::await_applied::to_the_end;
 use crate::body::{MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
-use crate::in_force::to_the_end;
 use crate::reply::{self, Reply};
 use crate::route::is_file;
 
@@ -73,7 +73,7 @@ pub(super) fn record(
         config,
         created_at: clock::now(),
         generation: Generation(1),
-        stage: Stage::Wanted,
+        stage: Stage::Pending,
         job: Job::default(),
     })
 }

@@ -17,16 +17,16 @@ use crate::stream::files;
 pub(super) fn routes() -> Vec<Route> {
     const FILES: &str = "/{kind}/{volume}/files";
     vec![
-        Route::get(FILES, OWNER, get, "A file, the target of a link, or the names in a folder.")
+        Route::get(FILES, OWNER, get, "A file, the target of a link, or the names in a directory.")
             .with(&[Parameter::Path])
             .returns_raw(BYTES)
             .returns::<Vec<String>>(),
-        Route::post(FILES, OWNER, post, "Writes a file, a link or a folder.")
+        Route::post(FILES, OWNER, post, "Writes a file, a link or a directory.")
             .local()
             .with(&[Parameter::Path])
             .takes_raw(BYTES)
             .returns_nothing(),
-        Route::delete(FILES, OWNER, delete, "Removes a file or an empty folder.")
+        Route::delete(FILES, OWNER, delete, "Removes a file or an empty directory.")
             .local()
             .with(&[Parameter::Path])
             .returns_nothing(),

@@ -130,7 +130,7 @@ mod tests {
             id: VolumeId(uuid::Uuid::from_u128(2)),
             home: NodeId(2),
             origin: Origin::Copy(Box::new(copy)),
-            stage: Stage::Wanted,
+            stage: Stage::Pending,
             ..source.clone()
         };
         let mut state = ClusterState::default();

@@ -106,7 +106,7 @@ pub(in crate::routes) fn record(
             config: accepted(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
             created_at: if created_at == Timestamp::NEVER { now } else { created_at },
             expires_at: expires_at.map_or(Timestamp::NEVER, moment),
-            stage: snapshot::Stage::Coming,
+            stage: snapshot::Stage::Receiving,
             size: 0,
         });
     }

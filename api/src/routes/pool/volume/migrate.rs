@@ -6,7 +6,7 @@ use axum::extract::Request;
 use basalt_model::backup::Subject;
 use basalt_model::pool::Pool;
 use basalt_model::volume::{Content, Volume};
-use basalt_port::migration::{Cargo, Parcel};
+use basalt_port::migration::{Payload, PayloadKind};
 use basalt_types::volume::{Post, Target};
 
 use self::wanted::Wanted;
@@ -44,8 +44,8 @@ pub(super) async fn send(
     let subject = Subject::Volume { description, config };
     let (config, snapshots) = describe(&call.view, &owner, &subject, |_| with_snapshots);
     let new = operation(&call, "Migrating storage volume", &volume);
-    let parcel = Parcel {
-        cargo: cargo(volume.content),
+    let payload = Payload {
+        payload_kind: payload_kind(volume.content),
         volume: volume.id,
         pool: volume.pool,
         point: point.map(|point| point.id),
@@ -53,13 +53,13 @@ pub(super) async fn send(
         config,
         runs: false,
     };
-    migration::send(&call, new, target, parcel)
+    migration::send(&call, new, target, payload)
 }
 
-fn cargo(content: Content) -> Cargo {
+fn payload_kind(content: Content) -> PayloadKind {
     match content {
-        Content::Files => Cargo::Files,
-        Content::Block | Content::Iso => Cargo::Disk,
+        Content::Files => PayloadKind::Files,
+        Content::Block | Content::Iso => PayloadKind::Disk,
     }
 }
 

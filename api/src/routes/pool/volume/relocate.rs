@@ -85,7 +85,7 @@ async fn relocate(call: Call, volume: Volume, moved: Volume) -> Reply {
         epoch: Epoch(1),
         origin: Origin::Copy(Box::new(CopyOf { moves: true, ..copy })),
         generation: Generation(1),
-        stage: Stage::Wanted,
+        stage: Stage::Pending,
         job: Job::default(),
         ..moved
     };

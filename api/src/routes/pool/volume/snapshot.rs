@@ -171,7 +171,7 @@ async fn create(call: Call, Segment(place): Segment<Place>, Json(body): Json<wir
         config: volume.config.clone(),
         created_at: at,
         expires_at,
-        stage: snapshot::Stage::Wanted,
+        stage: snapshot::Stage::Pending,
         size: 0,
     };
     let taken = match body.name.is_empty() {

@@ -14,11 +14,11 @@ use http::header::CONTENT_LENGTH;
 use serde_json::Map;
 
 use super::{create, import, operation, url};
+use crate::await_applied::to_the_end;
 use crate::body::discard;
 use crate::call::Call;
 use crate::dialect::{header, name_header};
 use crate::error::Error;
-use crate::in_force::to_the_end;
 use crate::reply::{self, Reply};
 
 /// Bytes of an image after which its project is checked again.

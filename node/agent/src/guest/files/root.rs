@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use basalt_port::files::{OpenOptions, SetAttributes};
-use basalt_storage::beneath::{Chroot, Folder, Listing, Node, NodeKind};
+use basalt_storage::confined::{Chroot, Directory, Listing, Node, NodeKind};
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -48,7 +48,7 @@ const FILE_SYSTEMS: [u64; 26] = [
     0x6163_6673, // acfs
 ];
 
-/// Root folder of a guest's files.
+/// Root directory of a guest's files.
 #[derive(Debug)]
 pub(super) struct Root {
     chroot: Chroot,
@@ -64,18 +64,18 @@ enum Use {
     Write,
 }
 
-/// Opens the folder of a process in `/proc`; `None` if there is no such process.
+/// Opens the directory of a process in `/proc`; `None` if there is no such process.
 pub(super) fn process(pid: u32) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     match fs::open(format!("/proc/{pid}"), flags, Mode::empty()) {
-        Ok(folder) => Ok(Some(folder)),
+        Ok(directory) => Ok(Some(directory)),
         Err(Errno::NOENT) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
 impl Root {
-    /// Returns the root folder of a running process.
+    /// Returns the root directory of a running process.
     pub(super) fn of_process(process: &OwnedFd) -> io::Result<Root> {
         // A container has its own mount namespace. A process that shares ours would expose the host's files.
         if namespace(process.as_fd())? == namespace(fs::open("/proc/self", OFlags::PATH, Mode::empty())?.as_fd())? {
@@ -85,7 +85,7 @@ impl Root {
         Ok(Root { chroot: Chroot::of_process(process)?, owners: Arc::new(owners), live: true })
     }
 
-    /// Returns the root folder of a volume on which no guest runs.
+    /// Returns the root directory of a volume on which no guest runs.
     pub(super) fn of_volume(chroot: Chroot, owners: Owners) -> Root {
         Root { chroot, owners: Arc::new(owners), live: false }
     }
@@ -106,18 +106,18 @@ impl Root {
         self.chroot.node(path, follow)
     }
 
-    /// Opens a folder for listing.
+    /// Opens a directory for listing.
     pub(super) fn list(&self, path: &Path) -> io::Result<Listing> {
         let node = self.chroot.node(path, true)?;
         self.obeys_owner(&node, Use::Read)?;
         node.list()
     }
 
-    /// Returns the parent folder of `path`, in which its last name may be created, moved or removed.
-    pub(super) fn place(&self, path: &Path) -> io::Result<(Folder, OsString)> {
-        let (folder, name) = self.chroot.place(path)?;
-        self.may(folder.node(), Use::Write)?;
-        Ok((folder, name))
+    /// Returns the parent directory of `path`, in which its last name may be created, moved or removed.
+    pub(super) fn place(&self, path: &Path) -> io::Result<(Directory, OsString)> {
+        let (directory, name) = self.chroot.place(path)?;
+        self.may(directory.node(), Use::Write)?;
+        Ok((directory, name))
     }
 
     /// Opens a regular file, or creates it. If `path` is a dangling link, creates the link's target, as the guest's
@@ -129,13 +129,13 @@ impl Root {
                 (Ok(_), Some(_)) if how.exclusive => return Err(Errno::EXIST.into()),
                 (Ok(node), _) => return self.open_node(&node, how),
                 (Err(error), Some(mode)) if error.kind() == io::ErrorKind::NotFound => {
-                    let (folder, name) = self.place(&path)?;
-                    match folder.create(&name, mode, how.append) {
+                    let (directory, name) = self.place(&path)?;
+                    match directory.create(&name, mode, how.append) {
                         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !how.exclusive => {}
                         made => return made,
                     }
                     // The name is a dangling link, or another process created the file first.
-                    match folder.entry(&name).and_then(|node| node.target()) {
+                    match directory.entry(&name).and_then(|node| node.target()) {
                         Ok(target) => path = path.parent().unwrap_or(Path::new("/")).join(target),
                         Err(_) => continue,
                     }

@@ -22,7 +22,7 @@ use crate::pause::while_paused;
 use crate::{Agent, Context, device};
 
 /// How long a start waits for the lock on each of the instance's volumes, and a change for their sizes.
-const LENT: Duration = Duration::from_secs(2);
+const EXPORTED: Duration = Duration::from_secs(2);
 
 /// Executes one step.
 pub(super) async fn perform(
@@ -84,7 +84,7 @@ pub(super) async fn perform(
 /// not count: the guest may already have been asked to stop.
 async fn newer_request(cluster: &dyn Cluster, wanted: &Desired) {
     let snapshot =
-        |wish: &SnapshotRequest| matches!(wish, SnapshotRequest::Take(_)) && !wanted.snapshots.contains(wish);
+        |options: &SnapshotRequest| matches!(options, SnapshotRequest::Take(_)) && !wanted.snapshots.contains(options);
     let overtakes = |run: &Run| {
         let runs_on = matches!(run.intent, Intent::Running | Intent::Frozen) && run.start == wanted.run.start;
         run.request > wanted.run.request && !runs_on
@@ -204,7 +204,7 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
 async fn late_disk(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
     for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
         let is_disk = volume.content == Content::Block;
-        if is_disk && tokio::time::timeout(LENT, agent.resized(volume.id, volume.generation)).await.is_err() {
+        if is_disk && tokio::time::timeout(EXPORTED, agent.resized(volume.id, volume.generation)).await.is_err() {
             return Some(StepError::Busy(format!("storage volume {} does not have its new size yet", volume.name)));
         }
     }
@@ -252,9 +252,9 @@ async fn start(
     }
     templates::render(ctx, view, instance, &spec).await?;
     // While this lock is held, no move of the instance can begin: see `volume`.
-    let held = tokio::time::timeout(LENT, ctx.pools.lock(wanted.id).read()).await;
+    let held = tokio::time::timeout(EXPORTED, ctx.pools.lock(wanted.id).read()).await;
     let _held = held.map_err(|_| StepError::Busy("its disk is being copied: start it after the copy".into()))?;
-    let _volumes = device::volume::hold(ctx, wanted.id, LENT).await?;
+    let _volumes = device::volume::hold(ctx, wanted.id, EXPORTED).await?;
     let now = ctx.cluster.view();
     if now.instances.get(&wanted.id).is_some_and(|i| !i.placement.is_tended()) {
         return Err(StepError::Overtaken);
@@ -273,10 +273,8 @@ async fn start(
         return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
     }
     let has_memory = match (&spec.guest, driver.stateful()) {
-        (Guest::Machine(machine), Some(engine)) => {
-            memory::choose(engine, (instance, wanted), found, &machine.state).await?
-        }
-        (Guest::Machine(_) | Guest::Container(_), _) => false,
+        (Guest::Vm(vm), Some(engine)) => memory::choose(engine, (instance, wanted), found, &vm.state).await?,
+        (Guest::Vm(_) | Guest::Container(_), _) => false,
     };
     driver.start(&spec).await?;
     ctx.samples.started(wanted.id);
@@ -364,7 +362,7 @@ async fn ensure_volume(
         Origin::External => {
             let _held = ctx.pools.lock(wanted.id).write().await;
             let volume = new_volume(&store, view, instance, wanted, &root).await?;
-            return ctx.arrivals.accept(&store, &volume).await;
+            return ctx.incoming_volumes.accept(&store, &volume).await;
         }
     };
     let _held = ctx.pools.lock(wanted.id).write().await;

@@ -32,8 +32,8 @@ fn view(instances: &[&Instance]) -> StateView {
     StateView::new(Version::default(), Arc::new(state))
 }
 
-fn wish(config: &[(&str, &str)]) -> Wish {
-    Wish::of(&map(config), FEATURE_LEVEL, false)
+fn options(config: &[(&str, &str)]) -> IdMapOptions {
+    IdMapOptions::of(&map(config), FEATURE_LEVEL, false)
 }
 
 fn range(base: u32, size: u32) -> IdMap {
@@ -45,16 +45,16 @@ fn ranges_of_different_sizes_do_not_overlap() {
     let old = instance("old", &[("volatile.idmap.base", "1000000")]);
     let new = instance("new", &[]);
     let (view, maps) = (view(&[&old, &new]), IdMaps::default());
-    let choose = |instance, wish: &Wish| maps.choose(&view, ME, instance, wish).unwrap();
-    assert_eq!(choose(&new, &wish(&[])), range(1_065_536, WIDE));
-    assert_eq!(choose(&new, &wish(&[("security.idmap.size", "65536")])), range(1_065_536, SMALL));
-    assert_eq!(choose(&new, &wish(&[("security.idmap.size", "3000000")])), range(3_000_000, 3_000_000));
-    assert_eq!(choose(&new, &wish(&[])), range(3_000_000, WIDE), "its own range, made smaller");
+    let choose = |instance, options: &IdMapOptions| maps.choose(&view, ME, instance, options).unwrap();
+    assert_eq!(choose(&new, &options(&[])), range(1_065_536, WIDE));
+    assert_eq!(choose(&new, &options(&[("security.idmap.size", "65536")])), range(1_065_536, SMALL));
+    assert_eq!(choose(&new, &options(&[("security.idmap.size", "3000000")])), range(3_000_000, 3_000_000));
+    assert_eq!(choose(&new, &options(&[])), range(3_000_000, WIDE), "its own range, made smaller");
     // Where files would have to change owners, a container keeps the range that it has.
-    assert_eq!(choose(&old, &Wish::of(&map(&[]), FEATURE_LEVEL, true)), range(1_000_000, SMALL));
-    assert_eq!(choose(&old, &Wish::of(&map(&[]), 2, false)), range(1_000_000, SMALL));
-    assert_eq!(choose(&old, &wish(&[])), range(1_000_000, WIDE), "it grows where it is");
-    assert_eq!(choose(&new, &wish(&[("raw.idmap", "uid 3000005 7")])), range(2_000_000, WIDE));
+    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), FEATURE_LEVEL, true)), range(1_000_000, SMALL));
+    assert_eq!(choose(&old, &IdMapOptions::of(&map(&[]), 2, false)), range(1_000_000, SMALL));
+    assert_eq!(choose(&old, &options(&[])), range(1_000_000, WIDE), "it grows where it is");
+    assert_eq!(choose(&new, &options(&[("raw.idmap", "uid 3000005 7")])), range(2_000_000, WIDE));
 }
 
 #[test]
@@ -63,9 +63,9 @@ fn a_container_keeps_its_numbers_rather_than_getting_more_of_others() {
     let [crowded, last] = [("crowded", "1000000"), ("last", "1065536")].map(with_base);
     let (view, maps) = (view(&[&crowded, &last]), IdMaps::default());
     for (instance, expected) in [(&crowded, range(1_000_000, SMALL)), (&last, range(1_065_536, WIDE))] {
-        assert_eq!(maps.choose(&view, ME, instance, &wish(&[])).unwrap(), expected);
+        assert_eq!(maps.choose(&view, ME, instance, &options(&[])).unwrap(), expected);
     }
-    let asked = wish(&[("security.idmap.size", "1000000")]);
+    let asked = options(&[("security.idmap.size", "1000000")]);
     assert_eq!(maps.choose(&view, ME, &crowded, &asked).unwrap(), range(2_065_536, WIDE));
 }
 
@@ -80,15 +80,15 @@ fn numbers_of_running_containers_are_refused() {
             (("security.idmap.base", "1500000"), "security.idmap.base: "),
             (("raw.idmap", "gid 2000007 7"), "raw.idmap: "),
         ] {
-            let refused = IdMaps::default().choose(&view(&[other, &new]), ME, &new, &wish(&[config]));
+            let refused = IdMaps::default().choose(&view(&[other, &new]), ME, &new, &options(&[config]));
             let refused = refused.unwrap_err().to_string();
             assert!(refused.starts_with(key) && refused.ends_with(owner), "{refused}");
         }
     }
     let away = Instance { placement: Placement::On { node: NodeId(2), epoch: Epoch(1) }, ..busy.clone() };
     let maps = IdMaps::default();
-    maps.choose(&view(&[&idle]), ME, &idle, &wish(&[])).unwrap();
-    let fixed = wish(&[("security.idmap.base", "1500000")]);
+    maps.choose(&view(&[&idle]), ME, &idle, &options(&[])).unwrap();
+    let fixed = options(&[("security.idmap.base", "1500000")]);
     assert!(maps.choose(&view(&[&away, &new]), ME, &new, &fixed).is_ok(), "it runs on another member now");
     let found = IdMaps::default().choose(&view(&[&idle, &new]), ME, &new, &fixed).unwrap();
     assert_eq!(found, range(1_500_000, WIDE), "a stopped container gets another range at its next start");
@@ -98,8 +98,8 @@ fn numbers_of_running_containers_are_refused() {
 fn files_that_change_owners_need_a_range_above_all_ids() {
     let new = instance("new", &[]);
     let choose = |config: &[(&str, &str)]| {
-        let wish = Wish::of(&map(config), FEATURE_LEVEL, true);
-        IdMaps::default().choose(&view(&[&new]), ME, &new, &wish).map_err(|refused| refused.to_string())
+        let options = IdMapOptions::of(&map(config), FEATURE_LEVEL, true);
+        IdMaps::default().choose(&view(&[&new]), ME, &new, &options).map_err(|refused| refused.to_string())
     };
     assert_eq!(choose(&[("security.idmap.base", "100000")]), Ok(range(100_000, SMALL)));
     let refused = choose(&[("security.idmap.base", "100000"), ("security.idmap.size", "200000")]).unwrap_err();
@@ -112,7 +112,7 @@ fn containers_share_numbers_on_request() {
     let (other, new) = (running(instance("other", &held)), instance("new", &[]));
     let view = view(&[&other, &new]);
     let choose = |instance, config: &[(&str, &str)]| {
-        IdMaps::default().choose(&view, ME, instance, &wish(config)).map_err(|refused| refused.to_string())
+        IdMaps::default().choose(&view, ME, instance, &options(config)).map_err(|refused| refused.to_string())
     };
     let shares = ("security.idmap.isolated", "false");
     assert_eq!(choose(&new, &[shares]), Ok(SHARED));

@@ -23,7 +23,7 @@ use crate::volatile::Drawn;
 const ID: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
 const SEED: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
 
-/// The image of the CD, in the folder of the machine's volume.
+/// The image of the CD, in the directory of the machine's volume.
 const FILE: &str = "cloud-init.iso";
 /// By this label, cloud-init finds the CD.
 const LABEL: &str = "cidata";
@@ -65,7 +65,7 @@ fn checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
     sha256(&seed).as_str()[..16].to_owned()
 }
 
-/// Makes the CD of a virtual machine, if it has a disk for that. `state` is the machine's folder for its state. A machine
+/// Makes the CD of a virtual machine, if it has a disk for that. `state` is the machine's directory for its state. A machine
 /// that runs keeps the present CD until it starts again, and one that goes on with its memory has to find the same
 /// (`keeps`).
 pub(super) async fn disks(
@@ -90,9 +90,9 @@ pub(super) async fn disks(
         ("vendor-data", or(vendor, NO_DATA)),
     ];
     let image = iso::image(LABEL, &files);
-    let folder = state.parent().unwrap_or(state).to_owned();
-    let source = folder.join(FILE);
-    let volume = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: Some(folder) };
+    let directory = state.parent().unwrap_or(state).to_owned();
+    let source = directory.join(FILE);
+    let volume = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened: Some(directory) };
     let present = volume.note(instance.id, FILE).await.ok().flatten();
     if !present.is_some_and(|present| keeps || present == image) {
         volume.set_note(instance.id, FILE, image).await.map_err(|error| error.to_string())?;

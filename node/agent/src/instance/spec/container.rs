@@ -16,7 +16,7 @@ use basalt_pools::layout;
 use basalt_step::StepError;
 use basalt_storage::{Root, shift};
 
-use crate::instance::id_map::{self, Wish};
+use crate::instance::id_map::{self, IdMapOptions};
 use crate::volatile::Drawn;
 use crate::{Agent, Context};
 
@@ -54,8 +54,8 @@ pub(super) async fn choose(
         let why = format!("{}: the file system of pool {pool} has no id-mapped mounts here", keys::RAW_IDMAP);
         return Err(StepError::Refused(why));
     }
-    let wish = Wish::of(config, view.feature_level, !root.idmap_mounts);
-    let mut ids = agent.id_maps.choose(view, ctx.me, instance, &wish)?;
+    let options = IdMapOptions::of(config, view.feature_level, !root.idmap_mounts);
+    let mut ids = agent.id_maps.choose(view, ctx.me, instance, &options)?;
     if runs && let Some(held) = id_map::recorded(instance).filter(|held| *held != ids) {
         ids = agent.id_maps.keep(instance.id, held);
         if !root.idmap_mounts {

@@ -1,4 +1,4 @@
-//! Limits on the disks of a container. It uses folders of the host, and the kernel limits its use of the whole disks
+//! Limits on the disks of a container. It uses directories of the host, and the kernel limits its use of the whole disks
 //! that these lie on.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use basalt_model::pool::PoolKind;
 use basalt_model::{ClusterState, PoolName};
 use basalt_step::StepError;
 
-/// Returns the limits by disk of the host. `root` is its root folder, and `disks` are those it gets.
+/// Returns the limits by disk of the host. `root` is its root directory, and `disks` are those it gets.
 ///
 /// # Errors
 /// Names a device that does not lie on one disk.
@@ -38,12 +38,12 @@ pub(super) fn by_disk(
             continue;
         }
         let is_root = parsed.is_some_and(|device| device.root().is_some());
-        let folder = match disks.iter().find(|disk| disk.device == name) {
+        let directory = match disks.iter().find(|disk| disk.device == name) {
             Some(disk) => disk.source.as_path(),
             None if is_root => root,
             None => continue,
         };
-        match disk_of(folder) {
+        match disk_of(directory) {
             Ok(disk) => found.entry(disk).or_default().push(limits),
             // The engine names the source.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -88,7 +88,7 @@ mod tests {
         map(&[&[("type", "disk"), ("limits.read", "30MB")][..], pairs].concat())
     }
 
-    /// An instance with a limited root disk and a limited folder, in a pool of this kind.
+    /// An instance with a limited root disk and a limited directory, in a pool of this kind.
     fn state(kind: PoolKind, source: &str) -> (ClusterState, Instance) {
         let (mut state, mut instance) = (ClusterState::default(), testing::instance("c1"));
         let pool = Pool { kind, ..testing::pool("p") };

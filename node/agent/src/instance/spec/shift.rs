@@ -10,7 +10,7 @@ use basalt_storage::idmap_mounts;
 
 use crate::device::Lacking;
 
-/// Takes those out of `disks` that an unprivileged container cannot have. The reasons name the folder whose file system is
+/// Takes those out of `disks` that an unprivileged container cannot have. The reasons name the directory whose file system is
 /// in the way.
 pub(super) fn take_refused(disks: &mut Vec<Disk>) -> Lacking {
     let refused: Lacking = disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
@@ -26,8 +26,8 @@ fn check(disk: &Disk) -> Result<(), StepError> {
     let device = &disk.device;
     let hint = match obstacle(disk, &mounts) {
         Ok(None) => return Ok(()),
-        Ok(Some(folder)) if folder == disk.source => "use raw.idmap instead".to_owned(),
-        Ok(Some(folder)) => format!("leave out {} with {RECURSIVE}=false", folder.display()),
+        Ok(Some(directory)) if directory == disk.source => "use raw.idmap instead".to_owned(),
+        Ok(Some(directory)) => format!("leave out {} with {RECURSIVE}=false", directory.display()),
         // The engine names the source.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StepError::Host(format!("device {device}: {}: {error}", disk.source.display()))),
@@ -36,7 +36,7 @@ fn check(disk: &Disk) -> Result<(), StepError> {
     Err(StepError::Refused(format!("device {device}: {SHIFT}: {why}: {hint}")))
 }
 
-/// Finds a folder of the disk whose file system cannot translate owners.
+/// Finds a directory of the disk whose file system cannot translate owners.
 fn obstacle(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
     if !idmap_mounts(&disk.source)? {
         return Ok(Some(disk.source.clone()));
@@ -46,16 +46,16 @@ fn obstacle(disk: &Disk, mounts: &str) -> io::Result<Option<PathBuf>> {
     }
     let source = disk.source.canonicalize()?;
     let below = below(mounts, &source);
-    Ok(below.into_iter().find(|folder| !idmap_mounts(folder).unwrap_or(false)))
+    Ok(below.into_iter().find(|directory| !idmap_mounts(directory).unwrap_or(false)))
 }
 
-/// Returns the mount points below a folder.
-fn below(mounts: &str, folder: &Path) -> Vec<PathBuf> {
+/// Returns the mount points below a directory.
+fn below(mounts: &str, directory: &Path) -> Vec<PathBuf> {
     let places = mounts.lines().filter_map(|line| line.split(' ').nth(4));
     let places = places.map(|place| {
         PathBuf::from(place.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\"))
     });
-    places.filter(|place| place != folder && place.starts_with(folder)).collect()
+    places.filter(|place| place != directory && place.starts_with(directory)).collect()
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_below_a_folder_are_found() {
+    fn mounts_below_a_directory_are_found() {
         let mounts = "30 1 8:1 / / rw - ext4 /dev/sda1 rw\n31 30 8:2 / /srv rw - ext4 /dev/sda2 rw\n\
                       32 31 0:50 / /srv/my\\040data rw - nfs4 server:/ rw\n33 30 0:51 / /srv2 rw - tmpfs tmpfs rw\n";
         assert_eq!(below(mounts, Path::new("/srv")), [Path::new("/srv/my data")]);

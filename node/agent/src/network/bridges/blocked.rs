@@ -13,7 +13,7 @@ impl Networks {
     /// is unknown at the moment.
     pub async fn blocked(&self) -> Option<BTreeMap<NetworkName, String>> {
         // Bridges are known after the first pass.
-        self.in_force.networks(Version(1)).now_or_never()?;
+        self.applied.networks(Version(1)).now_or_never()?;
         let bridges: Vec<BridgeSpec> = self.made().values().map(|(spec, _)| spec.clone()).collect();
         if bridges.is_empty() {
             return Some(BTreeMap::new());

@@ -115,7 +115,7 @@ impl<'a> Group<'a> {
         root.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default().trim().to_owned()
     }
 
-    /// Folder of the freezer's files: in a hierarchy of its own on version 1, in the unified one on version 2.
+    /// Directory of the freezer's files: in a hierarchy of its own on version 1, in the unified one on version 2.
     fn freezer(&self) -> Option<(Version, PathBuf)> {
         if let Some(mount) = self.layout.v1.get("freezer") {
             return Some((Version::V1, mount.join(&self.path).join("payload")));
@@ -164,7 +164,7 @@ impl<'a> Group<'a> {
     }
 
     /// The mount point of each hierarchy, with the instance's group in it.
-    pub fn folders(&self) -> impl Iterator<Item = (&Path, PathBuf)> {
+    pub fn directories(&self) -> impl Iterator<Item = (&Path, PathBuf)> {
         self.layout.mounts().into_iter().map(move |mount| (mount, mount.join(&self.path)))
     }
 
@@ -279,13 +279,13 @@ mod tests {
 
     #[test]
     fn a_refused_limit_costs_no_other() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut layout = unified();
         if let Some((mount, _)) = &mut layout.v2 {
-            folder.path().clone_into(mount);
+            directory.path().clone_into(mount);
         }
-        let payload = folder.path().join("n1/c1/payload");
-        // Nothing can be written to a folder.
+        let payload = directory.path().join("n1/c1/payload");
+        // Nothing can be written to a directory.
         std::fs::create_dir_all(payload.join("cpu.max")).unwrap();
         for file in ["memory.max", "pids.max"] {
             std::fs::write(payload.join(file), "max\n").unwrap();

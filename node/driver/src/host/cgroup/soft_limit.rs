@@ -34,8 +34,8 @@ mod tests {
 
     #[test]
     fn a_limit_counts_if_it_can_be_read_back() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(!discards(&folder.path().join(FILE)).unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        assert!(!discards(&directory.path().join(FILE)).unwrap());
         assert!(discards(Path::new("/dev/null")).unwrap());
         assert!(!unified().discards_soft_limits().unwrap());
     }

@@ -1,4 +1,4 @@
-//! What changes on a disk while its machine is moved.
+//! What changes on a disk while its VM is moved.
 //!
 //! ```text
 //!   offset (8 bytes) | length (4) | 0 | bytes     big-endian

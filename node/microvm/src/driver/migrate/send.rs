@@ -43,7 +43,7 @@ impl Progress {
     }
 }
 
-/// A machine that is being sent. Its connections end with this.
+/// A VM that is being sent. Its connections end with this.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     monitor: Monitor,

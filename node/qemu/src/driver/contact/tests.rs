@@ -64,7 +64,7 @@ async fn engine(listener: UnixListener, counts: &Cell<Counts>, has_written: fn(C
 /// Looks for contact with a guest that behaves as `has_written` and `answer` say.
 async fn found(
     device: Device,
-    patience: Duration,
+    time_limit: Duration,
     has_written: fn(Counts) -> bool,
     answer: fn(Counts) -> Answer,
 ) -> Counts {
@@ -78,10 +78,10 @@ async fn found(
         calls: Calls::default(),
     };
     let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-    let folder = host.folder(id);
-    std::fs::create_dir_all(folder.file("vsock")).unwrap();
-    let qmp = UnixListener::bind(folder.file("qmp.sock")).unwrap();
-    let guest = UnixListener::bind(vsock::guest(folder.path())).unwrap();
+    let directory = host.directory(id);
+    std::fs::create_dir_all(directory.file("vsock")).unwrap();
+    let qmp = UnixListener::bind(directory.file("qmp.sock")).unwrap();
+    let guest = UnixListener::bind(vsock::guest(directory.path())).unwrap();
     let is_reserved = || matches!(host.agent(id), Err(Error::NoAgent { .. }));
     let counts = Cell::new(Counts::default());
     let program = async {
@@ -103,13 +103,13 @@ async fn found(
         }
     };
     tokio::select! {
-        () = seek(&host, id, device, patience) => {}
+        () = seek(&host, id, device, time_limit) => {}
         () = engine(qmp, &counts, has_written) => panic!("QEMU has ended"),
         () = program => panic!("the program has ended"),
     }
     assert!(!is_reserved());
     let has_read_text = (0..counts.get().reads).any(|reads| has_written(Counts { reads, ..counts.get() }));
-    assert_eq!(folder.file(agent_status::FILE).exists(), has_read_text, "a reboot must still find out");
+    assert_eq!(directory.file(agent_status::FILE).exists(), has_read_text, "a reboot must still find out");
     counts.get()
 }
 

@@ -1,4 +1,4 @@
-//! The memory of a running machine.
+//! The memory of a running VM.
 //!
 //! ```text
 //!   limits.memory   less than at its start   the guest gives back the difference (balloon)
@@ -69,7 +69,7 @@ impl QemuDriver {
     /// Asks a running guest to have as much memory as its limit says, as far as it can.
     pub(in crate::driver) async fn limit_memory(&self, guest: &GuestSpec) -> Result<Resizing, Error> {
         let (id, wanted) = (guest.id, hardware::memory(guest));
-        let record = self.host.machine_record(id)?;
+        let record = self.host.vm_record(id)?;
         let headroom = record.devices.as_ref().and_then(|devices| devices.headroom);
         let mut shares = Shares::of(wanted, record.memory, headroom);
         let asked = async {
@@ -94,7 +94,7 @@ impl QemuDriver {
             }
         }
         let late = (!shares.is_reached(wanted))
-            .then(|| format!("{why}the machine gets {} MiB {until} its next start", wanted >> 20));
+            .then(|| format!("{why}the VM gets {} MiB {until} its next start", wanted >> 20));
         Ok(Resizing { shares, late })
     }
 
@@ -155,7 +155,7 @@ pub(in crate::driver) async fn has_grown(qmp: &mut Qmp) -> Result<bool, QmpError
 /// Makes a guest use its additional memory, once its agent answers. Without any, does nothing.
 pub(in crate::driver) async fn use_memory(host: &Host, id: InstanceId) {
     let asked =
-        async { more_memory(&mut Qmp::connect(&host.folder(id).file("qmp.sock"), CONNECT_TIMEOUT).await?).await };
+        async { more_memory(&mut Qmp::connect(&host.directory(id).file("qmp.sock"), CONNECT_TIMEOUT).await?).await };
     if !matches!(asked.await, Ok(Some(device)) if device.requested_size > 0) {
         return;
     }

@@ -1,6 +1,6 @@
-//! The number of processors of a running machine.
+//! The number of processors of a running VM.
 //!
-//! QEMU knows the slots, and what is in them. The last processor goes first: so those of a machine are always in the first
+//! QEMU knows the slots, and what is in them. The last processor goes first: so those of a VM are always in the first
 //! slots, and its next home only needs to know how many there are.
 
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, chain};
 
 use crate::driver::QemuDriver;
-use crate::driver::discover::MachineRecord;
+use crate::driver::discover::VmRecord;
 use crate::qmp::{DeviceAdd, ProcessorSlot, Qmp, QmpError, QueryHotpluggableCpus, QueryKvm};
 
 const LIMIT: &str = "apply limits.cpu";
@@ -25,16 +25,16 @@ done
 [ "$(grep -c ^processor /proc/cpuinfo)" -ge "$1" ]"#;
 
 impl QemuDriver {
-    /// Gives a running machine its number of processors, as far as it has slots for them.
+    /// Gives a running VM its number of processors, as far as it has slots for them.
     ///
     /// # Errors
     /// Says why it has another number until its next start.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let (id, wanted) = (guest.id, guest.machine()?.processors);
-        let record = self.host.machine_record(id)?;
+        let (id, wanted) = (guest.id, guest.vm()?.processors);
+        let record = self.host.vm_record(id)?;
         let unit = if wanted == 1 { "CPU" } else { "CPUs" };
         let waits = |why: &str, until: &str| {
-            let detail = format!("{why}: the machine gets {wanted} {unit} {until}");
+            let detail = format!("{why}: the VM gets {wanted} {unit} {until}");
             Error::Step { id, doing: LIMIT, detail, source: None }
         };
         let late = |why: &str| waits(why, "at its next start");
@@ -51,8 +51,8 @@ impl QemuDriver {
             self.use_processors(id, count).await.map_err(|why| waits(why, "soon, or at its next start"))?;
         }
         // Only now: an attempt that has failed before this is repeated.
-        let record = MachineRecord { processors: count, ..record };
-        record.write(&self.folder(id)).map_err(step(id, "write the record"))?;
+        let record = VmRecord { processors: count, ..record };
+        record.write(&self.directory(id)).map_err(step(id, "write the record"))?;
         if count < wanted { Err(late(&format!("it has slots for {count}"))) } else { Ok(()) }
     }
 
@@ -71,7 +71,7 @@ impl QemuDriver {
     }
 }
 
-/// How many processors a running machine has.
+/// How many processors a running VM has.
 pub(in crate::driver) async fn count_processors(qmp: &mut Qmp) -> Result<u32, QmpError> {
     let slots = qmp.run(&QueryHotpluggableCpus {}).await?;
     Ok(u32::try_from(slots.iter().filter(|slot| slot.qom_path.is_some()).count()).unwrap_or(u32::MAX))
@@ -87,14 +87,14 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
         device["driver"] = slot.driver.clone().into();
         device["id"] = format!("processor{n}").into();
         qmp.run(&DeviceAdd { device }).await.map_err(|error| match error.is_barred_by_firmware() {
-            true => BoxError::from("an emulated machine with secure boot gets no more while it runs"),
+            true => BoxError::from("an emulated VM with secure boot gets no more while it runs"),
             false => BoxError::from(error),
         })?;
     }
     let surplus: Vec<&String> = surplus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();
     if !surplus.is_empty() && !qmp.run(&QueryKvm {}).await?.enabled {
         // QEMU counts those that it has emulated in all, and ends if there is one too many.
-        return Err("an emulated machine cannot lose any".into());
+        return Err("an emulated VM cannot lose any".into());
     }
     for processor in surplus {
         qmp.unplug(processor, TIMEOUT).await?;
@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// What a machine runs on.
+    /// What a VM runs on.
     #[derive(Clone, Copy, PartialEq)]
     enum On {
         Kvm,
@@ -125,7 +125,7 @@ mod tests {
         EmulatorWithSecureBoot,
     }
 
-    /// A machine with three slots: the paths of the processors in them, and what it runs on.
+    /// A VM with three slots: the paths of the processors in them, and what it runs on.
     struct Fake(BTreeMap<u64, String>, On);
 
     impl Fake {
@@ -166,11 +166,11 @@ mod tests {
         }
     }
 
-    /// Gives a machine with one processor these numbers of them, one after the other. Returns what it has in the end, and why the
+    /// Gives a VM with one processor these numbers of them, one after the other. Returns what it has in the end, and why the
     /// last change has failed.
     async fn change(counts: &[u32], on: On) -> (Vec<String>, Option<String>) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("qmp.sock");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("qmp.sock");
         let listener = UnixListener::bind(&path).unwrap();
         let server = async {
             let (stream, _) = listener.accept().await.unwrap();
@@ -202,9 +202,9 @@ mod tests {
     async fn processors_come_and_go_at_the_end() {
         let [first, second] = ["/machine/unattached/device[0]", "/machine/peripheral/processor1"].map(str::to_owned);
         assert_eq!(change(&[3, 3, 1, 2], On::Kvm).await, (vec![first.clone(), second.clone()], None));
-        let refused = Some("an emulated machine cannot lose any".to_owned());
+        let refused = Some("an emulated VM cannot lose any".to_owned());
         assert_eq!(change(&[2, 1], On::Emulator).await, (vec![first.clone(), second], refused));
-        let refused = Some("an emulated machine with secure boot gets no more while it runs".to_owned());
+        let refused = Some("an emulated VM with secure boot gets no more while it runs".to_owned());
         assert_eq!(change(&[2], On::EmulatorWithSecureBoot).await, (vec![first], refused));
     }
 }

@@ -1,12 +1,12 @@
-//! Copies what a machine changes on a disk, while it runs and for the last time while it is paused.
+//! Copies what a VM changes on a disk, while it runs and for the last time while it is paused.
 //!
 //! ```text
-//!   first node, which the machine uses       bitmap `changes`: all writes since the last copy
+//!   first node, which the VM uses       bitmap `changes`: all writes since the last copy
 //!      | in one step
 //!      v
 //!   second node of the same disk             bitmap `changes`: what this copy takes == blockdev-backup ==> new home
 //! ```
-//! The second node is only read. A copy of the first one would take each block before the machine may write to it: its writes
+//! The second node is only read. A copy of the first one would take each block before the VM may write to it: its writes
 //! would wait for the new home, and fail if the connection is lost. So a copy may hold half of a write, but that write is in the
 //! next one.
 //!
@@ -36,7 +36,7 @@ pub(super) fn second(drive: &Drive) -> Drive {
     Drive { readonly: true, medium: Medium::Shared, ..drive.clone() }
 }
 
-/// A disk of a machine that is copied.
+/// A disk of a VM that is copied.
 #[derive(Debug)]
 pub(super) struct Changes {
     /// QEMU's control socket.
@@ -96,7 +96,7 @@ impl Changes {
         }
         let mut qmp = self.qmp().await?;
         if self.find(&mut qmp).await?.is_some() {
-            // Nobody waits for that copy any more. The machine may be paused by now, and must not wait for its former speed.
+            // Nobody waits for that copy any more. The VM may be paused by now, and must not wait for its former speed.
             let speed = rate.unwrap_or(0);
             match qmp.run(&BlockJobSetSpeed { device: self.there(), speed }).await {
                 // It has just ended.

@@ -1,11 +1,11 @@
-//! What keeps a running machine from going on elsewhere, and what to do about it.
+//! What keeps a running VM from going on elsewhere, and what to do about it.
 
 use basalt_model::keys::instance::MIGRATION_STATEFUL;
 
 use super::{Description, KERNEL, PROGRAM};
 use crate::vsock::INSTALL;
 
-/// Explains for what reason QEMU does not let go of a machine.
+/// Explains for what reason QEMU does not let go of a VM.
 pub(super) fn explained(why: String) -> String {
     // It advises to change an option, such as 'hv-passthrough', that only Windows has.
     match why.contains("'hv-") {
@@ -16,7 +16,7 @@ pub(super) fn explained(why: String) -> String {
     }
 }
 
-/// Whether a machine has more memory than it was started with, and runs on the processor itself.
+/// Whether a VM has more memory than it was started with, and runs on the processor itself.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Growth {
     pub(super) uses_kvm: bool,
@@ -24,7 +24,7 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    /// Says why a machine that was started with `memory` bytes stays, although QEMU would let it go: see `hardware::headroom`.
+    /// Says why a VM that was started with `memory` bytes stays, although QEMU would let it go: see `hardware::headroom`.
     pub(super) fn obstacle(self, memory: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
             let most = memory >> 20;
@@ -33,7 +33,7 @@ impl Growth {
     }
 }
 
-/// Says why this host cannot go on running a machine.
+/// Says why this host cannot go on running a VM.
 pub(super) fn unfit(there: &Description, here: &Description) -> Option<String> {
     let digits = there.board.trim_start_matches("pc-q35-").split_once('.');
     let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
@@ -48,26 +48,26 @@ pub(super) fn unfit(there: &Description, here: &Description) -> Option<String> {
         (Some(there), Some(here)) => there.lacking(here),
         (None, None) if there.qemu != here.qemu => {
             let (major, minor) = there.qemu;
-            Some(format!("the machine is emulated, which needs the same QEMU on both members ({major}.{minor})"))
+            Some(format!("the VM is emulated, which needs the same QEMU on both members ({major}.{minor})"))
         }
         (None, None) => None,
         (Some(_), None) => Some("it has no KVM".into()),
-        (None, Some(_)) => Some("it has KVM, and the machine is emulated".into()),
+        (None, Some(_)) => Some("it has KVM, and the VM is emulated".into()),
     }
 }
 
-/// Says why a host with another vsock than the machine cannot go on running it.
+/// Says why a host with another vsock than the VM cannot go on running it.
 fn other_vsock(there: &str, here: &str) -> String {
     match (there, here) {
-        (KERNEL, _) => "it has no /dev/vhost-vsock, which the machine uses: modprobe vhost_vsock".to_owned(),
+        (KERNEL, _) => "it has no /dev/vhost-vsock, which the VM uses: modprobe vhost_vsock".to_owned(),
         (_, KERNEL) => {
-            let why = "it has /dev/vhost-vsock, which the machine was started without";
-            format!("{why}: modprobe -r vhost_vsock, or load that on both members and start the machine anew")
+            let why = "it has /dev/vhost-vsock, which the VM was started without";
+            format!("{why}: modprobe -r vhost_vsock, or load that on both members and start the VM anew")
         }
-        (PROGRAM, _) => format!("it has no vhost-device-vsock, which the machine uses: {INSTALL}"),
+        (PROGRAM, _) => format!("it has no vhost-device-vsock, which the VM uses: {INSTALL}"),
         (_, _) => {
-            let why = "it has vhost-device-vsock, which the machine was started without";
-            format!("{why}: install that on both members, and start the machine anew")
+            let why = "it has vhost-device-vsock, which the VM was started without";
+            format!("{why}: install that on both members, and start the VM anew")
         }
     }
 }
@@ -75,7 +75,7 @@ fn other_vsock(there: &str, here: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::discover::MachineRecord;
+    use crate::driver::discover::VmRecord;
     use crate::hardware::Processor;
 
     fn processor(vendor: &str, flags: &str, bits: u32) -> Processor {
@@ -86,14 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_goes_on_only_where_it_finds_the_same() {
-        let machine = MachineRecord::default();
+    fn a_vm_goes_on_only_where_it_finds_the_same() {
+        let vm = VmRecord::default();
         let there = Description {
             board: "pc-q35-9.1".into(),
             qemu: (9, 1),
             processor: Some(processor("AMD", "sse avx", 43)),
             vsock: "kernel".into(),
-            machine,
+            vm,
         };
         assert_eq!(unfit(&there, &there), None);
         let newer =
@@ -122,14 +122,14 @@ mod tests {
 
     /// QEMU would end, and its memory be lost.
     #[test]
-    fn an_emulated_machine_that_has_grown_stays() {
+    fn an_emulated_vm_that_has_grown_stays() {
         let told = |uses_kvm, has_grown| Growth { uses_kvm, has_grown }.obstacle(1 << 30);
         assert_eq!([told(true, true), told(true, false), told(false, false)], [None, None, None]);
         assert!(told(false, true).unwrap().ends_with("restart it, or set limits.memory=1024MiB"));
     }
 
     #[test]
-    fn a_machine_needs_the_vsock_that_it_has() {
+    fn a_vm_needs_the_vsock_that_it_has() {
         for (there, here, remedy) in [
             (KERNEL, PROGRAM, ": modprobe vhost_vsock"),
             (PROGRAM, KERNEL, ": modprobe -r vhost_vsock"),

@@ -39,8 +39,8 @@ async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
             return;
         }
         match UnixStream::connect(&path).await {
-            Ok(disk) => pumps.push(pump("disk of a machine", disk, line)),
-            Err(error) => tracing::warn!(device, %error, "cannot connect a disk of a machine that arrives"),
+            Ok(disk) => pumps.push(pump("disk of a VM", disk, line)),
+            Err(error) => tracing::warn!(device, %error, "cannot connect a disk of a VM that arrives"),
         }
     }
     // At once: this ends with the move of the memory.
@@ -50,9 +50,9 @@ async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
     }
 }
 
-/// Has QEMU receive the memory of a machine from a socket.
+/// Has QEMU receive the memory of a VM from a socket.
 pub(super) async fn begin(qmp: &mut Qmp, memory: &File) -> Result<(), QmpError> {
-    // The switches are told of the machine when it runs here. What QEMU sends them before that gets nowhere, as the interfaces
+    // The switches are told of the VM when it runs here. What QEMU sends them before that gets nowhere, as the interfaces
     // are still down. Without any round, its network cards have no timer, and QEMU crashes when the guest resets them, as some
     // systems do before they reboot.
     qmp.run(&MigrateSetParameters { parameters: json!({ "announce-rounds": 1 }) }).await?;
@@ -61,20 +61,20 @@ pub(super) async fn begin(qmp: &mut Qmp, memory: &File) -> Result<(), QmpError> 
 }
 
 impl QemuDriver {
-    /// Makes the machine as it is at its old home.
+    /// Makes the VM as it is at its old home.
     pub(super) async fn expect_guest(&self, guest: &GuestSpec, there: &Description) -> Result<(), Error> {
-        let elsewhere = there.machine.devices.as_ref();
-        let elsewhere = elsewhere.ok_or_else(|| Error::Unsupported("the machine's devices are not known".into()))?;
+        let elsewhere = there.vm.devices.as_ref();
+        let elsewhere = elsewhere.ok_or_else(|| Error::Unsupported("the VM's devices are not known".into()))?;
         let own = Device::each(guest, elsewhere.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::like(elsewhere, own)?;
         self.clean_up(guest.id).await?;
         let (guest, hardware) = there.resumed(guest, devices, None)?;
         self.make(&guest, &hardware, None).await?;
-        // Its network needs a moment to learn of them, and does so while the machine runs on at its old home.
+        // Its network needs a moment to learn of them, and does so while the VM runs on at its old home.
         for interface in hardware.devices.interfaces() {
             interface.tap().register(&*self.host.runner).await;
         }
-        // Most of the disk was just copied. Later, the machine would be paused for as long as this takes.
+        // Most of the disk was just copied. Later, the VM would be paused for as long as this takes.
         self.written(guest.id).await
     }
 
@@ -85,19 +85,19 @@ impl QemuDriver {
         }
     }
 
-    /// Has the host write what comes of the disk. Otherwise, the machine would be paused in the end for as long as all of it takes.
+    /// Has the host write what comes of the disk. Otherwise, the VM would be paused in the end for as long as all of it takes.
     async fn keep_written(&self, id: InstanceId) -> Infallible {
         loop {
             tokio::time::sleep(SYNC).await;
             if let Err(error) = self.written(id).await {
                 // The last time is in `settle_guest`, which says so.
-                tracing::debug!(instance = %id, %error, "cannot write the disk of a machine that arrives");
+                tracing::debug!(instance = %id, %error, "cannot write the disk of a VM that arrives");
             }
         }
     }
 
     async fn receive_all(&self, id: InstanceId, lines: Lines) -> Result<(), Error> {
-        let path: PathBuf = self.folder(id).file(DISK_SOCKET);
+        let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         let listen = || -> std::io::Result<File> {
             ignore_missing(std::fs::remove_file(&path))?;
             Ok(File::from(OwnedFd::from(UnixListener::bind(&path)?)))
@@ -119,8 +119,8 @@ impl QemuDriver {
         };
         begun.await.map_err(qmp_error(id, "begin to receive it"))?;
         drop((theirs, listener));
-        let memory = pump("memory of a machine", ours, line);
-        let _disks = spawn("disks of a machine", connect_disks(path, disks));
+        let memory = pump("memory of a VM", ours, line);
+        let _disks = spawn("disks of a VM", connect_disks(path, disks));
         loop {
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
@@ -159,7 +159,7 @@ impl QemuDriver {
         }
     }
 
-    /// Brings up interfaces of a machine that comes here.
+    /// Brings up interfaces of a VM that comes here.
     pub(super) async fn bring_up(&self, id: InstanceId, interfaces: Vec<&Interface>) -> Result<(), Error> {
         for interface in interfaces {
             let done = interface.tap().bring_up(&*self.host.runner).await;
@@ -169,14 +169,14 @@ impl QemuDriver {
     }
 
     fn lost(&self, id: InstanceId, error: QmpError) -> Error {
-        let log = log_tail(&self.folder(id).file("qemu.log"));
+        let log = log_tail(&self.directory(id).file("qemu.log"));
         let detail = if log.is_empty() { chain(&error) } else { log };
         Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
     /// Waits until the disks that it writes to are on the host's disk: its old home deletes its own soon.
     async fn written(&self, id: InstanceId) -> Result<(), Error> {
-        let devices = self.host.machine_record(id)?.devices;
+        let devices = self.host.vm_record(id)?.devices;
         let paths: Vec<PathBuf> =
             drives(devices.as_ref()).filter(|drive| !drive.readonly).map(|drive| drive.path.clone()).collect();
         let sync = move || paths.iter().try_for_each(|path| File::open(path)?.sync_all());

@@ -4,14 +4,14 @@
 use std::path::PathBuf;
 
 use basalt_driver::host::step;
-use basalt_driver::{Error, Guest, GuestSpec, Limits, Machine};
+use basalt_driver::{Error, Guest, GuestSpec, Limits, Vm};
 
 use super::Description;
 use crate::driver::recorded::{Hardware, READ};
 use crate::hardware::{Devices, Recorded};
 
 impl Description {
-    /// What a machine is made from that goes on here, with these `devices`. `memory` is the folder with its memory, if that was
+    /// What a VM is made from that goes on here, with these `devices`. `memory` is the directory with its memory, if that was
     /// saved. Blocks.
     pub(super) fn resumed(
         &self,
@@ -19,10 +19,10 @@ impl Description {
         devices: Devices,
         memory: Option<PathBuf>,
     ) -> Result<(GuestSpec, Hardware), Error> {
-        let (there, now) = (&self.machine, guest.machine()?);
-        // It has come with the disk, unless an earlier release has started the machine.
+        let (there, now) = (&self.vm, guest.vm()?);
+        // It has come with the disk, unless an earlier release has started the VM.
         let last = Recorded::last(&now.state).map_err(step(guest.id, READ))?.unwrap_or_else(|| Recorded::new(None));
-        let machine = Machine {
+        let vm = Vm {
             processors: there.processors,
             firmware: there.firmware.unwrap_or(now.firmware),
             huge_pages: there.huge_pages,
@@ -37,7 +37,7 @@ impl Description {
         let limits = Limits { memory: Some(there.memory), ..guest.limits.clone() };
         let processor = self.processor.clone().or(last.processor);
         let recorded = Recorded { board: self.board.clone(), processor, ..last };
-        let spec = GuestSpec { limits, guest: Guest::Machine(machine), ..guest.clone() };
+        let spec = GuestSpec { limits, guest: Guest::Vm(vm), ..guest.clone() };
         Ok((spec, Hardware { recorded, devices, arrives: true, memory }))
     }
 }
@@ -48,19 +48,19 @@ mod tests {
     use basalt_model::{Epoch, Generation};
 
     use super::*;
-    use crate::driver::discover::MachineRecord;
+    use crate::driver::discover::VmRecord;
 
     #[test]
-    fn a_machine_goes_on_as_it_was_started() {
+    fn a_vm_goes_on_as_it_was_started() {
         let state = tempfile::tempdir().unwrap();
-        let now = Machine {
+        let now = Vm {
             state: state.path().to_owned(),
             processors: 8,
             firmware: FirmwareKind::Bios,
             hyper_v: true,
             vsock_id: 5,
             hardware_version: Some("2".into()),
-            ..Machine::default()
+            ..Vm::default()
         };
         let guest = GuestSpec {
             id: "12345678-0000-4000-8000-000000000001".parse().unwrap(),
@@ -77,17 +77,16 @@ mod tests {
             device_files: Vec::new(),
             proxies: Vec::new(),
             lacking: Default::default(),
-            guest: Guest::Machine(now),
+            guest: Guest::Vm(now),
         };
         let firmware = Some(FirmwareKind::Uefi);
-        let machine =
-            MachineRecord { memory: 1 << 30, processors: 2, firmware, vsock_id: 3, ..MachineRecord::default() };
+        let vm = VmRecord { memory: 1 << 30, processors: 2, firmware, vsock_id: 3, ..VmRecord::default() };
         let (board, vsock) = ("pc-q35-9.1".to_owned(), "kernel".to_owned());
-        let there = Description { board, qemu: (9, 1), processor: None, vsock, machine };
+        let there = Description { board, qemu: (9, 1), processor: None, vsock, vm };
         let devices = Devices::at_start(Vec::new());
         for (memory, vsock_id) in [(None, 3), (Some("/state".into()), 5)] {
             let (spec, hardware) = there.resumed(&guest, devices.clone(), memory).unwrap();
-            let made = spec.machine().unwrap();
+            let made = spec.vm().unwrap();
             assert_eq!((spec.limits.memory, made.processors, made.vsock_id), (Some(1 << 30), 2, vsock_id));
             assert_eq!((made.firmware, made.hyper_v, &made.hardware_version), (FirmwareKind::Uefi, false, &None));
             assert_eq!((hardware.recorded.board.as_str(), hardware.arrives), ("pc-q35-9.1", true));

@@ -1,11 +1,11 @@
-//! Memory of machines on their volumes: see [`basalt_driver::Stateful`]. To QEMU, that is a move.
+//! Memory of VMs on their volumes: see [`basalt_driver::Stateful`]. To QEMU, that is a move.
 //!
 //! ```text
-//!   running machine == memory ==> file, and the machine is paused
-//!   file == memory ==> new machine, paused --> the file is deleted --> it runs
+//!   running VM == memory ==> file, and the VM is paused
+//!   file == memory ==> new VM, paused --> the file is deleted --> it runs
 //! ```
-//! **Failure.** The machine runs while its file is written. If nobody takes what QEMU sends, because the disk is full or the
-//! agent was killed, QEMU lets the machine run on by itself. A machine that cannot use its file has not run, and keeps it.
+//! **Failure.** The VM runs while its file is written. If nobody takes what QEMU sends, because the disk is full or the
+//! agent was killed, QEMU lets the VM run on by itself. A VM that cannot use its file has not run, and keeps it.
 
 mod write;
 
@@ -37,7 +37,7 @@ use write::Engine;
 const SAVE: &str = "save its memory";
 const LOAD: &str = "go on with its saved memory";
 const FORGET: &str = "delete its saved memory";
-/// What to do if a machine cannot use its memory.
+/// What to do if a VM cannot use its memory.
 const REMEDY: &str = "`start --stateless` gives up what it had in memory";
 /// How often QEMU is asked how far it is.
 const LOOK: Duration = Duration::from_millis(20);
@@ -46,38 +46,39 @@ const LOOK: Duration = Duration::from_millis(20);
 #[derive(Debug, Serialize, Deserialize)]
 struct Head {
     name: Uuid,
-    machine: Description,
+    #[serde(rename = "machine")]
+    vm: Description,
 }
 
-/// Reads the first line of a machine's file, if there is one.
-async fn head(folder: PathBuf) -> io::Result<Option<Head>> {
-    let read = move || match memory::open(&folder)? {
+/// Reads the first line of a VM's file, if there is one.
+async fn head(directory: PathBuf) -> io::Result<Option<Head>> {
+    let read = move || match memory::open(&directory)? {
         None => Ok(None),
         Some((head, _)) => Ok(Some(serde_json::from_str(&head)?)),
     };
     spawn_blocking("read saved memory", read).await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-async fn remove(folder: PathBuf) -> io::Result<()> {
-    let removed = spawn_blocking("delete saved memory", move || memory::remove(&folder)).await;
+async fn remove(directory: PathBuf) -> io::Result<()> {
+    let removed = spawn_blocking("delete saved memory", move || memory::remove(&directory)).await;
     removed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)))
 }
 
-/// Names a disk that is not saved with the machine, and that would not match its memory after a while.
+/// Names a disk that is not saved with the VM, and that would not match its memory after a while.
 fn changing_disk(devices: &Devices) -> Option<&str> {
     let changes =
         |held: &&Plugged| matches!(&held.device, Device::Drive(drive) if drive.name != "root" && !drive.readonly);
     devices.plugged.iter().find(changes).map(|held| held.device.name())
 }
 
-/// The folder of a machine's own volume, from the one for its state.
+/// The directory of a VM's own volume, from the one for its state.
 fn volume(state: &Path) -> &Path {
     state.parent().unwrap_or(state)
 }
 
 /// Sends a file to QEMU.
-fn feed(folder: &Path, mut engine: UnixStream) -> io::Result<()> {
-    let (_, mut memory) = memory::open(folder)?.ok_or(io::ErrorKind::NotFound)?;
+fn feed(directory: &Path, mut engine: UnixStream) -> io::Result<()> {
+    let (_, mut memory) = memory::open(directory)?.ok_or(io::ErrorKind::NotFound)?;
     io::copy(&mut memory, &mut engine)?;
     engine.flush()
 }
@@ -89,66 +90,66 @@ impl QemuDriver {
         if self.state(id, process).await.0 == State::Frozen {
             return Err(cannot("it is paused: resume it first".into()));
         }
-        let machine = self.describe_guest(id, "its memory cannot be saved").await?;
-        if let Some(disk) = machine.machine.devices.as_ref().and_then(changing_disk) {
+        let vm = self.describe_guest(id, "its memory cannot be saved").await?;
+        if let Some(disk) = vm.vm.devices.as_ref().and_then(changing_disk) {
             return Err(cannot(format!("disk {disk} would not match it any more: make it read-only, or remove it")));
         }
-        let folder = machine.machine.state.clone();
-        let head = serde_json::to_string(&Head { name, machine }).map_err(|error| Error::Host(error.to_string()))?;
-        let engine = Engine { id, folder: self.folder(id), process };
+        let directory = vm.vm.state.clone();
+        let head = serde_json::to_string(&Head { name, vm }).map_err(|error| Error::Host(error.to_string()))?;
+        let engine = Engine { id, directory: self.directory(id), process };
         self.listeners.leave(id);
-        let saved = engine.write(folder.clone(), head, limit).await;
+        let saved = engine.write(directory.clone(), head, limit).await;
         if saved.is_err() {
-            if let Err(error) = remove(folder).await {
+            if let Err(error) = remove(directory).await {
                 tracing::warn!(instance = %id, %error, "cannot remove what was written of its memory");
             }
             // QEMU has resumed it, but it may lack a device that was taken out.
             if let Err(error) = self.stay_guest(id).await {
-                tracing::error!(instance = %id, %error, "cannot resume the machine, whose memory could not be saved");
+                tracing::error!(instance = %id, %error, "cannot resume the VM, whose memory could not be saved");
             }
         }
         saved
     }
 
-    /// Deletes the saved memory of a machine that is about to run: it would not match its disk any more.
+    /// Deletes the saved memory of a VM that is about to run: it would not match its disk any more.
     pub(in crate::driver) async fn forget_memory(&self, id: InstanceId) -> Result<(), Error> {
-        let Ok(record) = self.host.machine_record(id) else { return Ok(()) };
+        let Ok(record) = self.host.vm_record(id) else { return Ok(()) };
         match memory::exists(&record.state).map_err(step(id, FORGET))? {
             true => remove(record.state).await.map_err(step(id, FORGET)),
             false => Ok(()),
         }
     }
 
-    /// What a machine is made from whose memory was saved. `None` if there is none.
+    /// What a VM is made from whose memory was saved. `None` if there is none.
     pub(in crate::driver) async fn saved_guest(
         &self,
         guest: &GuestSpec,
     ) -> Result<Option<(GuestSpec, Hardware)>, Error> {
-        let folder = guest.machine()?.state.clone();
+        let directory = guest.vm()?.state.clone();
         let refuse = |why: String| format!("it cannot go on with its saved memory: {why}. {REMEDY}");
-        let found = head(folder.clone()).await.map_err(|error| Error::Unsupported(refuse(error.to_string())))?;
-        let Some(Head { machine: there, .. }) = found else { return Ok(None) };
-        let here = self.description(there.machine.clone(), String::new()).await?;
+        let found = head(directory.clone()).await.map_err(|error| Error::Unsupported(refuse(error.to_string())))?;
+        let Some(Head { vm: there, .. }) = found else { return Ok(None) };
+        let here = self.description(there.vm.clone(), String::new()).await?;
         if let Some(why) = unfit(&there, &here) {
             // Another member may have what this one lacks.
             return Err(Error::Host(refuse(why)));
         }
-        let saved = there.machine.devices.as_ref().ok_or_else(|| Error::Unsupported(refuse("no devices".into())))?;
+        let saved = there.vm.devices.as_ref().ok_or_else(|| Error::Unsupported(refuse("no devices".into())))?;
         let own = Device::each(guest, saved.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
-        let volumes = (volume(&there.machine.state), volume(&folder));
+        let volumes = (volume(&there.vm.state), volume(&directory));
         let devices = Devices::as_saved(saved, own, volumes);
         let devices = devices.map_err(|why| Error::Unsupported(refuse(why.to_string())))?;
-        there.resumed(guest, devices, Some(folder)).map(Some)
+        there.resumed(guest, devices, Some(directory)).map(Some)
     }
 
-    /// Gives a new machine the memory in the folder. It is paused after that.
-    pub(in crate::driver) async fn load_memory(&self, id: InstanceId, folder: PathBuf) -> Result<(), Error> {
+    /// Gives a new VM the memory in the directory. It is paused after that.
+    pub(in crate::driver) async fn load_memory(&self, id: InstanceId, directory: PathBuf) -> Result<(), Error> {
         let (theirs, ours) = UnixStream::pair().map_err(step(id, LOAD))?;
         let theirs = File::from(OwnedFd::from(theirs));
         let begun = async { receive::begin(&mut self.qmp(id).await?, &theirs).await };
         begun.await.map_err(qmp_error(id, LOAD))?;
         drop(theirs);
-        let (fed, loaded) = tokio::join!(spawn_blocking(LOAD, move || feed(&folder, ours)), self.until_loaded(id));
+        let (fed, loaded) = tokio::join!(spawn_blocking(LOAD, move || feed(&directory, ours)), self.until_loaded(id));
         let fed = fed.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
         let why = match (loaded, fed) {
             (Ok(()), _) => return Ok(()),
@@ -171,7 +172,7 @@ impl QemuDriver {
                 Err(QmpError::Timeout { .. }) => {}
                 // QEMU ends if what it receives makes no sense to it.
                 Err(error) => {
-                    let log = log_tail(&self.folder(id).file("qemu.log"));
+                    let log = log_tail(&self.directory(id).file("qemu.log"));
                     return Err(if log.is_empty() { chain(&error) } else { log });
                 }
             }
@@ -186,14 +187,14 @@ impl Stateful for QemuDriver {
         self.save_guest(id, name, limit).await
     }
 
-    async fn saved(&self, folder: &Path) -> Result<Option<Uuid>, Error> {
-        let found = head(folder.to_owned()).await;
+    async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+        let found = head(directory.to_owned()).await;
         let found = found.map_err(|error| Error::Host(format!("cannot read its saved memory: {error}")))?;
         Ok(found.map(|head| head.name))
     }
 
-    async fn forget(&self, folder: &Path) -> Result<(), Error> {
-        let removed = remove(folder.to_owned()).await;
+    async fn forget(&self, directory: &Path) -> Result<(), Error> {
+        let removed = remove(directory.to_owned()).await;
         removed.map_err(|error| Error::Host(format!("cannot delete its saved memory: {error}")))
     }
 }

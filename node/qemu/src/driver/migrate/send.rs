@@ -29,16 +29,16 @@ use crate::vsock;
 
 /// How long a guest may take to release its vsock device. One that is booting does not react.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the machine may be paused for the rest of its memory at first, in milliseconds.
+/// How long the VM may be paused for the rest of its memory at first, in milliseconds.
 pub(super) const PAUSE: u64 = 300;
-/// Looks for changed memory after which a machine that still writes too much has to be paused for longer, or is refused.
-const PATIENCE: u64 = 12;
+/// Looks for changed memory after which a VM that still writes too much has to be paused for longer, or is refused.
+const TIMEOUT: u64 = 12;
 /// The longest pause that QEMU accepts, in milliseconds.
 pub(super) const LONGEST_PAUSE: u64 = 2_000_000;
 /// More than any network or disk can take, in bytes per second.
 const RATE: u64 = 16 << 30;
 
-/// A machine that is being sent.
+/// A VM that is being sent.
 #[derive(Debug)]
 struct Outgoing {
     host: Arc<Host>,
@@ -62,19 +62,19 @@ impl QemuDriver {
         pause: Option<Duration>,
     ) -> Result<Box<dyn Sending>, Error> {
         self.running(id).await?;
-        let devices = self.host.machine_record(id)?.devices;
+        let devices = self.host.vm_record(id)?.devices;
         let (line, disks) = split(lines);
         let (memory, ours) = pair().map_err(step(id, "connect its memory"))?;
-        let (mut pumps, mut changes) = (vec![pump("memory of a machine", ours, line)], Vec::new());
+        let (mut pumps, mut changes) = (vec![pump("memory of a VM", ours, line)], Vec::new());
         // One after the other: each has the socket until QEMU is connected.
         for (device, line) in disks {
             let connect = "connect its disk";
             let disk = drives(devices.as_ref()).find(|drive| drive.name == device).map(changes::second);
-            let disk = disk.ok_or_else(|| Error::Unsupported(format!("the machine's disk {device} is not known")))?;
+            let disk = disk.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
             let file = disk.open().map_err(step(id, connect))?;
             pumps.push(self.serve_disk(id, line).map_err(step(id, connect))?);
             let copied = self.changes(id, device);
-            let connected = copied.connect(&self.folder(id).file(DISK_SOCKET), (&disk, &file)).await;
+            let connected = copied.connect(&self.directory(id).file(DISK_SOCKET), (&disk, &file)).await;
             connected.map_err(qmp_error(id, connect))?;
             changes.push(copied);
         }
@@ -83,31 +83,31 @@ impl QemuDriver {
     }
 
     fn changes(&self, id: InstanceId, device: String) -> Changes {
-        Changes { socket: self.folder(id).file("qmp.sock"), device }
+        Changes { socket: self.directory(id).file("qmp.sock"), device }
     }
 
     /// Connects the socket on which QEMU finds the disk at the new home.
     fn serve_disk(&self, id: InstanceId, mut line: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
-        let path: PathBuf = self.folder(id).file(DISK_SOCKET);
+        let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         ignore_missing(std::fs::remove_file(&path))?;
         let listener = UnixListener::bind(&path)?;
         chown(&path, Some(user(id)), None)?;
-        Ok(spawn("disk of a machine", async move {
+        Ok(spawn("disk of a VM", async move {
             let Ok((engine, _)) = listener.accept().await else { return };
             // QEMU would connect again and again.
             drop(listener);
             let _ = std::fs::remove_file(path);
             // The server there ends connections on which nothing happens: it is not connected before this.
             if line.write_all(&[READY]).await.is_ok() {
-                let _ = pump("disk of a machine", engine, line).join().await;
+                let _ = pump("disk of a VM", engine, line).join().await;
             }
         }))
     }
 
-    /// Lets the machine run on here, and removes what its move has left.
+    /// Lets the VM run on here, and removes what its move has left.
     pub(super) async fn stay_guest(&self, id: InstanceId) -> Result<(), Error> {
         let process = self.running(id).await?;
-        let devices = self.host.machine_record(id).ok().and_then(|record| record.devices);
+        let devices = self.host.vm_record(id).ok().and_then(|record| record.devices);
         let others = other_drives(devices.as_ref()).filter(|drive| !drive.readonly);
         let disks: Vec<&str> = others.map(|drive| drive.name.as_str()).chain([ROOT]).collect();
         let stayed = async {
@@ -136,16 +136,16 @@ fn milliseconds(pause: Duration) -> u64 {
     u64::try_from(pause.as_millis()).unwrap_or(u64::MAX).min(LONGEST_PAUSE)
 }
 
-/// Has QEMU send the memory of a running machine to a socket. `folder` is the runtime folder. Little is left once the machine
-/// can be paused for `pause` milliseconds. A machine that `moves` is then paused before the rest is sent.
+/// Has QEMU send the memory of a running VM to a socket. `directory` is the runtime directory. Little is left once the VM
+/// can be paused for `pause` milliseconds. A VM that `moves` is then paused before the rest is sent.
 pub(super) async fn begin(
     qmp: &mut Qmp,
-    folder: &Path,
+    directory: &Path,
     (moves, pause): (bool, u64),
     memory: Option<&File>,
 ) -> Result<(), QmpError> {
     // A device that a program serves cannot be sent.
-    if vsock::has_program(folder) {
+    if vsock::has_program(directory) {
         match qmp.unplug("vsock", RELEASE_TIMEOUT).await {
             Err(QmpError::InUse) => return Err(QmpError::KeepsVsock),
             released => released?,
@@ -179,10 +179,10 @@ async fn cancel(qmp: &mut Qmp) -> Result<(), QmpError> {
 
 impl Outgoing {
     async fn qmp(&self) -> Result<Qmp, QmpError> {
-        Qmp::connect(&self.host.folder(self.id).file("qmp.sock"), CONNECT_TIMEOUT).await
+        Qmp::connect(&self.host.directory(self.id).file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    /// How far the memory is; `None` once the machine is paused.
+    /// How far the memory is; `None` once the VM is paused.
     async fn progress(&self) -> Result<Option<Migration>, Error> {
         let (id, doing) = (self.id, "send its memory");
         let asked = async { self.qmp().await?.run(&QueryMigrate {}).await };
@@ -203,22 +203,22 @@ impl Sending for Outgoing {
     }
 
     async fn begin_memory(&self) -> Result<(), Error> {
-        let folder = self.host.folder(self.id);
+        let directory = self.host.directory(self.id);
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
         let pause = self.chosen.unwrap_or(PAUSE).min(PAUSE);
-        let begun = async { begin(&mut self.qmp().await?, folder.path(), (true, pause), memory.as_ref()).await };
+        let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory.as_ref()).await };
         begun.await.map_err(qmp_error(self.id, "begin to send it"))
     }
 
     async fn paused(&self) -> Result<(), Error> {
         let most = self.chosen.unwrap_or(LONGEST_PAUSE);
-        let (mut limit, mut patience) = (PAUSE.min(most), PATIENCE);
+        let (mut limit, mut time_limit) = (PAUSE.min(most), TIMEOUT);
         let mut slowdown = Slowdown::new(Instant::now());
         loop {
             let Some(seen) = self.progress().await? else { return Ok(()) };
             let looks = seen.ram.as_ref().map_or(0, |ram| ram.dirty_sync_count);
             let is_slow = slowdown.is_complete(seen.cpu_throttle_percentage, (looks, Instant::now()));
-            if looks > patience && is_slow {
+            if looks > time_limit && is_slow {
                 let expected = seen.expected_downtime.unwrap_or_default();
                 if self.chosen.is_some() && limit == most {
                     let why = format!(
@@ -227,7 +227,7 @@ impl Sending for Outgoing {
                     );
                     return Err(Error::Unsupported(why));
                 }
-                (limit, patience) = ((limit * 2).min(most), patience + PATIENCE / 4);
+                (limit, time_limit) = ((limit * 2).min(most), time_limit + TIMEOUT / 4);
                 let raised = async {
                     let parameters = json!({ "downtime-limit": limit });
                     self.qmp().await?.run(&MigrateSetParameters { parameters }).await

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const LOOKS: u64 = 4;
 const TIME: Duration = Duration::from_secs(5);
 
-/// How far a machine is slowed down.
+/// How far a VM is slowed down.
 #[derive(Debug)]
 pub(super) struct Slowdown {
     percentage: Option<u64>,

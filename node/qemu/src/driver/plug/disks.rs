@@ -1,4 +1,4 @@
-//! Disks that a machine keeps, but whose size or limits change.
+//! Disks that a VM keeps, but whose size or limits change.
 
 use basalt_model::device::DiskLimits;
 use basalt_model::keys::disk::{IO_BUS, IO_CACHE};
@@ -9,7 +9,7 @@ use super::{Failures, Slots};
 use crate::hardware::{Device, Devices, Drive, Interface, Plugged};
 use crate::qmp::{BlockResize, BlockSetIoThrottle, DeviceAdd, Qmp, QmpError, QomSet};
 
-/// Returns a device as a running machine gets it. The limits of a disk are written down only when they hold: an agent that
+/// Returns a device as a running VM gets it. The limits of a disk are written down only when they hold: an agent that
 /// was killed in between would not set them otherwise. QEMU cannot open the other queues of an interface without the rights
 /// that it has given up.
 pub(super) fn as_plugged(device: &Device) -> Device {
@@ -20,7 +20,7 @@ pub(super) fn as_plugged(device: &Device) -> Device {
     }
 }
 
-/// Limits a disk that a machine starts with. Does nothing for other devices.
+/// Limits a disk that a VM starts with. Does nothing for other devices.
 pub(in crate::driver) async fn limit(qmp: &mut Qmp, new: &Plugged) -> Result<(), QmpError> {
     match &new.device {
         Device::Drive(drive) if !drive.limits.is_none() => set_limits(qmp, new.disk(), drive.limits).await,
@@ -28,7 +28,7 @@ pub(in crate::driver) async fn limit(qmp: &mut Qmp, new: &Plugged) -> Result<(),
     }
 }
 
-/// Adds the device that the guest sees to a machine with these `devices`.
+/// Adds the device that the guest sees to a VM with these `devices`.
 pub(super) async fn show(qmp: &mut Qmp, new: &Plugged, devices: &Devices) -> Result<(), QmpError> {
     let adapter = new.adapter();
     if let Some((_, device)) = &adapter {

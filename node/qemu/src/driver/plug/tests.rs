@@ -83,7 +83,7 @@ async fn serve(listener: UnixListener, fake: &Mutex<Fake>) {
     }
 }
 
-/// A machine's folder, and the host's programs.
+/// A VM's directory, and the host's programs.
 struct Bed {
     root: tempfile::TempDir,
     runner: ScriptedRunner,
@@ -94,12 +94,12 @@ impl Bed {
         let runner = ScriptedRunner::new();
         runner.on_prefix(&["chmod"], Answer::ok("")).on_prefix(&["ip"], Answer::ok(""));
         let bed = Bed { root: tempfile::tempdir().unwrap(), runner };
-        std::fs::create_dir(bed.folder().path()).unwrap();
+        std::fs::create_dir(bed.directory().path()).unwrap();
         bed
     }
 
-    fn folder(&self) -> Folder {
-        Folder::of(self.root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap())
+    fn directory(&self) -> Directory {
+        Directory::of(self.root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap())
     }
 
     /// A disk in the file `file`.
@@ -111,10 +111,10 @@ impl Bed {
         Device::Drive(Drive { name, path, readonly, block, direct, size: 1 << 20, medium, limits, io })
     }
 
-    /// The devices in the machine's record.
+    /// The devices in the VM's record.
     fn listed(&self) -> Vec<Plugged> {
-        let record = std::fs::read(self.folder().file("machine.json")).unwrap();
-        serde_json::from_slice::<MachineRecord>(&record).unwrap().devices.unwrap().plugged
+        let record = std::fs::read(self.directory().file("machine.json")).unwrap();
+        serde_json::from_slice::<VmRecord>(&record).unwrap().devices.unwrap().plugged
     }
 
     /// Makes the changes one after the other, and returns the last result.
@@ -130,19 +130,19 @@ impl Bed {
         changes: &[&[Device]],
         unknown: &[&str],
     ) -> Result<(), String> {
-        let socket = self.folder().file("qmp.sock");
+        let socket = self.directory().file("qmp.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         let client = async {
             let qmp = Qmp::connect(&socket, LIMIT).await.unwrap();
-            let (runner, folder, deadline) = (&self.runner, self.folder(), Instant::now() + LIMIT);
-            let record = MachineRecord::default();
+            let (runner, directory, deadline) = (&self.runner, self.directory(), Instant::now() + LIMIT);
+            let record = VmRecord::default();
             let owner = Owner {
                 id: InstanceId(uuid::Uuid::from_u128(77)),
                 name: "v1".into(),
                 user: 77,
                 functions: BTreeSet::new(),
             };
-            let mut slots = Slots { runner, folder, groups: Vec::new(), owner, qmp, deadline, record, devices };
+            let mut slots = Slots { runner, directory, groups: Vec::new(), owner, qmp, deadline, record, devices };
             let mut told = Vec::new();
             for wanted in changes {
                 let failures = slots.change(wanted, &unknown.iter().copied().collect()).await.unwrap();
@@ -234,14 +234,14 @@ async fn a_refused_device_costs_the_guest_nothing() {
 
 /// The agent was killed before QEMU connected to it.
 #[tokio::test]
-async fn the_server_of_a_folder_does_not_stay_without_qemu() {
+async fn the_server_of_a_directory_does_not_stay_without_qemu() {
     let bed = Bed::new();
     let start = [bed.drive("root", "a")];
     let [name, path] = ["files", "/srv"].map(str::to_owned);
-    let folder = Device::FileSystem(FileSystem { name, source: "/pool".into(), path, readonly: false });
-    let devices = Devices::at_start(vec![start[0].clone(), folder]);
+    let directory = Device::FileSystem(FileSystem { name, source: "/pool".into(), path, readonly: false });
+    let devices = Devices::at_start(vec![start[0].clone(), directory]);
     let fake = Fake::with(&Devices::at_start(start.to_vec()));
-    let server = std::os::unix::net::UnixListener::bind(virtiofs::socket(bed.folder().path(), 5)).unwrap();
+    let server = std::os::unix::net::UnixListener::bind(virtiofs::socket(bed.directory().path(), 5)).unwrap();
     server.set_nonblocking(true).unwrap();
     bed.change(&fake, devices, &[&start]).await.unwrap();
     server.accept().expect("it ends after its first client");
@@ -386,7 +386,7 @@ async fn limits_are_written_down_once_they_hold() {
 }
 
 #[test]
-fn an_unlisted_machine_has_what_its_command_names() {
+fn an_unlisted_vm_has_what_its_command_names() {
     let bed = Bed::new();
     let [root, data] = [bed.drive("root", "a"), bed.drive("data", "b")];
     let eth0 = interface("eth0", "00:16:3e:00:00:01");

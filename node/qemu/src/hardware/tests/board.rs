@@ -1,4 +1,4 @@
-//! What is on the board of a machine, as opposed to what is plugged in.
+//! What is on the board of a VM, as opposed to what is plugged in.
 
 use super::*;
 
@@ -7,9 +7,9 @@ fn what_users_ask_for_is_on_the_board() {
     let mut guest = guest();
     let plain = text(&guest, &Vsock::Absent);
     guest.limits.memory = Some((512 << 20) + (3 << 20));
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    (machine.huge_pages, machine.windows) = (true, true);
-    machine.smbios.insert("io.systemd.credential:motd".into(), "a,b".into());
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    (vm.huge_pages, vm.windows) = (true, true);
+    vm.smbios.insert("io.systemd.credential:motd".into(), "a,b".into());
     let all = text(&guest, &Vsock::Absent);
     assert!(with(&all, "memfd").contains(r#""hugetlb":true"#) && all.contains(&"514M".to_owned()));
     assert!(all.contains(&"type=11,value=io.systemd.credential:motd=a,,b".to_owned()));
@@ -25,11 +25,11 @@ fn a_bios_finds_the_disks() {
         serde_json::from_str::<serde_json::Value>(&device).unwrap()["bus"].clone()
     };
     assert_eq!(bus(&guest), "port1");
-    let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-    machine.firmware = FirmwareKind::Bios;
+    let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+    vm.firmware = FirmwareKind::Bios;
     assert_eq!(bus(&guest), "pcie.0");
-    let Guest::Machine(machine) = &guest.guest else { panic!("it is one") };
-    assert_eq!(firmware(machine, None).unwrap(), None);
+    let Guest::Vm(vm) = &guest.guest else { panic!("it is one") };
+    assert_eq!(firmware(vm, None).unwrap(), None);
 }
 
 #[test]
@@ -38,8 +38,8 @@ fn a_tpm_comes_and_goes_only_at_a_start() {
     let without = Devices::at_start(Vec::new());
     let with = Devices { tpm: Some(name.clone()), watchdog: true, ..without.clone() };
     let waits = |devices: &Devices, wanted| devices.tpm_waits(wanted).unwrap_or_default();
-    assert_eq!(waits(&without, Some(&name)), "device secrets: the machine gets its TPM at its next start");
-    assert_eq!(waits(&with, None), "device secrets: the machine loses its TPM at its next start");
+    assert_eq!(waits(&without, Some(&name)), "device secrets: the VM gets its TPM at its next start");
+    assert_eq!(waits(&with, None), "device secrets: the VM loses its TPM at its next start");
     assert_eq!((waits(&with, Some(&other)), waits(&without, None)), (String::new(), String::new()));
     assert_eq!(without.anchor(), None);
     assert!(with.anchor().unwrap().starts_with("device secrets is a TPM"));

@@ -9,11 +9,11 @@ fn interface(name: &str) -> Device {
     Device::Interface(Interface::of(&Nic { device: name.into(), ..nic(Attachment::Kernel) }).unwrap())
 }
 
-/// What the release before revisions wrote, of a machine with a CD in a file, and what QEMU gets for it ever since.
+/// What the release before revisions wrote, of a VM with a CD in a file, and what QEMU gets for it ever since.
 #[test]
-fn a_machine_from_before_revisions_stays_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let source = folder.path().join("setup.iso");
+fn a_vm_from_before_revisions_stays_as_it_is() {
+    let directory = tempfile::tempdir().unwrap();
+    let source = directory.path().join("setup.iso");
     std::fs::write(&source, "").unwrap();
     let record = r#"{"version":null,"board":"pc-q35-7.2","processor":null,
         "places":{"ports":12,"devices":{"root":1,"setup":3,"eth0":4,"eth1":6}}}"#;
@@ -39,7 +39,7 @@ fn a_machine_from_before_revisions_stays_as_it_is() {
     assert_eq!(seen, [disk("root", 1), disk("setup", 3), nic(4), nic(6)]);
     assert_eq!((devices.ports, devices.places()), (12, before.places));
     let Device::Drive(cd) = setup(Devices::at_start(Vec::new()).revision) else { panic!("it is a disk") };
-    assert_eq!((cd.medium, cd.readonly), (Medium::Cd, true), "in a new machine");
+    assert_eq!((cd.medium, cd.readonly), (Medium::Cd, true), "in a new VM");
 }
 
 #[test]
@@ -80,9 +80,9 @@ fn the_host_keeps_what_a_cache_says() {
     let Device::Drive(fast) = drive("root") else { panic!("it is a disk") };
     let node = |cache| {
         let mut guest = guest();
-        let Guest::Machine(machine) = &mut guest.guest else { panic!("it is one") };
-        machine.disk_io.insert("root".into(), DiskIo { cache, ..DiskIo::default() });
-        let node = Drive { direct: true, ..fast.clone() }.set_up_for(machine).unwrap().node("/x");
+        let Guest::Vm(vm) = &mut guest.guest else { panic!("it is one") };
+        vm.disk_io.insert("root".into(), DiskIo { cache, ..DiskIo::default() });
+        let node = Drive { direct: true, ..fast.clone() }.set_up_for(vm).unwrap().node("/x");
         (node["file"]["aio"].clone(), node["cache"].clone())
     };
     assert_eq!(node(DiskCache::None), (json!("native"), json!({ "direct": true, "no-flush": false })));

@@ -15,7 +15,7 @@ fn arguments_of(devices: &Devices, accelerator: Accelerator) -> Vec<String> {
 }
 
 #[test]
-fn a_machine_starts_with_room_for_more() {
+fn a_vm_starts_with_room_for_more() {
     let all = arguments_with(Some(Headroom { processors: 4, memory: 3 << 30 }), Accelerator::Kvm);
     assert!(all.contains(&"cpus=1,maxcpus=4,sockets=1,cores=4,threads=1".to_owned()), "{all:#?}");
     assert!(all.contains(&"1024M,maxmem=4096M".to_owned()), "{all:#?}");
@@ -44,7 +44,7 @@ fn the_host_merges_only_memory_that_is_not_shared() {
 
 /// Their systems would see other hardware.
 #[test]
-fn machines_of_earlier_releases_stay_as_they_are() {
+fn vms_of_earlier_releases_stay_as_they_are() {
     let record = r#"{"version":null,"board":"pc-q35-7.2","processor":null,"places":{"ports":9,"devices":{}}}"#;
     let recorded: Recorded = serde_json::from_str(record).unwrap();
     assert_eq!(recorded.processor_slots, None);
@@ -61,15 +61,15 @@ fn disks_keep_their_queues_when_processors_are_added() {
     let Device::Drive(data) = drive("data") else { unreachable!("it is a disk") };
     let started = Devices { queues: Some(1), ..Devices::at_start(vec![Device::Drive(Drive { io, ..data })]) };
     let (mut guest, vsock) = (guest(), Vsock::Absent);
-    let Guest::Machine(machine) = &mut guest.guest else { unreachable!("it is a machine") };
-    machine.processors = 2;
+    let Guest::Vm(vm) = &mut guest.guest else { unreachable!("it is a VM") };
+    vm.processors = 2;
     let all = arguments(&guest, &setup(&vsock, &started)).unwrap();
     assert!(with(&all, "\"virtio-scsi-pci\"").contains("\"num_queues\":1"), "{all:#?}");
     assert!(with(&all, "\"virtio-blk-pci\"").contains("\"num-queues\":1"), "{all:#?}");
 }
 
 #[test]
-fn a_machine_has_the_same_room_at_its_next_home() {
+fn a_vm_has_the_same_room_at_its_next_home() {
     let headroom = Some(Headroom { processors: 4, memory: 3 << 30 });
     let there = Devices { headroom, ..Devices::at_start(Vec::new()) };
     assert_eq!(Devices::like(&there, Vec::new()).unwrap(), there);

@@ -10,8 +10,8 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 fn keys() -> Keys {
-    let folder = tempfile::tempdir().unwrap();
-    Keys::load_or_make(folder.path()).unwrap()
+    let directory = tempfile::tempdir().unwrap();
+    Keys::load_or_make(directory.path()).unwrap()
 }
 
 /// Accepts connections as an agent does: only our client certificate is trusted.
@@ -48,8 +48,8 @@ async fn serve(listener: &UnixListener, keys: &Keys, answer: &Value) -> String {
 
 #[tokio::test]
 async fn calls_use_the_socket_and_both_certificates() {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
-    let path = folder.path().join("guest");
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(Transport::Socket(path), &keys).unwrap();
 
@@ -65,8 +65,8 @@ async fn calls_use_the_socket_and_both_certificates() {
 
 #[tokio::test]
 async fn an_agent_with_other_keys_is_refused() {
-    let (folder, ours) = (tempfile::tempdir().unwrap(), keys());
-    let path = folder.path().join("guest");
+    let (directory, ours) = (tempfile::tempdir().unwrap(), keys());
+    let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(Transport::Socket(path), &ours).unwrap();
     let other = async {
@@ -82,8 +82,8 @@ async fn an_agent_with_other_keys_is_refused() {
 
 #[tokio::test]
 async fn a_missing_agent_is_reported_at_once() {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
-    let path = folder.path().join("guest");
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let path = directory.path().join("guest");
     let client = Client::new(Transport::Socket(path.clone()), &keys).unwrap();
     let absent = async || matches!(client.get::<Value>("/1.0", DEADLINE).await, Err(Error::Absent));
     assert!(absent().await, "there is no socket");
@@ -97,8 +97,8 @@ async fn a_missing_agent_is_reported_at_once() {
 
 /// Gives up a call before the guest has accepted it. Returns whether the guest's answer can still be delivered.
 async fn takes_a_late_answer(transport: fn(PathBuf) -> Transport) -> bool {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
-    let path = folder.path().join("guest");
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let path = directory.path().join("guest");
     let listener = UnixListener::bind(&path).unwrap();
     let client = Client::new(transport(path), &keys).unwrap();
     let asked = async {

@@ -3,18 +3,18 @@ use std::os::unix::fs::MetadataExt as _;
 use super::*;
 
 fn keys() -> Keys {
-    let folder = tempfile::tempdir().unwrap();
-    Keys::load_or_make(folder.path()).unwrap()
+    let directory = tempfile::tempdir().unwrap();
+    Keys::load_or_make(directory.path()).unwrap()
 }
 
 fn me() -> (u32, u32) {
     (nix::unistd::getuid().as_raw(), nix::unistd::getgid().as_raw())
 }
 
-/// Inodes by path within the folder: a file that is written again gets another one.
-fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
+/// Inodes by path within the directory: a file that is written again gets another one.
+fn files(directory: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
         if entry.file_type().unwrap().is_dir() {
             let below = files(&entry.path()).into_iter();
@@ -28,10 +28,10 @@ fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
 
 #[test]
 fn a_share_is_written_once() {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
-    let program = folder.path().join("lxd-agent");
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let program = directory.path().join("lxd-agent");
     std::fs::write(&program, "agent").unwrap();
-    let at = folder.path().join("config");
+    let at = directory.path().join("config");
     let rendered = BTreeMap::from([("hostname.tpl".to_owned(), b"c1\n".to_vec())]);
     let templates = Some(Templates { metadata: b"templates: {}", rendered: &rendered });
     let share =
@@ -52,8 +52,8 @@ fn a_share_is_written_once() {
     }
 
     // The next start: no templates are due, and the host has the other agent.
-    std::fs::rename(&program, folder.path().join("incus-agent")).unwrap();
-    let program = folder.path().join("incus-agent");
+    std::fs::rename(&program, directory.path().join("incus-agent")).unwrap();
+    let program = directory.path().join("incus-agent");
     std::fs::write(&program, "newer").unwrap();
     let share = Share { program: &program, templates: None, ..share };
     share.write(&at).unwrap();
@@ -63,10 +63,10 @@ fn a_share_is_written_once() {
 
 #[test]
 fn a_guest_that_reboots_keeps_its_files() {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
-    let program = folder.path().join("lxd-agent");
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
+    let program = directory.path().join("lxd-agent");
     std::fs::write(&program, "agent").unwrap();
-    let at = folder.path().join("config");
+    let at = directory.path().join("config");
     let metadata = b"properties: {release: 22.10}\ntemplates:\n  /etc/hostname: {template: hostname.tpl}\n  \
                      /var/lib/cloud/seed/user-data: {template: seed.tpl}\n";
     let rendered = ["hostname.tpl", "seed.tpl"].map(|name| (name.to_owned(), b"c1\n".to_vec())).into();
@@ -86,17 +86,17 @@ fn a_guest_that_reboots_keeps_its_files() {
     }
     assert!(at.join("files/hostname.tpl.out").exists());
     // Without templates there is nothing to update.
-    mark_templates_written(folder.path(), true).unwrap();
+    mark_templates_written(directory.path(), true).unwrap();
 }
 
 #[test]
-fn templates_stay_in_their_folder() {
-    let (folder, keys) = (tempfile::tempdir().unwrap(), keys());
+fn templates_stay_in_their_directory() {
+    let (directory, keys) = (tempfile::tempdir().unwrap(), keys());
     for bad in ["../agent.key", "/etc/passwd", "a/b", "..", ""] {
         let rendered = BTreeMap::from([(bad.to_owned(), Vec::new())]);
         let templates = Some(Templates { metadata: b"", rendered: &rendered });
         let program = Path::new("/bin/true");
         let share = Share { program, keys: &keys, templates, mounts: &[], interfaces: &[], has_api: true, owner: me() };
-        assert!(matches!(share.write(folder.path()), Err(ShareError::Name(_))), "{bad:?}");
+        assert!(matches!(share.write(directory.path()), Err(ShareError::Name(_))), "{bad:?}");
     }
 }

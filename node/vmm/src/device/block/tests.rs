@@ -47,13 +47,13 @@ fn a_disk_that_shrinks_stops_its_guest() {
 fn a_disk_has_one_writer_and_none_if_it_is_read_only() {
     let host = Host::new().unwrap();
     let open = |readonly| {
-        let (name, path, limits) = ("data".to_owned(), host.folder.path().join("disk"), Limits::default());
+        let (name, path, limits) = ("data".to_owned(), host.directory.path().join("disk"), Limits::default());
         Disk::open(&protocol::Disk { name, serial: String::new(), path, readonly, shared: false, limits })
     };
     assert_eq!(format!("{:#}", open(false).err().unwrap()), "disk data: another machine uses it");
     let mut driver = Driver::new(Box::new(Block::new(Arc::new(open(true).unwrap())))).unwrap();
     assert_eq!(write(&mut driver, 0), Some(vec![FAILED]));
-    assert_eq!(std::fs::read(host.folder.path().join("disk")).unwrap()[0], 0);
+    assert_eq!(std::fs::read(host.directory.path().join("disk")).unwrap()[0], 0);
 }
 
 #[test]

@@ -1,18 +1,18 @@
 use super::*;
 use crate::device::testing::Sent;
 
-fn port(folder: &Path) -> (Serial, UnixStream) {
-    let listener = UnixListener::bind(folder.join("console.sock")).unwrap();
+fn port(directory: &Path) -> (Serial, UnixStream) {
+    let listener = UnixListener::bind(directory.join("console.sock")).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let serial = Serial::new(folder, listener, Arc::new(Sent::default())).unwrap();
+    let serial = Serial::new(directory, listener, Arc::new(Sent::default())).unwrap();
     serial.run();
-    (serial, UnixStream::connect(folder.join("console.sock")).unwrap())
+    (serial, UnixStream::connect(directory.join("console.sock")).unwrap())
 }
 
 #[test]
 fn a_client_and_the_guest_hear_each_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let (serial, mut client) = port(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (serial, mut client) = port(directory.path());
     let typed: Vec<u8> = (0..200).collect();
     client.write_all(&typed).unwrap();
     serial.write(0, b'$');
@@ -23,13 +23,13 @@ fn a_client_and_the_guest_hear_each_other() {
     assert_eq!((0..200).map(read).collect::<Vec<_>>(), typed, "it is more than the FIFO holds");
     let mut shown = [0];
     client.read_exact(&mut shown).unwrap();
-    assert_eq!((&shown, std::fs::read(folder.path().join("console.log")).unwrap()), (b"$", b"$".to_vec()));
+    assert_eq!((&shown, std::fs::read(directory.path().join("console.log")).unwrap()), (b"$", b"$".to_vec()));
 }
 
 #[test]
 fn a_guest_that_prints_without_end_fills_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let (serial, _client_that_reads_nothing) = port(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (serial, _client_that_reads_nothing) = port(directory.path());
     for round in 0..16 {
         lock(&serial.port).writer_mut().write_all(&vec![round; MAX_WAITING - 1]).unwrap();
         (0..100).for_each(|_| serial.write(0, round));
@@ -37,6 +37,6 @@ fn a_guest_that_prints_without_end_fills_nothing() {
         serial.work();
         assert!(lock(&serial.outlets).client.as_ref().unwrap().1.len() <= MAX_WAITING);
     }
-    let [old, new] = ["console.old", "console.log"].map(|name| std::fs::read(folder.path().join(name)).unwrap());
+    let [old, new] = ["console.old", "console.log"].map(|name| std::fs::read(directory.path().join(name)).unwrap());
     assert_eq!((old.len(), old[0], new.len(), new[0]), (5 * MAX_WAITING, 10, MAX_WAITING, 15));
 }

@@ -1,4 +1,4 @@
-//! As much of 9P2000.L as it takes to read a folder. A fid is only a path, so it means the same on another host.
+//! As much of 9P2000.L as it takes to read a directory. A fid is only a path, so it means the same on another host.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -74,7 +74,7 @@ fn qid(path: &[String], found: &Metadata) -> Vec<u8> {
 
 pub(super) struct Server {
     root: PathBuf,
-    /// The names that lead to each from the root. All but the last are folders, never links.
+    /// The names that lead to each from the root. All but the last are directories, never links.
     pub(super) fids: BTreeMap<u32, Vec<String>>,
 }
 
@@ -92,7 +92,7 @@ impl Server {
     }
 
     fn on_host(&self, path: &[String]) -> PathBuf {
-        path.iter().fold(self.root.clone(), |folder, name| folder.join(name))
+        path.iter().fold(self.root.clone(), |directory, name| directory.join(name))
     }
 
     fn stat(&self, path: &[String]) -> io::Result<Metadata> {
@@ -206,13 +206,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_reads_its_folder_and_nothing_else() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().join("share");
+    fn a_guest_reads_its_directory_and_nothing_else() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().join("share");
         std::fs::create_dir(&root).unwrap();
         std::fs::write(root.join("agent"), "program").unwrap();
-        std::fs::write(folder.path().join("secret"), "secret").unwrap();
-        std::os::unix::fs::symlink(folder.path(), root.join("out")).unwrap();
+        std::fs::write(directory.path().join("secret"), "secret").unwrap();
+        std::os::unix::fs::symlink(directory.path(), root.join("out")).unwrap();
         let mut server = Server::new(root);
         assert_eq!(server.answer(ATTACH, &[0; 4]).0, ATTACH + 1);
         let mut read = |names: &[&str]| {

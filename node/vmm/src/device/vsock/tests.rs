@@ -61,7 +61,7 @@ fn a_guest_that_ignores_its_credit_loses_the_connection() {
 #[test]
 fn the_guest_reaches_only_ports_that_listen_and_cannot_lock_the_host_out() {
     let (host, mut driver, _client) = connected();
-    let listener = UnixListener::bind(host.folder.path().join("guest_8445")).unwrap();
+    let listener = UnixListener::bind(host.directory.path().join("guest_8445")).unwrap();
     let mut call = |host, guest| {
         send(&mut driver, (Ports { host, guest }, Operation::Request), (4, 0), &[]);
         receive(&mut driver).0 == Operation::Response as u64

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{available, doom, find, snapshot, user};
-use crate::apply::{Outcome, invalid, not_found, vault};
+use crate::apply::{Outcome, backup_target, invalid, not_found};
 use crate::volume::{Content, CopyOf, Origin, Stage, Volume, VolumeSnapshot, size};
 use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
 
@@ -62,7 +62,7 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let source = state.volumes.get(&copy.source).filter(|source| copy.moves && source.is_ready()).cloned();
     let Some(source) = source else { return Ok(()) };
     doom(state, source.id);
-    vault::follow(state, source.id, id);
+    backup_target::follow(state, source.id, id);
     user::follow(state, &source, &volume)
 }
 

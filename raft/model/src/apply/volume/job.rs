@@ -11,7 +11,7 @@ pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapsho
     let name = &found.name;
     user::at_rest(state, &found)?;
     copy::not_a_source(state, id, None)?;
-    if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Wanted) {
+    if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
     }
     match work {

@@ -16,19 +16,19 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
         return Err(Rejected::Stale(format!("storage volume {id} is at epoch {}, not {epoch}", volume.epoch)));
     }
     match report {
-        Report::Ready if volume.stage == Stage::Wanted => {
+        Report::Ready if volume.stage == Stage::Pending => {
             let mut after = state.clone();
             match copy::complete(&mut after, id) {
                 Ok(()) => *state = after,
                 Err(why) => find(state, id)?.stage = Stage::Failed { reason: why.to_string() },
             }
         }
-        Report::Failed { reason } if volume.stage == Stage::Wanted => {
+        Report::Failed { reason } if volume.stage == Stage::Pending => {
             volume.stage = Stage::Failed { reason: reason.clone() };
         }
         Report::Ready | Report::Failed { .. } => {}
         Report::Ended { job, failed } => job::end(state, id, *job, failed.as_ref()),
-        Report::Gone if volume.stage == Stage::Doomed => remove(state, id),
+        Report::Gone if volume.stage == Stage::Deleting => remove(state, id),
         Report::Gone => return Err(Rejected::Busy(format!("storage volume {} is not being deleted", volume.name))),
         Report::Taken { snapshot, size } => snapshot::settle(state, (id, *snapshot), stages::Stage::Ready, *size),
         Report::NotTaken { snapshot, reason } => {

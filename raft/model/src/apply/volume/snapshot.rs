@@ -23,7 +23,7 @@ pub(super) fn add(state: &mut ClusterState, wanted: &VolumeSnapshot) -> Outcome 
     }
     let volume = available(state, wanted.volume)?;
     fresh(state, wanted)?;
-    let fresh = VolumeSnapshot { config: volume.config, stage: Stage::Wanted, size: 0, ..wanted.clone() };
+    let fresh = VolumeSnapshot { config: volume.config, stage: Stage::Pending, size: 0, ..wanted.clone() };
     state.volume_snapshots.insert(key, fresh);
     Ok(())
 }
@@ -85,10 +85,10 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     if is_restored {
         return Err(Rejected::Busy(format!("snapshot {} is being restored", snapshot.name)));
     }
-    if snapshot.stage == Stage::Coming {
+    if snapshot.stage == Stage::Receiving {
         return Err(Rejected::Busy(format!("snapshot {} is still being copied", snapshot.name)));
     }
-    snapshot.stage = Stage::Doomed;
+    snapshot.stage = Stage::Deleting;
     Ok(())
 }
 
@@ -105,7 +105,7 @@ pub(super) fn coming(
             return Err(invalid("snapshots", format!("{} comes twice, or is of another volume", snapshot.name)));
         }
         fresh(state, snapshot)?;
-        coming.push(VolumeSnapshot { stage: Stage::Coming, ..snapshot.clone() });
+        coming.push(VolumeSnapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
     Ok(coming)
 }
@@ -118,7 +118,8 @@ pub(super) fn insert(state: &mut ClusterState, coming: Vec<VolumeSnapshot>) {
 
 /// Makes the snapshots available that came with the content of a volume, or forgets them if it never came.
 pub(super) fn arrive(state: &mut ClusterState, volume: VolumeId, is_complete: bool) {
-    let coming: Vec<_> = state.snapshots_of_volume(volume).filter(|s| s.stage == Stage::Coming).map(|s| s.id).collect();
+    let coming: Vec<_> =
+        state.snapshots_of_volume(volume).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
     for id in coming {
         match state.volume_snapshots.get_mut(&(volume, id)).filter(|_| is_complete) {
             Some(snapshot) => snapshot.stage = Stage::Ready,
@@ -137,7 +138,7 @@ pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64
     if backup::settle(state, key, &stage) {
         return;
     }
-    if let Some(snapshot) = state.volume_snapshots.get_mut(&key).filter(|s| s.stage == Stage::Wanted) {
+    if let Some(snapshot) = state.volume_snapshots.get_mut(&key).filter(|s| s.stage == Stage::Pending) {
         snapshot.stage = stage;
         snapshot.size = size;
     }
@@ -146,7 +147,7 @@ pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64
 /// Removes a snapshot that its home has deleted.
 pub(super) fn forget(state: &mut ClusterState, key: Key) {
     if !backup::forget(state, key)
-        && state.volume_snapshots.get(&key).is_some_and(|snapshot| snapshot.stage == Stage::Doomed)
+        && state.volume_snapshots.get(&key).is_some_and(|snapshot| snapshot.stage == Stage::Deleting)
     {
         bury(state, key);
     }
@@ -166,7 +167,7 @@ pub(super) fn check(state: &ClusterState, broken: &mut Vec<String>) {
         if snapshot.holds_name() && !names.insert((snapshot.volume, name)) {
             broken.push(format!("two snapshots of storage volume {} are called {name}", volume.name));
         }
-        if snapshot.stage == Stage::Coming && volume.stage == volume::Stage::Ready && volume.job.work.is_none() {
+        if snapshot.stage == Stage::Receiving && volume.stage == volume::Stage::Ready && volume.job.work.is_none() {
             broken.push(format!("snapshot {name} still comes, and storage volume {} is complete", volume.name));
         }
         if snapshot.stage == Stage::Former {

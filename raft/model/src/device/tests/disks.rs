@@ -4,7 +4,7 @@ use super::*;
 use crate::mount::MountFlag;
 
 #[test]
-fn machines_boot_from_disks_and_interfaces() {
+fn vms_boot_from_disks_and_interfaces() {
     let with = |base: &[(&str, &str)]| map(&[base, &[("boot.priority", "5")]].concat());
     for device in [ROOT, DRIVE, NIC, BRIDGED, P2P] {
         assert_eq!(boot_priority(&map(device)), None);
@@ -15,7 +15,7 @@ fn machines_boot_from_disks_and_interfaces() {
 }
 
 #[test]
-fn only_folders_in_containers_have_mount_options() {
+fn only_directories_in_containers_have_mount_options() {
     let read = |(key, value): (&str, &str)| match parse(&map(&[MOUNT, &[(key, value)]].concat())) {
         Ok(Device::Mount(mount)) => mount.options,
         other => panic!("{key}: {other:?}"),

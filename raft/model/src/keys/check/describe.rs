@@ -10,7 +10,7 @@ impl Check {
             Check::Line | Check::Variable | Check::Sysctl => "one line of text".into(),
             Check::Lxc => "lines such as `lxc.cap.drop = sys_time`".into(),
             Check::Container(format) => format.describe().into(),
-            Check::Machine(format) => format.describe().into(),
+            Check::Vm(format) => format.describe().into(),
             Check::Bool => "`true` or `false`".into(),
             Check::Number(min, max) => format!("a whole number from {min} to {max}"),
             Check::OneOf(words) => words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", "),
@@ -69,7 +69,7 @@ impl Check {
             | Check::Sysctl
             | Check::Lxc
             | Check::Container(_)
-            | Check::Machine(_)
+            | Check::Vm(_)
             | Check::OneOf(_)
             | Check::Cpu
             | Check::Allowance

@@ -5,7 +5,7 @@ use proptest::sample::select;
 use proptest::test_runner::{Config as Options, TestRunner};
 
 use crate::device;
-use crate::keys::check::{Check, Format, MachineFormat};
+use crate::keys::check::{Check, Format, VmFormat};
 use crate::keys::*;
 use crate::level::FEATURE_LEVEL;
 use crate::testing::map;
@@ -29,9 +29,9 @@ fn ordinary(check: Check) -> BoxedStrategy<String> {
         Check::Container(Format::MountFlags) => one_of(&["noexec", "nodev, nosuid,noatime"]),
         Check::Container(Format::Seccomp) => one_of(&["2\ndenylist\n[all]\nkeyctl errno 38\n", "2\nallowlist\nread"]),
         Check::Container(Format::Syscalls) => one_of(&["keyctl", "keyctl errno 38\nptrace kill\n"]),
-        Check::Machine(MachineFormat::Id) => one_of(&["10de", "046D", "0x8086"]),
-        Check::Machine(MachineFormat::Nodes) => one_of(&["0", "0-1", "0,2", "balanced"]),
-        Check::Machine(MachineFormat::PciAddress) => one_of(&["0000:03:00.0", "3b:00.1", "0000:AF:1F.7"]),
+        Check::Vm(VmFormat::Id) => one_of(&["10de", "046D", "0x8086"]),
+        Check::Vm(VmFormat::Nodes) => one_of(&["0", "0-1", "0,2", "balanced"]),
+        Check::Vm(VmFormat::PciAddress) => one_of(&["0000:03:00.0", "3b:00.1", "0000:AF:1F.7"]),
         Check::Bool => one_of(&["true", "false", "1", "0", "yes", "no", "on", "off", "True", "FALSE"]),
         Check::Number(min, max) => (min..=max).prop_map(|number| number.to_string()).boxed(),
         Check::OneOf(words) => one_of(words),
@@ -95,9 +95,9 @@ fn bad(check: Check) -> &'static [&'static str] {
         Check::Container(Format::MountFlags) => &["exec", "uid=1000", "nodev nosuid"],
         Check::Container(Format::Seccomp) => &["keyctl", "2\nkeyctl", "2\ndenylist\nkeyctl 38"],
         Check::Container(Format::Syscalls) => &["keyctl 38", "keyctl,ptrace", "key-ctl"],
-        Check::Machine(MachineFormat::Id) => &["10de:1b80", "de", "nvidia", "+0de"],
-        Check::Machine(MachineFormat::Nodes) => &["all", "1-0", "0,"],
-        Check::Machine(MachineFormat::PciAddress) => &["03:00", "10de:1b80", "../0000:03:00.0"],
+        Check::Vm(VmFormat::Id) => &["10de:1b80", "de", "nvidia", "+0de"],
+        Check::Vm(VmFormat::Nodes) => &["all", "1-0", "0,"],
+        Check::Vm(VmFormat::PciAddress) => &["03:00", "10de:1b80", "../0000:03:00.0"],
         Check::Bool => &["ture", "true ", " true", "2", "t"],
         Check::Number(..) => &["-1", "1.5", "many", "1 ", "99999999999999999999999"],
         Check::OneOf(_) => &["ture", "true ", "none of them"],

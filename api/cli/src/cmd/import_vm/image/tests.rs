@@ -11,9 +11,9 @@ const SPARSE: Field = (0, b"KDMV");
 const SIZE: Field = (12, b"\x08");
 const VHD_END: Field = (4096 - 512, b"conectix");
 
-struct Folder(tempfile::TempDir);
+struct Directory(tempfile::TempDir);
 
-impl Folder {
+impl Directory {
     fn write(&self, name: &str, content: &[u8]) -> PathBuf {
         let path = self.0.path().join(name);
         std::fs::write(&path, content).unwrap();
@@ -39,7 +39,7 @@ fn header(fields: &[Field]) -> Vec<u8> {
 
 #[test]
 fn formats_are_known_by_their_content() {
-    let folder = Folder(tempfile::tempdir().unwrap());
+    let directory = Directory(tempfile::tempdir().unwrap());
     let disks: [(&[Field], &str); 7] = [
         (&[QCOW2], "qcow2"),
         (&[SPARSE, SIZE], "vmdk"),
@@ -50,13 +50,13 @@ fn formats_are_known_by_their_content() {
         (&[(510, b"\x55\xaa")], "raw"),
     ];
     for (fields, format) in disks {
-        assert_eq!(folder.open("disk", &header(fields)), Ok(format));
+        assert_eq!(directory.open("disk", &header(fields)), Ok(format));
     }
 }
 
 #[test]
 fn a_disk_that_is_not_whole_is_refused() {
-    let folder = Folder(tempfile::tempdir().unwrap());
+    let directory = Directory(tempfile::tempdir().unwrap());
     let disks: [(&[Field], &str); 8] = [
         (&[QCOW2, (8, b"\0\0\0\0\0\0\x02\0")], "changes of another"),
         (&[QCOW2, (32, b"\0\0\0\x02")], "encrypted"),
@@ -69,27 +69,27 @@ fn a_disk_that_is_not_whole_is_refused() {
         (&[(0, b"VMA\0")], "vma extract"),
     ];
     for (fields, why) in disks {
-        let said = folder.open("disk", &header(fields)).unwrap_err();
+        let said = directory.open("disk", &header(fields)).unwrap_err();
         assert!(said.contains(why), "{why}: {said}");
     }
     // Also one that ends within its text.
     let short = header(&[SPARSE, SIZE, (600, b"parentFileNameHint")]);
-    assert!(folder.open("disk", &short[..620]).is_err());
+    assert!(directory.open("disk", &short[..620]).is_err());
 }
 
 #[test]
 fn a_disk_in_several_files_has_them_beside_it() {
-    let folder = Folder(tempfile::tempdir().unwrap());
-    folder.write("a-flat.vmdk", b"data");
-    folder.write("a-s001.vmdk", &header(&[SPARSE, SIZE]));
-    folder.write("empty.vmdk", &header(&[SPARSE]));
-    folder.write("nbd:x", b"data");
-    std::os::unix::fs::symlink("/etc/hostname", folder.0.path().join("link")).unwrap();
+    let directory = Directory(tempfile::tempdir().unwrap());
+    directory.write("a-flat.vmdk", b"data");
+    directory.write("a-s001.vmdk", &header(&[SPARSE, SIZE]));
+    directory.write("empty.vmdk", &header(&[SPARSE]));
+    directory.write("nbd:x", b"data");
+    std::os::unix::fs::symlink("/etc/hostname", directory.0.path().join("link")).unwrap();
     let text =
         |parent: &str, line: &str| format!("# Disk DescriptorFile\r\nversion=1\r\nparentCID={parent}\r\n{line}\r\n");
     for line in ["RW 8 FLAT \"a-flat.vmdk\" 0", "RW 8 SPARSE \"a-s001.vmdk\"", "RW 8 ZERO", "ddb.adapterType = \"ide\""]
     {
-        assert_eq!(folder.open("a.vmdk", text("ffffffff", line).as_bytes()), Ok("vmdk"), "{line}");
+        assert_eq!(directory.open("a.vmdk", text("ffffffff", line).as_bytes()), Ok("vmdk"), "{line}");
     }
     for line in [
         "RW 8 FLAT \"/etc/hostname\" 0",
@@ -101,9 +101,9 @@ fn a_disk_in_several_files_has_them_beside_it() {
         "RW 8 SPARSE \"empty.vmdk\"",
         "parentFileNameHint=\"a-flat.vmdk\"",
     ] {
-        assert!(folder.open("a.vmdk", text("ffffffff", line).as_bytes()).is_err(), "{line}");
+        assert!(directory.open("a.vmdk", text("ffffffff", line).as_bytes()).is_err(), "{line}");
     }
-    assert!(folder.open("a.vmdk", text("12345678", "").as_bytes()).is_err());
+    assert!(directory.open("a.vmdk", text("12345678", "").as_bytes()).is_err());
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn nic(mac: Option<&str>, network: &str) -> Nic {
 
 #[test]
 fn exports_of_vmware() {
-    let wanted = Machine {
+    let wanted = Vm {
         name: "Mail & News".into(),
         cpus: Some(4),
         memory: Some(6 << 30),
@@ -26,30 +26,30 @@ fn exports_of_vmware() {
         ],
         nics: vec![nic(Some("00:50:56:9a:00:01"), "VM Network"), nic(None, "Storage")],
         left_out: vec!["an empty disk of 8.00GiB".into()],
-        ..Machine::default()
+        ..Vm::default()
     };
     // Editors on Windows add a mark and change the ends of lines.
     for text in [VMWARE.to_owned(), format!("\u{feff}{}", VMWARE.replace('\n', "\r\n"))] {
         assert_eq!(read(&text).unwrap(), wanted);
     }
     let bios = VMWARE.replace("vmw:value=\"efi\"", "vmw:value=\"bios\"");
-    let machine = read(&bios).unwrap();
-    assert_eq!((machine.firmware, machine.secure_boot), (Some(Firmware::Bios), false));
+    let vm = read(&bios).unwrap();
+    assert_eq!((vm.firmware, vm.secure_boot), (Some(Firmware::Bios), false));
     let unsaid = VMWARE.replace("vmw:key=\"firmware\"", "vmw:key=\"other\"");
     assert_eq!(read(&unsaid).unwrap().firmware, None);
 }
 
 #[test]
 fn exports_of_virtualbox() {
-    let wanted = Machine {
+    let wanted = Vm {
         name: "lab".into(),
         cpus: Some(1),
         memory: Some(2 << 30),
         firmware: Some(Firmware::Uefi),
         disks: vec![disk("vmdisk1", "lab-disk001.vmdk", Some(10), Some(Bus::Sata))],
         nics: vec![nic(Some("08:00:27:00:00:0a"), "NAT")],
-        left_out: vec!["a USB controller".into(), "a sound card".into(), "the shared folder src".into()],
-        ..Machine::default()
+        left_out: vec!["a USB controller".into(), "a sound card".into(), "the shared directory src".into()],
+        ..Vm::default()
     };
     assert_eq!(read(VIRTUALBOX).unwrap(), wanted);
     // It does not mention its usual firmware.
@@ -61,12 +61,12 @@ fn exports_of_virtualbox() {
 
 #[test]
 fn an_appliance_has_its_usual_size() {
-    let wanted = Machine {
+    let wanted = Vm {
         name: "router".into(),
         cpus: Some(8),
         memory: Some(16 << 30),
         disks: vec![disk("file1", "router-disk1.vmdk", None, None)],
-        ..Machine::default()
+        ..Vm::default()
     };
     assert_eq!(read(include_str!("appliance.ovf")).unwrap(), wanted);
 }

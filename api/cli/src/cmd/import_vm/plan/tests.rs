@@ -1,6 +1,6 @@
 use serde_json::json;
 
-use super::super::machine::Disk;
+use super::super::vm::Disk;
 use super::*;
 
 fn map(pairs: &[(&str, &str)]) -> Map {
@@ -27,19 +27,19 @@ fn cluster(keys: bool) -> Cluster {
     Cluster { keys, devices: [("net0".to_owned(), nic), ("root".to_owned(), root)].into() }
 }
 
-fn machine() -> Machine {
-    Machine {
+fn vm() -> Vm {
+    Vm {
         name: "Mail & News".into(),
         cpus: Some(4),
         memory: Some(6 << 30),
         disks: vec![disk(None), disk(Some(Bus::Nvme))],
         nics: vec![nic("00:50:56:00:00:01", "VM Network"), nic("00:50:56:00:00:02", "Storage")],
-        ..Machine::default()
+        ..Vm::default()
     }
 }
 
 #[test]
-fn a_machine_becomes_an_instance_and_volumes() {
+fn a_vm_becomes_an_instance_and_volumes() {
     let mut warnings = Vec::new();
     let wanted = Wanted {
         profiles: vec!["default".into()],
@@ -48,7 +48,7 @@ fn a_machine_becomes_an_instance_and_volumes() {
         ..Wanted::default()
     };
     let sizes = [40 << 30, (1 << 30) + 512];
-    let plan = Plan::new((&machine(), Firmware::Uefi, &sizes), wanted, &cluster(true), &mut warnings).unwrap();
+    let plan = Plan::new((&vm(), Firmware::Uefi, &sizes), wanted, &cluster(true), &mut warnings).unwrap();
     let shown = json!({
         "name": "Mail-News",
         "profiles": ["default"],
@@ -70,8 +70,8 @@ fn a_machine_becomes_an_instance_and_volumes() {
 #[test]
 fn the_firmware_decides_on_the_keys() {
     let config = |firmware, secure_boot, keys| {
-        let machine = Machine { secure_boot, ..machine() };
-        let plan = Plan::new((&machine, firmware, &[1, 1]), Wanted::default(), &cluster(keys), &mut Vec::new());
+        let vm = Vm { secure_boot, ..vm() };
+        let plan = Plan::new((&vm, firmware, &[1, 1]), Wanted::default(), &cluster(keys), &mut Vec::new());
         plan.map(|plan| (plan.config.get(BIOS).cloned(), plan.config.get(SIGNED).cloned()))
     };
     let text = |text: &str| Some(text.to_owned());
@@ -83,20 +83,20 @@ fn the_firmware_decides_on_the_keys() {
 
 #[test]
 fn the_configuration_has_what_is_known() {
-    let found = |machine: &Machine| config(machine, Firmware::Uefi, &Configuration::default()).unwrap();
-    let bare = Machine { secure_boot: true, ..Machine::default() };
+    let found = |vm: &Vm| config(vm, Firmware::Uefi, &Configuration::default()).unwrap();
+    let bare = Vm { secure_boot: true, ..Vm::default() };
     assert_eq!(found(&bare), Map::new(), "the profiles decide on the rest");
-    let windows = Machine { is_windows: true, ..bare };
+    let windows = Vm { is_windows: true, ..bare };
     assert_eq!(found(&windows), map(&[("image.os", "Windows")]));
 }
 
 #[test]
 fn disks_are_on_a_bus_that_their_system_knows() {
     let found = |is_windows, wanted, own, keys| {
-        let machine = Machine { is_windows, disks: vec![disk(own)], ..machine() };
+        let vm = Vm { is_windows, disks: vec![disk(own)], ..vm() };
         let mut warnings = Vec::new();
         let wanted = Wanted { bus: wanted, ..Wanted::default() };
-        let plan = Plan::new((&machine, Firmware::Uefi, &[1]), wanted, &cluster(keys), &mut warnings).unwrap();
+        let plan = Plan::new((&vm, Firmware::Uefi, &[1]), wanted, &cluster(keys), &mut warnings).unwrap();
         (plan.devices["root"].get(BUS).cloned().unwrap_or_default(), warnings.len())
     };
     let is = |bus: &str, warnings| (bus.to_owned(), warnings);
@@ -111,8 +111,8 @@ fn disks_are_on_a_bus_that_their_system_knows() {
 #[test]
 fn windows_gets_hardware_that_it_has_drivers_for() {
     let plan = |disks: Vec<Disk>| {
-        let machine = Machine { is_windows: true, disks, ..machine() };
-        Plan::new((&machine, Firmware::Uefi, &[1; 7]), Wanted::default(), &cluster(true), &mut Vec::new()).unwrap()
+        let vm = Vm { is_windows: true, disks, ..vm() };
+        Plan::new((&vm, Firmware::Uefi, &[1; 7]), Wanted::default(), &cluster(true), &mut Vec::new()).unwrap()
     };
     let many = plan(vec![disk(None); 7]);
     assert_eq!(many.devices["net0"][BUS], "e1000e");
@@ -122,13 +122,13 @@ fn windows_gets_hardware_that_it_has_drivers_for() {
 
 #[test]
 fn an_interface_that_was_not_connected_is_on_no_network() {
-    let found = |machine: &Machine| nics(machine, &Map::new(), &cluster(true).devices).unwrap();
-    let mut machine = machine();
-    machine.nics[0].is_down = true;
+    let found = |vm: &Vm| nics(vm, &Map::new(), &cluster(true).devices).unwrap();
+    let mut vm = vm();
+    vm.nics[0].is_down = true;
     // It hides that of the profile.
-    assert_eq!(found(&machine)["net0"], map(&[("type", "none")]));
-    assert_eq!(found(&machine)["eth1"]["hwaddr"], "00:50:56:00:00:02");
-    let isolated = Machine { is_isolated: true, ..Machine::default() };
+    assert_eq!(found(&vm)["net0"], map(&[("type", "none")]));
+    assert_eq!(found(&vm)["eth1"]["hwaddr"], "00:50:56:00:00:02");
+    let isolated = Vm { is_isolated: true, ..Vm::default() };
     assert_eq!(found(&isolated), [("net0".to_owned(), map(&[("type", "none")]))].into());
 }
 
@@ -139,9 +139,9 @@ fn keys_are_carried_over_or_named() {
     cluster.keys.configs.get_mut("device-disk").unwrap().get_mut("common").unwrap().keys.push(readonly);
     let disk = |id: &str, bus| Disk { id: id.into(), keys: map(&[("readonly", "true")]), ..disk(bus) };
     let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
-    let machine = Machine { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..machine() };
+    let vm = Vm { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..vm() };
     let mut warnings = Vec::new();
-    let plan = Plan::new((&machine, Firmware::Uefi, &[1; 3]), Wanted::default(), &cluster, &mut warnings).unwrap();
+    let plan = Plan::new((&vm, Firmware::Uefi, &[1; 3]), Wanted::default(), &cluster, &mut warnings).unwrap();
     let readonly = |device: &Map| device.contains_key("readonly");
     let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
@@ -156,21 +156,21 @@ fn keys_are_carried_over_or_named() {
 
 #[test]
 fn networks_are_chosen_by_their_old_names() {
-    let found = |machine: &Machine, networks: &[(&str, &str)], cluster: &Cluster| {
-        let devices = nics(machine, &map(networks), &cluster.devices).map_err(|error| error.to_string())?;
+    let found = |vm: &Vm, networks: &[(&str, &str)], cluster: &Cluster| {
+        let devices = nics(vm, &map(networks), &cluster.devices).map_err(|error| error.to_string())?;
         Ok::<_, String>(devices.values().map(|device| device["network"].clone()).collect::<Vec<_>>().join(" "))
     };
-    let (all, none, bare) = (cluster(true), Cluster::default(), Machine::default());
-    assert_eq!(found(&machine(), &[("VM Network", "a"), ("", "b")], &none), Ok("a b".into()));
-    assert_eq!(found(&machine(), &[], &all), Ok("lan lan".into()));
+    let (all, none, bare) = (cluster(true), Cluster::default(), Vm::default());
+    assert_eq!(found(&vm(), &[("VM Network", "a"), ("", "b")], &none), Ok("a b".into()));
+    assert_eq!(found(&vm(), &[], &all), Ok("lan lan".into()));
     assert_eq!(found(&bare, &[], &none), Ok(String::new()));
     assert_eq!(found(&bare, &[("", "b")], &none), Ok("b".into()));
-    assert!(found(&machine(), &[("LAN", "a")], &all).unwrap_err().contains("VM Network"));
-    assert!(found(&machine(), &[], &none).unwrap_err().contains("--network"));
+    assert!(found(&vm(), &[("LAN", "a")], &all).unwrap_err().contains("VM Network"));
+    assert!(found(&vm(), &[], &none).unwrap_err().contains("--network"));
 }
 
 #[test]
-fn every_machine_has_a_valid_name() {
+fn every_vm_has_a_valid_name() {
     for (old, new) in [
         ("web", "web"),
         ("web.example.org", "web-example-org"),

@@ -2,7 +2,7 @@
 
 use basalt_types::Map;
 
-use super::super::machine::{Bus, Disk, Machine, Nic, mac};
+use super::super::vm::{Bus, Disk, Nic, Vm, mac};
 use super::options::{Options, times};
 
 /// Options of disks that say what holds here anyway.
@@ -30,19 +30,19 @@ const MODELS: [(&str, &str); 6] = [
 const MEGABYTE: u32 = 1 << 20;
 
 /// Reads a disk or a CD drive: `VOLUME,size=32G`.
-pub(super) fn drive(machine: &mut Machine, (key, line): (&str, &str), bus: Option<Bus>) {
+pub(super) fn drive(vm: &mut Vm, (key, line): (&str, &str), bus: Option<Bus>) {
     let mut options = Options::parse(line, "file");
     let volume = options.take("file").or_else(|| options.take("volume")).unwrap_or("none");
     let is_cd = options.take_as("media", |media| (media == "cdrom").then_some(())).is_some();
     let stem = volume.rsplit_once('.').map_or(volume, |(stem, _)| stem);
     if stem.ends_with("-cloudinit") || stem.ends_with(":cloudinit") {
-        return machine.leave_out(format!("the cloud-init drive {key}"));
+        return vm.leave_out(format!("the cloud-init drive {key}"));
     }
     if volume == "none" {
-        return machine.leave_out(format!("the empty drive {key}"));
+        return vm.leave_out(format!("the empty drive {key}"));
     }
     if is_cd || volume == "cdrom" || volume.to_lowercase().ends_with(".iso") {
-        return machine.leave_out(format!("the CD in {key} ({volume})"));
+        return vm.leave_out(format!("the CD in {key} ({volume})"));
     }
     let size = options.take("size").and_then(bytes);
     // The disk itself tells it.
@@ -54,8 +54,8 @@ pub(super) fn drive(machine: &mut Machine, (key, line): (&str, &str), bus: Optio
     }
     let cache = options.take_as("cache", |cache| matches!(cache, "writeback" | "unsafe").then(|| cache.to_owned()));
     keys.extend(cache.map(|cache| ("io.cache".to_owned(), cache)));
-    options.leave_out(machine, key);
-    machine.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, keys });
+    options.leave_out(vm, key);
+    vm.disks.push(Disk { id: key.to_owned(), source: volume.to_owned(), size, bus, keys });
 }
 
 /// Reads a size, such as `32G`, `4.5T` or a number of bytes.
@@ -83,7 +83,7 @@ fn limits(options: &mut Options<'_>) -> Map {
 }
 
 /// Reads an interface: `MODEL=ADDRESS,bridge=BRIDGE`, or `model=MODEL,macaddr=ADDRESS,bridge=BRIDGE`.
-pub(super) fn nic(machine: &mut Machine, (key, line): (&str, &str)) {
+pub(super) fn nic(vm: &mut Vm, (key, line): (&str, &str)) {
     let mut options = Options::parse(line, "model");
     let network = options.take("bridge").unwrap_or_default().to_owned();
     let (model, mac) = match options.take_any(|name, value| Some((name, mac(value)?))) {
@@ -93,26 +93,26 @@ pub(super) fn nic(machine: &mut Machine, (key, line): (&str, &str)) {
     };
     if options.is_on("link_down") {
         let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
-        machine.leave_out(format!("the disconnected interface {key}{address}"));
-        return machine.nics.push(Nic { mac, network, is_down: true, keys: Map::new() });
+        vm.leave_out(format!("the disconnected interface {key}{address}"));
+        return vm.nics.push(Nic { mac, network, is_down: true, keys: Map::new() });
     }
     let bus = MODELS.into_iter().find(|(known, _)| Some(*known) == model).map(|(_, bus)| bus.to_owned());
     if let Some(model) = model.filter(|_| bus.is_none()) {
-        machine.leave_out(format!("model {model} of {key}"));
+        vm.leave_out(format!("model {model} of {key}"));
     }
     if let Some(tag) = options.take("tag") {
-        machine.leave_out(format!("VLAN {tag} of {key}"));
+        vm.leave_out(format!("VLAN {tag} of {key}"));
     }
     if options.is_on("firewall") {
-        machine.leave_out(format!("the firewall of {key}"));
+        vm.leave_out(format!("the firewall of {key}"));
     }
     // The MTU of the bridge, and no limit.
     options.skip(&[("mtu", "1"), ("rate", "0")]);
     let mtu = options.take_as("mtu", |mtu| mtu.parse::<u16>().ok().filter(|mtu| *mtu >= 576));
     let bits = |rate| times(rate, 8 * MEGABYTE).filter(|bits| (1_000..=100_000_000_000).contains(bits));
     let rate = options.take_as("rate", bits).map(|bits| format!("{bits}bit"));
-    options.leave_out(machine, key);
+    options.leave_out(vm, key);
     let keys = [("io.bus", bus), ("mtu", mtu.map(|mtu| mtu.to_string())), ("limits.max", rate)];
     let keys = keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
-    machine.nics.push(Nic { mac, network, is_down: false, keys });
+    vm.nics.push(Nic { mac, network, is_down: false, keys });
 }

@@ -1,6 +1,6 @@
 //! The options in one line, such as `local:vm-100-disk-0,size=32G,ro=1`. Whoever understands one takes it out.
 
-use super::super::machine::Machine;
+use super::super::vm::Vm;
 
 /// Options that nobody has taken yet, each with its value.
 #[derive(Debug)]
@@ -40,9 +40,9 @@ impl<'a> Options<'a> {
     }
 
     /// Lists the rest as left out of the line with this key.
-    pub(super) fn leave_out(self, machine: &mut Machine, key: &str) {
+    pub(super) fn leave_out(self, vm: &mut Vm, key: &str) {
         for (name, value) in self.0 {
-            machine.leave_out(format!("{name}={value} of {key}"));
+            vm.leave_out(format!("{name}={value} of {key}"));
         }
     }
 

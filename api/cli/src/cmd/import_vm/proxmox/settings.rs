@@ -1,6 +1,6 @@
 //! Lines that are about neither disks and interfaces nor the size and the system of a machine.
 
-use super::super::machine::{Machine, PROTECTED};
+use super::super::vm::{PROTECTED, Vm};
 use super::options::{Options, switch, times};
 
 /// Lines that are records of Proxmox itself. A copy of a machine is meant to get another `vmgenid`.
@@ -52,56 +52,56 @@ const OTHERS: &[(&[&str], &str)] = &[
     (&["unused"], "a disk that it does not use"),
     (&["usb"], "a USB device"),
     (&["vga"], "the model of its graphics card"),
-    (&["virtiofs"], "a shared folder"),
+    (&["virtiofs"], "a shared directory"),
 ];
 /// The highest `boot.autostart.priority`. Proxmox starts low numbers first, and machines without one last.
 const FIRST: u32 = 1_000_000;
 
 /// Carries one line over, or lists it as left out.
-pub(super) fn read(machine: &mut Machine, key: &str, value: &str) {
-    if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || carry(machine, key, value).is_some() {
+pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
+    if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || carry(vm, key, value).is_some() {
         return;
     }
     let word = key.trim_end_matches(|c: char| c.is_ascii_digit());
     match OTHERS.iter().find(|(words, _)| words.contains(&word)) {
-        Some((_, what)) => machine.leave_out(format!("{what} ({key})")),
-        None => machine.leave_out(format!("the line {key}")),
+        Some((_, what)) => vm.leave_out(format!("{what} ({key})")),
+        None => vm.leave_out(format!("the line {key}")),
     }
 }
 
 /// `None` if the line is not understood.
-fn carry(machine: &mut Machine, key: &str, value: &str) -> Option<()> {
+fn carry(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     match key {
         "onboot" | "protection" => {
             let name = if key == "onboot" { "boot.autostart" } else { PROTECTED };
             if switch(value)? {
-                machine.set(name, true);
+                vm.set(name, true);
             }
         }
-        "cpulimit" => machine.set("limits.cpu.allowance", format!("{}ms/100ms", times(value, 100)?)),
-        "tags" => machine.set("user.tags", value),
-        "startup" => startup(machine, Options::parse(value, "order")),
-        "smbios1" => identity(machine, Options::parse(value, "uuid")),
+        "cpulimit" => vm.set("limits.cpu.allowance", format!("{}ms/100ms", times(value, 100)?)),
+        "tags" => vm.set("user.tags", value),
+        "startup" => startup(vm, Options::parse(value, "order")),
+        "smbios1" => identity(vm, Options::parse(value, "uuid")),
         "efidisk0" => {
-            machine.secure_boot = Options::parse(value, "file").is_on("pre-enrolled-keys");
-            machine.leave_out("the UEFI variables (efidisk0)");
+            vm.secure_boot = Options::parse(value, "file").is_on("pre-enrolled-keys");
+            vm.leave_out("the UEFI variables (efidisk0)");
         }
         "tpmstate0" => {
-            machine.has_tpm = true;
-            machine.leave_out("the keys in its TPM (tpmstate0)");
+            vm.has_tpm = true;
+            vm.leave_out("the keys in its TPM (tpmstate0)");
         }
         "watchdog" => {
             let mut options = Options::parse(value, "model");
             options.skip(&[("model", "i6300esb"), ("action", "reset")]);
-            options.leave_out(machine, key);
-            machine.set("hardware.watchdog", true);
+            options.leave_out(vm, key);
+            vm.set("hardware.watchdog", true);
         }
         _ => return None,
     }
     Some(())
 }
 
-fn startup(machine: &mut Machine, mut options: Options<'_>) {
+fn startup(vm: &mut Vm, mut options: Options<'_>) {
     let mut number =
         |name, most| options.take_as(name, |text| text.parse::<u32>().ok().filter(|number| *number <= most));
     for (key, value) in [
@@ -110,23 +110,23 @@ fn startup(machine: &mut Machine, mut options: Options<'_>) {
         ("boot.host_shutdown_timeout", number("down", 86_400)),
     ] {
         if let Some(value) = value {
-            machine.set(key, value);
+            vm.set(key, value);
         }
     }
-    options.leave_out(machine, "startup");
+    options.leave_out(vm, "startup");
 }
 
 /// Licences and cloud-init know a machine by its UUID.
-fn identity(machine: &mut Machine, mut options: Options<'_>) {
+fn identity(vm: &mut Vm, mut options: Options<'_>) {
     let is_uuid = |text: &&str| {
         let lengths = text.split('-').map(str::len);
         lengths.eq([8, 4, 4, 4, 12]) && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
     };
     if let Some(uuid) = options.take_as("uuid", |text| Some(text).filter(is_uuid)) {
-        machine.set("volatile.uuid", uuid.to_lowercase());
+        vm.set("volatile.uuid", uuid.to_lowercase());
     }
     options.take("base64");
     if !options.is_empty() {
-        machine.leave_out("texts in its SMBIOS (smbios1)");
+        vm.leave_out("texts in its SMBIOS (smbios1)");
     }
 }

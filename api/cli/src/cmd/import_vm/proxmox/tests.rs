@@ -1,6 +1,6 @@
 //! The files have the shapes of those that people post in bug reports and guides, with other names and addresses.
 
-use super::super::machine::{Disk, Nic};
+use super::super::vm::{Disk, Nic};
 use super::*;
 
 const WEB: &str = "\
@@ -46,12 +46,12 @@ fn map(pairs: &[(&str, &str)]) -> basalt_types::Map {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn disks(machine: &Machine) -> Vec<&str> {
-    machine.disks.iter().map(|disk| disk.id.as_str()).collect()
+fn disks(vm: &Vm) -> Vec<&str> {
+    vm.disks.iter().map(|disk| disk.id.as_str()).collect()
 }
 
 #[test]
-fn a_configuration_file_describes_a_machine() {
+fn a_configuration_file_describes_a_vm() {
     let disk = |id: &str, source: &str, gib: u64, bus, keys| Disk {
         id: id.into(),
         source: source.into(),
@@ -74,7 +74,7 @@ fn a_configuration_file_describes_a_machine() {
         "snapshot before-upgrade",
         "changes that waited for its next start (usb0, memory)",
     ];
-    let wanted = Machine {
+    let wanted = Vm {
         name: "web.example.org".into(),
         description: "Runs the shop: ask Eve\nscsi9: not a disk".into(),
         cpus: Some(4),
@@ -92,7 +92,7 @@ fn a_configuration_file_describes_a_machine() {
             Nic { is_down: true, ..nic("bc:24:11:00:00:02", "vmbr1") },
         ],
         left_out: left_out.map(str::to_owned).into(),
-        ..Machine::default()
+        ..Vm::default()
     };
     for text in [WEB.to_owned(), format!("\u{feff}{}", WEB.replace('\n', "\r\n"))] {
         assert_eq!(read(&text).unwrap(), wanted);
@@ -104,18 +104,18 @@ fn old_files_say_less() {
     let text = "boot: dcn\nbootdisk: sata1\nide0: none,media=cdrom\nmemory: current=512\nostype: win10\n\
                 net0: model=e1000,macaddr=BC:24:11:00:00:03,bridge=vmbr0\n\
                 sata0: file=a:vm-7-disk-1,size=1G\nsata1: a:vm-7-disk-2\nscsi5: volume=a:vm-7-disk-3\nvcpus: 3\ncores: 4";
-    let machine = read(text).unwrap();
-    let found: Vec<_> = machine.disks.iter().map(|disk| (disk.source.as_str(), disk.bus)).collect();
+    let vm = read(text).unwrap();
+    let found: Vec<_> = vm.disks.iter().map(|disk| (disk.source.as_str(), disk.bus)).collect();
     // Without scsihw, the controller is one of LSI.
     assert_eq!(
         found,
         [("a:vm-7-disk-2", Some(Bus::Sata)), ("a:vm-7-disk-3", None), ("a:vm-7-disk-1", Some(Bus::Sata))]
     );
-    assert_eq!((machine.cpus, machine.memory, machine.name.as_str()), (Some(3), Some(512 << 20), ""));
-    assert_eq!((machine.firmware, machine.is_windows), (Some(Firmware::Bios), true));
+    assert_eq!((vm.cpus, vm.memory, vm.name.as_str()), (Some(3), Some(512 << 20), ""));
+    assert_eq!((vm.firmware, vm.is_windows), (Some(Firmware::Bios), true));
     let (mac, keys) = (Some("bc:24:11:00:00:03".into()), map(&[("io.bus", "e1000")]));
-    assert_eq!(machine.nics, [Nic { mac, network: "vmbr0".into(), is_down: false, keys }]);
-    assert_eq!(machine.left_out, ["the empty drive ide0"]);
+    assert_eq!(vm.nics, [Nic { mac, network: "vmbr0".into(), is_down: false, keys }]);
+    assert_eq!(vm.left_out, ["the empty drive ide0"]);
 }
 
 #[test]
@@ -162,8 +162,8 @@ fn what_is_not_carried_over_is_named() {
             "the CD in ide2 (cdrom); the line cores; line 3, which is not KEY: VALUE",
         ),
     ] {
-        let machine = read(text).unwrap();
-        assert_eq!((disks(&machine)[0], machine.left_out.join("; ").as_str()), (first, left_out));
+        let vm = read(text).unwrap();
+        assert_eq!((disks(&vm)[0], vm.left_out.join("; ").as_str()), (first, left_out));
     }
 }
 
@@ -172,7 +172,7 @@ fn limits_and_settings_are_carried_over() {
     let text = "cpulimit: 1.5\nonboot: 1\nprotection: 1\nstartup: order=2,up=30,down=60\ntags: prod;db\n\
                 watchdog: model=i6300esb,action=poweroff\nnet0: virtio,bridge=vmbr0,mtu=1400,rate=12.5,firewall=0\n\
                 scsi0: a:b,cache=writeback,iops_rd=500,mbps_wr=10,iops_wr=9\nscsi1: a:c,cache=directsync,mbps=0.5";
-    let machine = read(text).unwrap();
+    let vm = read(text).unwrap();
     let config = [
         ("boot.autostart", "true"),
         ("boot.autostart.delay", "30"),
@@ -183,18 +183,18 @@ fn limits_and_settings_are_carried_over() {
         ("security.protection.delete", "true"),
         ("user.tags", "prod;db"),
     ];
-    assert_eq!(machine.config, map(&config));
+    assert_eq!(vm.config, map(&config));
     let first = map(&[("io.cache", "writeback"), ("limits.read", "500iops"), ("limits.write", "10485760B")]);
-    assert_eq!([&machine.disks[0].keys, &machine.disks[1].keys], [&first, &map(&[("limits.max", "524288B")])]);
-    assert_eq!(machine.nics[0].keys, map(&[("io.bus", "virtio"), ("mtu", "1400"), ("limits.max", "104857600bit")]));
-    assert_eq!(machine.left_out, ["iops_wr=9 of scsi0", "cache=directsync of scsi1", "action=poweroff of watchdog"]);
+    assert_eq!([&vm.disks[0].keys, &vm.disks[1].keys], [&first, &map(&[("limits.max", "524288B")])]);
+    assert_eq!(vm.nics[0].keys, map(&[("io.bus", "virtio"), ("mtu", "1400"), ("limits.max", "104857600bit")]));
+    assert_eq!(vm.left_out, ["iops_wr=9 of scsi0", "cache=directsync of scsi1", "action=poweroff of watchdog"]);
 }
 
 #[test]
 fn the_notes_of_a_backup_are_no_description() {
-    let machine = read("#B%C3%BCro\nvirtio0: a:b\nide0: a:c\n#qmdump#map:virtio0:drive-virtio0:a:raw:\n").unwrap();
-    assert_eq!((machine.description.as_str(), disks(&machine)), ("Büro", vec!["ide0", "virtio0"]));
-    assert_eq!((machine.memory, machine.is_isolated, machine.left_out.len()), (Some(512 << 20), true, 0));
+    let vm = read("#B%C3%BCro\nvirtio0: a:b\nide0: a:c\n#qmdump#map:virtio0:drive-virtio0:a:raw:\n").unwrap();
+    assert_eq!((vm.description.as_str(), disks(&vm)), ("Büro", vec!["ide0", "virtio0"]));
+    assert_eq!((vm.memory, vm.is_isolated, vm.left_out.len()), (Some(512 << 20), true, 0));
 }
 
 #[test]

@@ -77,7 +77,7 @@ pub(super) async fn detach(client: &Client, wanted: Detach, owner: Owner) -> Res
 
 fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
     let Detach { pool, volume, owner, device } = wanted;
-    // A device may have only a folder of the volume.
+    // A device may have only a directory of the volume.
     let has_it = |source: &String| source.split('/').next() == Some(volume.as_str());
     let all = devices.iter().filter(|(name, keys)| {
         keys.get("pool") == Some(pool)

@@ -7,7 +7,7 @@ use basalt_types::operation::Operation;
 use basalt_types::volume::{Change, Post, SnapshotChange, Source, Target, Volume};
 
 use super::copy::{Members, Place};
-use crate::cmd::afar;
+use crate::cmd::remote_copy;
 use crate::context::Context;
 use crate::target::split;
 
@@ -25,7 +25,7 @@ pub(super) async fn copy(
     members: &Members,
     how: Source,
 ) -> Result<()> {
-    let (from, pool) = afar::place(context, &source.pool)?;
+    let (from, pool) = remote_copy::place(context, &source.pool)?;
     let (name, snapshot) = source.name.split_once('/').map_or((&*source.name, None), |(name, s)| (name, Some(s)));
     let path = Path::volumes(pool).segment(name).with_some("target", members.target.as_deref());
     Box::pin(send(context, (&from, path, snapshot), &to, members, how)).await?;
@@ -33,7 +33,7 @@ pub(super) async fn copy(
 }
 
 pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), members: &Members) -> Result<()> {
-    let (from, pool) = afar::place(context, &source.pool)?;
+    let (from, pool) = remote_copy::place(context, &source.pool)?;
     let path = Path::volumes(pool).segment(&source.name).with_some("target", members.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
     if let Some(user) = volume.used_by.first() {
@@ -59,7 +59,7 @@ async fn send(
     how: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
-    let (there, pool) = afar::place(context, &to.pool)?;
+    let (there, pool) = remote_copy::place(context, &to.pool)?;
     let there = there.at(members.destination_target.as_deref());
     let there = match &members.target_project {
         Some(project) => there.in_project(Some(project)),
@@ -101,5 +101,5 @@ async fn send(
         post.source.secrets = other.secrets;
         there.start(Method::POST, Path::volumes(&pool), Some(&post)).await
     };
-    Box::pin(afar::copy(context, (from, &there), (members.mode, &doing), send, receive)).await
+    Box::pin(remote_copy::copy(context, (from, &there), (members.mode, &doing), send, receive)).await
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use basalt_types::volume::{Change, Post, Source, Volume};
 
 use super::between;
-use crate::cmd::afar::Mode;
+use crate::cmd::remote_copy::Mode;
 use crate::context::Context;
 
 /// `POOL/VOLUME`, and for the source of a copy also `POOL/VOLUME/SNAPSHOT`.

@@ -16,7 +16,7 @@ use crate::context::Context;
 pub(crate) struct Export {
     #[command(flatten)]
     of: Custom,
-    /// New file, or an existing folder for it; `-` is standard output [default: the current folder]
+    /// New file, or an existing directory for it; `-` is standard output [default: the current directory]
     #[arg(value_name = "FILE")]
     to: Option<PathBuf>,
     /// Leave out the snapshots

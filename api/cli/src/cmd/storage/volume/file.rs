@@ -5,7 +5,7 @@ use basalt_client::Client;
 use clap::Subcommand;
 
 use super::Home;
-use crate::cmd::file::{self, Folders, New, Place, Set};
+use crate::cmd::file::{self, Directories, New, Place, Set};
 use crate::context::Context;
 
 #[derive(Debug, Subcommand)]
@@ -16,7 +16,7 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 3..)]
         paths: Vec<String>,
         #[command(flatten)]
-        folders: Folders,
+        directories: Directories,
         #[command(flatten)]
         set: Set,
         #[command(flatten)]
@@ -29,7 +29,7 @@ pub(crate) enum Command {
         #[arg(value_name = "FILE", required = true, num_args = 2..)]
         paths: Vec<String>,
         #[command(flatten)]
-        folders: Folders,
+        directories: Directories,
         #[command(flatten)]
         home: Home,
     },
@@ -41,7 +41,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         home: Home,
     },
-    /// Delete files and empty folders
+    /// Delete files and empty directories
     #[command(visible_alias = "rm")]
     Delete {
         pool: String,
@@ -50,7 +50,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         home: Home,
     },
-    /// Create an empty file, a folder or a symbolic link
+    /// Create an empty file, a directory or a symbolic link
     Create {
         pool: String,
         #[arg(value_name = "VOLUME/PATH")]
@@ -60,12 +60,12 @@ pub(crate) enum Command {
         #[command(flatten)]
         home: Home,
     },
-    /// List a folder of a volume
+    /// List a directory of a volume
     #[command(visible_alias = "ls")]
     List {
         pool: String,
         #[arg(value_name = "VOLUME[/PATH]")]
-        folder: String,
+        directory: String,
         #[command(flatten)]
         home: Home,
     },
@@ -73,15 +73,15 @@ pub(crate) enum Command {
 
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
     let (home, command) = match command {
-        Command::Push { mut paths, folders, set, home } => {
+        Command::Push { mut paths, directories, set, home } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
             let (client, target) = (home.client(client), Place::in_pool(&pool, &target));
-            return Box::pin(file::push(context, &client, (&paths, target), folders, set)).await;
+            return Box::pin(file::push(context, &client, (&paths, target), directories, set)).await;
         }
-        Command::Pull { pool, mut paths, folders, home } => {
+        Command::Pull { pool, mut paths, directories, home } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| Place::in_pool(&pool, path)).collect();
-            return Box::pin(file::pull(context, &home.client(client), (sources, &target), folders)).await;
+            return Box::pin(file::pull(context, &home.client(client), (sources, &target), directories)).await;
         }
         Command::Edit { pool, file, home } => (home, file::Command::Edit { file: Place::in_pool(&pool, &file) }),
         Command::Delete { pool, files, home } => {
@@ -91,7 +91,9 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
         Command::Create { pool, file, new, home } => {
             (home, file::Command::Create { file: Place::in_pool(&pool, &file), new })
         }
-        Command::List { pool, folder, home } => (home, file::Command::List { folder: Place::in_pool(&pool, &folder) }),
+        Command::List { pool, directory, home } => {
+            (home, file::Command::List { directory: Place::in_pool(&pool, &directory) })
+        }
     };
     file::run(context, &home.client(client), command).await
 }

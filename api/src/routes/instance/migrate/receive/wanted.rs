@@ -9,7 +9,7 @@ use basalt_model::{
     ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
     device, keys,
 };
-use basalt_port::migration::{Cargo, Incoming, Offered};
+use basalt_port::migration::{Incoming, Offered, PayloadKind};
 use basalt_service::operation::{Handle, New};
 use basalt_service::{spec, wait};
 use basalt_types::backup_file::{Config, Index};
@@ -26,7 +26,7 @@ use crate::routes::migration::receive::{self, Begun, Delivery};
 pub(super) struct Wanted {
     /// The earlier copy that is brought up to date.
     old: Option<Instance>,
-    cargo: Cargo,
+    payload_kind: PayloadKind,
     name: InstanceName,
     place: import::Wanted,
     config: wire::Instance,
@@ -86,7 +86,7 @@ impl Wanted {
         let source = &body.source;
         Ok(Wanted {
             old,
-            cargo: send::cargo(kind),
+            payload_kind: send::payload_kind(kind),
             name,
             place,
             config,
@@ -153,8 +153,8 @@ impl Wanted {
 impl receive::Wanted for Wanted {
     type Record = Record;
 
-    fn cargo(&self) -> Cargo {
-        self.cargo
+    fn payload_kind(&self) -> PayloadKind {
+        self.payload_kind
     }
 
     fn operation(&self, call: &Call) -> Result<New, Error> {

@@ -11,7 +11,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::volume::{Content, Volume, VolumeSnapshot, Work};
 use basalt_model::{ClusterState, Command, SnapshotId, Timestamp, VolumeId};
 use basalt_port::clock;
-use basalt_port::migration::{Cargo, Incoming, Offered};
+use basalt_port::migration::{Incoming, Offered, PayloadKind};
 use basalt_service::operation::{Handle, New};
 use basalt_service::wait;
 use basalt_types::backup_file::{Config, Index};
@@ -128,8 +128,8 @@ impl Wanted {
 impl receive::Wanted for Wanted {
     type Record = Record;
 
-    fn cargo(&self) -> Cargo {
-        super::cargo(self.content)
+    fn payload_kind(&self) -> PayloadKind {
+        super::payload_kind(self.content)
     }
 
     fn operation(&self, call: &Call) -> Result<New, Error> {
@@ -200,7 +200,7 @@ fn record(offered: &Offered) -> Result<VolumeSnapshot, Error> {
         config: Default::default(),
         created_at: if offered.created_at == Timestamp::NEVER { clock::now() } else { offered.created_at },
         expires_at: Timestamp::NEVER,
-        stage: Stage::Coming,
+        stage: Stage::Receiving,
         size: 0,
     })
 }

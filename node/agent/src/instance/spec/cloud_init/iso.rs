@@ -1,30 +1,30 @@
-//! CD images (ISO 9660) with some files in one folder.
+//! CD images (ISO 9660) with some files in one directory.
 //!
 //! ```text
-//!   sector 16  volume: label, size, place of the folder    18, 19  list of folders, for both byte orders
-//!          17  end of such descriptions                        20  the folder          from 21 on  the files
+//!   sector 16  volume: label, size, place of the directory    18, 19  list of directories, for both byte orders
+//!          17  end of such descriptions                        20  the directory          from 21 on  the files
 //! ```
 
 const SECTOR: usize = 2048;
 const VOLUME: usize = 16;
 const PATHS: usize = 18;
-const FOLDER: usize = 20;
+const DIRECTORY: usize = 20;
 const FILES: usize = 21;
 
-/// The folder's own names for itself and for the one above it, which is the same here.
+/// The directory's own names for itself and for the one above it, which is the same here.
 const ITSELF: [&[u8]; 2] = [&[0], &[1]];
 /// No date, in the format of the volume.
 const NO_DATE: [u8; 17] = *b"0000000000000000\0";
 
 /// Returns an image with these files, which must be sorted by name and fit into one sector's list.
 pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
-    let (mut folder, mut content) = (Vec::new(), Vec::new());
+    let (mut directory, mut content) = (Vec::new(), Vec::new());
     for name in ITSELF {
-        folder.extend(entry(name, FOLDER, SECTOR, true));
+        directory.extend(entry(name, DIRECTORY, SECTOR, true));
     }
     for (name, text) in files {
         let place = FILES + content.len() / SECTOR;
-        folder.extend(entry(format!("{}.;1", name.to_uppercase()).as_bytes(), place, text.len(), false));
+        directory.extend(entry(format!("{}.;1", name.to_uppercase()).as_bytes(), place, text.len(), false));
         content.extend(text.as_bytes());
         content.resize(content.len().next_multiple_of(SECTOR), 0);
     }
@@ -32,10 +32,10 @@ pub(super) fn image(label: &str, files: &[(&str, String)]) -> Vec<u8> {
     let mut put = |sector: usize, bytes: &[u8]| image[sector * SECTOR..][..bytes.len()].copy_from_slice(bytes);
     put(VOLUME, &volume(label, FILES + content.len() / SECTOR));
     put(VOLUME + 1, b"\xffCD001\x01");
-    let place = to_u32(FOLDER);
+    let place = to_u32(DIRECTORY);
     put(PATHS, &[&[1, 0][..], &place.to_le_bytes(), &[1, 0, 0, 0]].concat());
     put(PATHS + 1, &[&[1, 0][..], &place.to_be_bytes(), &[0, 1, 0, 0]].concat());
-    put(FOLDER, &folder);
+    put(DIRECTORY, &directory);
     image.extend(content);
     image
 }
@@ -57,7 +57,7 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
         vec![0; 4],
         to_u32(PATHS + 1).to_be_bytes().to_vec(),
         vec![0; 4],
-        entry(ITSELF[0], FOLDER, SECTOR, true),
+        entry(ITSELF[0], DIRECTORY, SECTOR, true),
         // Names of people and files.
         text("", 4 * 128 + 3 * 37),
         NO_DATE.repeat(4),
@@ -66,8 +66,8 @@ fn volume(label: &str, sectors: usize) -> Vec<u8> {
     parts.concat()
 }
 
-/// Describes a file or the folder.
-fn entry(name: &[u8], sector: usize, length: usize, is_folder: bool) -> Vec<u8> {
+/// Describes a file or the directory.
+fn entry(name: &[u8], sector: usize, length: usize, is_directory: bool) -> Vec<u8> {
     let padding = usize::from(name.len().is_multiple_of(2));
     let size = 33 + name.len() + padding;
     let parts = [
@@ -76,7 +76,7 @@ fn entry(name: &[u8], sector: usize, length: usize, is_folder: bool) -> Vec<u8> 
         &both(length),
         // No date.
         &[0; 7],
-        &[if is_folder { 2 } else { 0 }, 0, 0],
+        &[if is_directory { 2 } else { 0 }, 0, 0],
         &both_short(1),
         &[name.len() as u8],
         name,
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_lie_where_the_folder_says() {
+    fn files_lie_where_the_directory_says() {
         let files = [("meta-data", "a".repeat(SECTOR + 1)), ("user-data", "text".to_owned())];
         let image = image("cidata", &files);
         assert_eq!(image.len(), (FILES + 3) * SECTOR);

@@ -20,7 +20,7 @@ struct Fake {
     /// The bitmaps of the root node and of the second one.
     changed: Blocks,
     taken: Blocks,
-    /// What the machine writes once the next copy has begun.
+    /// What the VM writes once the next copy has begun.
     writes: Blocks,
     /// What has come to the new home.
     copied: Blocks,
@@ -52,7 +52,7 @@ impl Fake {
                 done()
             }
             "blockdev-backup" => {
-                // The machine's writes would wait for a copy of its own node.
+                // The VM's writes would wait for a copy of its own node.
                 assert_eq!((&arguments["device"], &arguments["bitmap"]), (&json!(HERE), &json!(CHANGES)));
                 assert_eq!(self.job, None);
                 (self.job, self.speed) = (Some("running"), arguments["speed"].as_u64());
@@ -147,8 +147,8 @@ fn blocks(numbers: &[u32]) -> Blocks {
 
 #[tokio::test]
 async fn what_is_written_during_a_copy_is_in_the_next_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
+    let directory = tempfile::tempdir().unwrap();
+    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1, 2]), writes: blocks(&[2, 3]), ..Fake::default() });
     let work = async {
         changes.copy(Some(7)).await.unwrap().unwrap();
@@ -165,8 +165,8 @@ async fn what_is_written_during_a_copy_is_in_the_next_one() {
 
 #[tokio::test]
 async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
+    let directory = tempfile::tempdir().unwrap();
+    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1]), fails: Some("no route"), ..Fake::default() });
     let work = async {
         assert_eq!(changes.copy(None).await.unwrap(), Err("no route".to_owned()));
@@ -188,9 +188,9 @@ async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
 
 #[tokio::test]
 async fn nothing_of_a_move_stays_in_qemu() {
-    let folder = tempfile::tempdir().unwrap();
-    let changes = Changes { socket: folder.path().join("qmp.sock"), device: ROOT.into() };
-    let path = folder.path().join("root.img");
+    let directory = tempfile::tempdir().unwrap();
+    let changes = Changes { socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let path = directory.path().join("root.img");
     std::fs::write(&path, "").unwrap();
     let (name, medium, limits, io) = ("root".into(), Medium::Disk, DiskLimits::default(), DiskIo::default());
     let root = Drive { name, path, readonly: false, block: false, direct: false, size: 0, medium, limits, io };
@@ -203,7 +203,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
             changes.connect(Path::new("/disk.sock"), (&disk, &file)).await.unwrap();
             let mut fake = fake.lock().unwrap();
             assert_eq!(fake.nodes.keys().collect::<Vec<_>>(), [THERE, HERE]);
-            // QEMU has locked the disk for the machine, which is the only one that writes to it.
+            // QEMU has locked the disk for the VM, which is the only one that writes to it.
             let node = &fake.nodes[HERE];
             assert_eq!((&node["read-only"], &node["file"]["locking"]), (&json!(true), &json!("off")));
             (fake.job, fake.hangs) = (Some("running"), true);

@@ -1,4 +1,4 @@
-//! Writes the memory of a running machine to a file.
+//! Writes the memory of a running VM to a file.
 
 use std::fs::File;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use basalt_driver::Error;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::Folder;
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::step;
 use basalt_model::InstanceId;
 use basalt_runtime::spawn_blocking;
@@ -21,26 +21,26 @@ use crate::driver::{CONNECT_TIMEOUT, qmp_error};
 use crate::memory;
 use crate::qmp::{MigrateSetParameters, Qmp, QmpError, QueryMigrate};
 
-/// The QEMU of a running machine.
+/// The QEMU of a running VM.
 #[derive(Debug)]
 pub(super) struct Engine {
     pub(super) id: InstanceId,
-    /// The runtime folder.
-    pub(super) folder: Folder,
+    /// The runtime directory.
+    pub(super) directory: Directory,
     pub(super) process: Process,
 }
 
 impl Engine {
-    /// Writes the file, which begins with `head`. The machine is paused after that.
+    /// Writes the file, which begins with `head`. The VM is paused after that.
     ///
     /// # Errors
-    /// The machine runs on, perhaps without its vsock device. A part of the file may be left.
+    /// The VM runs on, perhaps without its vsock device. A part of the file may be left.
     pub(super) async fn write(&self, to: PathBuf, head: String, limit: Option<u64>) -> Result<(), Error> {
         let failed = || step(self.id, SAVE);
         let (theirs, ours) = UnixStream::pair().map_err(failed())?;
         self.begin(OwnedFd::from(theirs).into()).await.map_err(qmp_error(self.id, SAVE))?;
-        let folder = to.clone();
-        let write = spawn_blocking(SAVE, move || memory::write(&folder, &head, ours, limit));
+        let directory = to.clone();
+        let write = spawn_blocking(SAVE, move || memory::write(&directory, &head, ours, limit));
         let (written, sent) = tokio::join!(write, self.until_sent());
         match (written.unwrap_or_else(|panicked| Err(io::Error::other(panicked))), sent) {
             (Err(error), _) if error.kind() == io::ErrorKind::FileTooLarge => {
@@ -59,12 +59,12 @@ impl Engine {
     }
 
     async fn qmp(&self) -> Result<Qmp, QmpError> {
-        Qmp::connect(&self.folder.file("qmp.sock"), CONNECT_TIMEOUT).await
+        Qmp::connect(&self.directory.file("qmp.sock"), CONNECT_TIMEOUT).await
     }
 
-    /// Has QEMU send the machine to a socket, which nobody else holds after that: its end is the end of the memory.
+    /// Has QEMU send the VM to a socket, which nobody else holds after that: its end is the end of the memory.
     async fn begin(&self, socket: File) -> Result<(), QmpError> {
-        send::begin(&mut self.qmp().await?, self.folder.path(), (false, PAUSE), Some(&socket)).await
+        send::begin(&mut self.qmp().await?, self.directory.path(), (false, PAUSE), Some(&socket)).await
     }
 
     /// Waits until QEMU has sent everything.

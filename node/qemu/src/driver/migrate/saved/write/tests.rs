@@ -10,7 +10,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::*;
 
-const MEMORY: &[u8] = b"what the machine knows";
+const MEMORY: &[u8] = b"what the VM knows";
 
 /// Reads a command, and takes the file that comes with it.
 async fn read(client: &UnixStream, file: &mut Option<RawFd>) -> String {
@@ -56,14 +56,14 @@ async fn serve(listener: UnixListener, far: Value) {
     }
 }
 
-/// Saves a machine whose QEMU says that it is this far. Returns what the file holds.
+/// Saves a VM whose QEMU says that it is this far. Returns what the file holds.
 async fn save(far: Value, limit: Option<u64>) -> Result<Vec<u8>, String> {
     let root = tempfile::tempdir().unwrap();
     let id: InstanceId = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-    let folder = Folder::of(root.path(), id);
-    std::fs::create_dir(folder.path()).unwrap();
-    let listener = UnixListener::bind(folder.file("qmp.sock")).unwrap();
-    let engine = Engine { id, folder, process: Process::find(std::process::id()).unwrap() };
+    let directory = Directory::of(root.path(), id);
+    std::fs::create_dir(directory.path()).unwrap();
+    let listener = UnixListener::bind(directory.file("qmp.sock")).unwrap();
+    let engine = Engine { id, directory, process: Process::find(std::process::id()).unwrap() };
     let saved = tokio::select! {
         saved = engine.write(root.path().to_owned(), "head".into(), limit) => saved,
         () = serve(listener, far) => panic!("it serves for ever"),

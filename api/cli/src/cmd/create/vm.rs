@@ -1,0 +1,178 @@
+//! What `--iso` and `--windows` add to a new virtual machine. Whatever the user or a profile says, stays.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+
+use basalt_types::instance::Post;
+use basalt_types::profile::Profile;
+use basalt_types::{Devices, Map};
+
+use super::cds::{Cd, IsoVolumes};
+use crate::context::Context;
+
+/// The key by which members know the system of a guest.
+pub(super) const SYSTEM: &str = "image.os";
+/// The least that Windows 11 asks for.
+const LIMITS: [(&str, &str); 2] = [("limits.cpu", "2"), ("limits.memory", "4GiB")];
+const DISK: &str = "64GiB";
+
+/// What the user wants beyond an ordinary VM.
+#[derive(Debug)]
+pub(super) struct Extras {
+    /// An ISO volume, or a file.
+    pub(super) iso: Option<String>,
+    /// What the system is called, if it is Windows.
+    pub(super) windows: Option<String>,
+    /// A member, or @GROUP.
+    pub(super) target: Option<String>,
+}
+
+/// What the user has to know once it is clear whether there is a VM.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    /// The volume that was made of a file.
+    uploaded: Option<String>,
+    /// How the VM NAME gets the drivers that it lacks.
+    advice: Option<String>,
+}
+
+impl Notes {
+    /// Returns the warning for a VM that was created with this name, or for none.
+    pub(super) fn warning(self, created: Option<&str>) -> Option<String> {
+        match created {
+            Some(name) => self.advice.map(|advice| advice.replace(" NAME ", &format!(" {name} "))),
+            // It may have taken long to send.
+            None => {
+                self.uploaded.map(|volume| format!("the ISO volume {volume} is kept: try again with --iso {volume}"))
+            }
+        }
+    }
+}
+
+/// Adds the extras to a request. A file is uploaded.
+pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras) -> Result<Notes> {
+    let Extras { iso, windows, target } = extras;
+    let is_windows = windows.is_some();
+    let client = context.client()?;
+    let mut inherited = Profile::default();
+    for name in wanted.profiles.as_deref().unwrap_or(&["default".to_owned()]) {
+        let profile = client.object::<Profile>(name).await?.value;
+        inherited.config.extend(profile.config);
+        inherited.devices.extend(profile.devices);
+    }
+    let pool = root(&devices(wanted, &inherited)).and_then(|(_, root)| root.get("pool").cloned());
+    let pool = pool.context("the VM has no root disk: choose a storage pool with --storage")?;
+    let isos = IsoVolumes::read(&client, &pool, target.as_deref()).await?;
+    let mut notes = Notes::default();
+    let setup = match iso {
+        Some(file) if Path::new(file).is_file() => {
+            let cd = isos.upload(context, Path::new(file), &pool, is_windows).await?;
+            notes.uploaded = Some(cd.name.clone());
+            Some(cd)
+        }
+        Some(name) => Some(isos.find(name, is_windows)?),
+        None => None,
+    };
+    if let Some(setup) = &setup {
+        // The root disk comes first among equals: while it is empty, the firmware goes on to the CD.
+        insert(wanted, "setup", setup, is_windows).entry("boot.priority".to_owned()).or_insert_with(|| "0".to_owned());
+    }
+    if let Some(system) = windows {
+        suit_windows(wanted, &inherited, system);
+        match isos.drivers(setup.as_ref()) {
+            Some(drivers) => _ = insert(wanted, "drivers", drivers, true),
+            None => notes.advice = Some(isos.advice(&pool, setup.as_ref())),
+        }
+    }
+    Ok(notes)
+}
+
+/// All devices that the VM would have.
+fn devices(wanted: &Post, inherited: &Profile) -> Devices {
+    inherited.devices.clone().into_iter().chain(wanted.devices.clone()).collect()
+}
+
+fn root(devices: &Devices) -> Option<(&String, &Map)> {
+    devices.iter().find(|(_, keys)| keys.get("path").is_some_and(|path| path == "/"))
+}
+
+fn fill(map: &mut Map, pairs: &[(&str, &str)]) {
+    for (key, value) in pairs {
+        map.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
+    }
+}
+
+/// Adds a drive with a CD, and returns its keys.
+fn insert<'a>(wanted: &'a mut Post, name: &str, cd: &Cd, is_windows: bool) -> &'a mut Map {
+    let keys = wanted.devices.entry(name.to_owned()).or_default();
+    *keys = cd.device().into_iter().chain(std::mem::take(keys)).collect();
+    if is_windows {
+        // Its setup has no virtio drivers.
+        fill(keys, &[("io.bus", "usb")]);
+    }
+    keys
+}
+
+fn suit_windows(wanted: &mut Post, inherited: &Profile, system: &str) {
+    fill(&mut wanted.config, &[(SYSTEM, system)]);
+    // The member sets the limits of a type only where there are none.
+    for limit in
+        LIMITS.iter().filter(|(key, _)| wanted.instance_type.is_empty() && !inherited.config.contains_key(*key))
+    {
+        fill(&mut wanted.config, &[*limit]);
+    }
+    let all = devices(wanted, inherited);
+    // The system of an image has the virtio drivers, and starts only from the bus that it was installed on.
+    if wanted.source.kind == "none" {
+        let nics = all.iter().filter(|(_, keys)| keys.get("type").is_some_and(|kind| kind == "nic"));
+        let nics = nics.map(|nic| (nic, &[("io.bus", "e1000e")][..]));
+        for ((name, keys), more) in nics.chain(root(&all).map(|root| (root, &[("io.bus", "sata"), ("size", DISK)][..])))
+        {
+            fill(wanted.devices.entry(name.clone()).or_insert_with(|| keys.clone()), more);
+        }
+    }
+    if !all.values().any(|keys| keys.get("type").is_some_and(|kind| kind == "tpm")) {
+        fill(wanted.devices.entry("tpm".to_owned()).or_default(), &[("type", "tpm")]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn suited(wanted: Value, config: &Value) -> Post {
+        let profile = json!({"config": config, "devices": {"disk": {"type": "disk", "path": "/", "pool": "p"}}});
+        let mut wanted = serde_json::from_value(wanted).unwrap();
+        suit_windows(&mut wanted, &serde_json::from_value(profile).unwrap(), "Windows");
+        wanted
+    }
+
+    #[test]
+    fn windows_gets_what_its_setup_asks_for() {
+        let wanted = suited(json!({"source": {"type": "none"}}), &json!({}));
+        assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "2", "limits.memory": "4GiB"}));
+        let root = json!({"type": "disk", "path": "/", "pool": "p", "io.bus": "sata", "size": "64GiB"});
+        assert_eq!(json!(wanted.devices), json!({"disk": root, "tpm": {"type": "tpm"}}));
+    }
+
+    #[test]
+    fn what_is_given_stays() {
+        let root = json!({"type": "disk", "path": "/", "pool": "q", "io.bus": "virtio-scsi"});
+        let devices = json!({"disk": root, "tpm": {"type": "none"}});
+        let given = json!({"source": {"type": "image"}, "config": {"limits.cpu": "8"}, "devices": devices});
+        let wanted = suited(given, &json!({"limits.memory": "16GiB"}));
+        assert_eq!(json!(wanted.config), json!({"image.os": "Windows", "limits.cpu": "8"}));
+        assert_eq!(json!(wanted.devices), devices);
+        assert_eq!(json!(suited(json!({"instance_type": "c4-m8"}), &json!({})).config), json!({"image.os": "Windows"}));
+    }
+
+    #[test]
+    fn notes_depend_on_whether_there_is_a_vm() {
+        let notes = || Notes { uploaded: Some("u".into()), advice: Some("add NAME drivers".into()) };
+        assert_eq!(notes().warning(Some("win")).unwrap(), "add win drivers");
+        assert!(notes().warning(None).unwrap().ends_with("try again with --iso u"));
+    }
+}

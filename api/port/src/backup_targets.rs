@@ -1,0 +1,50 @@
+//! Backup targets, and the backups that they hold, as this member reaches them.
+
+use async_trait::async_trait;
+use basalt_model::backup_target::BackupTarget;
+use basalt_model::{BackupTargetName, Timestamp, VolumeId};
+use basalt_types::backup_file::Index;
+
+use crate::backups::BackupFile;
+use crate::error::PortError;
+
+/// Backups of one instance or storage volume, oldest first. There is at least one.
+#[derive(Debug, Clone)]
+pub struct StoredSeries {
+    /// Names it in its target.
+    pub id: VolumeId,
+    /// What the newest one is of.
+    pub index: Index,
+    pub backups: Vec<Stored>,
+}
+
+/// A backup in a target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stored {
+    /// Names it in its target.
+    pub id: String,
+    pub created_at: Timestamp,
+    /// Bytes that it takes there.
+    pub size: u64,
+    /// Whether it builds on another one.
+    pub incremental: bool,
+}
+
+/// Access to backup targets. Each member has the keys.
+#[async_trait]
+pub trait BackupTargets: Send + Sync {
+    /// Checks that a new or changed target can be used from here, and begins to use its place if that is empty.
+    async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
+    /// Returns what a target holds.
+    async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
+    /// Opens a backup, to make an instance or a volume of it on this member. With `check`, that fails unless the result is
+    /// what was saved, as far as the target can tell.
+    async fn open(
+        &self,
+        backup_target: &BackupTargetName,
+        id: &str,
+        check: bool,
+    ) -> Result<Box<dyn BackupFile>, PortError>;
+    /// Removes a backup. [`PortError::Conflict`] if others build on it.
+    async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError>;
+}

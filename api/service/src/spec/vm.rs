@@ -1,0 +1,212 @@
+//! Keys and devices with which no member could start a virtual machine. They may come from the VM and from its
+//! profiles. Members check the same at the start, for what was stored earlier.
+
+use basalt_model::device::{self, Device, DiskBus, DiskIo, NicBus, SATA_PORTS, USB_PORTS};
+use basalt_model::instance::{Instance, Kind, Origin, Spec};
+use basalt_model::keys::disk::{IO_BUS, READONLY, REQUIRED, SIZE, SOURCE};
+use basalt_model::microvm::{self, Fault};
+use basalt_model::profile::Profile;
+use basalt_model::vm_rules::key_conflicts;
+use basalt_model::volume::Content;
+use basalt_model::{ClusterState, ProjectName};
+use basalt_types::{Devices, Map};
+
+use super::{held_device, saved_memory};
+use crate::error::Error;
+
+/// Checks a VM, except for faults that the `present` one has, too.
+///
+/// # Errors
+/// Names the key at fault.
+pub(super) fn check(
+    state: &ClusterState,
+    project: &ProjectName,
+    spec: &Spec,
+    present: Option<&Spec>,
+) -> Result<(), Error> {
+    match present {
+        Some(present) => refuse(&faults(state, project, present), faults(state, project, spec)),
+        // A backup can be mended only once it is here.
+        None if spec.origin == Origin::External => Ok(()),
+        None => refuse(&[], faults(state, project, spec)),
+    }?;
+    saved_memory::check(state, project, spec, present)
+}
+
+/// Checks the VMs that use the `present` profile, which becomes the `changed` one.
+///
+/// # Errors
+/// Names the key at fault.
+pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -> Result<(), Error> {
+    let users = state.profile_users(&present.project, &present.name);
+    let vms: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
+    if vms.is_empty() {
+        return Ok(());
+    }
+    let mut after = state.clone();
+    after.profiles.insert((present.project.clone(), present.name.clone()), changed.clone());
+    vms.into_iter().try_for_each(|user| {
+        let name = |error| match error {
+            Error::Invalid { field, why } => Error::invalid(field, format!("{why} (instance {})", user.name)),
+            other => other,
+        };
+        refuse(&faults(state, &user.project, &user.spec), faults(&after, &user.project, &user.spec))
+            .and_then(|()| saved_memory::check_user(state, &after, user))
+            .and_then(|()| held_device::check_user(state, &after, user))
+            .map_err(name)
+    })
+}
+
+/// Returns a warning if the root disk of a VM is to become smaller. Only its member knows whether the disk has had the
+/// larger size: a mistyped one must be correctable.
+pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> Option<String> {
+    let size = |spec: &Spec| state.root_disk(&present.project, spec)?.size;
+    // The member of a running one refuses the change.
+    let shrinks = spec.kind == Kind::VirtualMachine && !present.runs() && size(spec)? < size(&present.spec)?;
+    shrinks.then(|| {
+        format!("a disk cannot shrink: if the root disk has had its former {SIZE}, the VM starts only with that")
+    })
+}
+
+fn refuse(before: &[Fault], after: Vec<Fault>) -> Result<(), Error> {
+    match after.into_iter().find(|fault| !before.contains(fault)) {
+        None => Ok(()),
+        Some((field, why)) => Err(Error::invalid(field, why)),
+    }
+}
+
+fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault> {
+    if spec.kind != Kind::VirtualMachine {
+        return Vec::new();
+    }
+    let devices = state.expanded_devices(project, spec);
+    let config = state.expanded_config(project, spec);
+    let mut faults = microvm::faults(spec, &config, &devices);
+    faults.extend(key_conflicts(&config));
+    for (name, properties) in &devices {
+        let fault = of_disk(state, project, name, properties);
+        faults.extend(fault.map(|(key, why)| (format!("devices.{name}{key}"), why)));
+    }
+    faults.extend(of_buses(&devices));
+    faults
+}
+
+/// Returns the fault of a disk other than the root disk. Its field is below that of the device.
+fn of_disk(state: &ClusterState, project: &ProjectName, name: &str, properties: &Map) -> Option<Fault> {
+    let is_readonly_disk = match device::parse(properties).ok()? {
+        Device::Drive(drive) => {
+            if let Some(why) = device::not_raw(drive.source.as_ref()) {
+                return Some((format!(".{SOURCE}"), why));
+            }
+            let is_cd =
+                drive.is_for_agent() || drive.is_for_cloud_init() || drive.source.to_lowercase().ends_with(".iso");
+            drive.readonly && !is_cd
+        }
+        Device::Volume(disk) if disk.path.is_none() => {
+            let mut volumes = state.volumes_named(&disk.pool, project, &disk.volume);
+            disk.readonly && volumes.all(|volume| volume.content == Content::Block)
+        }
+        Device::Root(_)
+        | Device::Mount(_)
+        | Device::Volume(_)
+        | Device::Nic(_)
+        | Device::Unix(_)
+        | Device::Proxy(_)
+        | Device::Tpm
+        | Device::Passthrough(_)
+        | Device::None => return None,
+    };
+    if name == "root" {
+        return Some((String::new(), "only the root disk can have this name".to_owned()));
+    }
+    let why = || format!("only CDs on sata can be read-only: choose another {IO_BUS}");
+    (is_readonly_disk && DiskIo::of(properties).bus == DiskBus::Sata).then(|| (format!(".{READONLY}"), why()))
+}
+
+/// Returns a fault for each device that is one too many on its bus, so that a VM can lose them one by one.
+fn of_buses(devices: &Devices) -> Vec<Fault> {
+    // A disk whose source may be missing may take no port.
+    let required = || devices.values().filter(|properties| REQUIRED.of(properties));
+    let sata = required().filter(|device| DiskIo::of(device).bus == DiskBus::Sata).count();
+    let usb = required().filter(|device| DiskIo::of(device).bus == DiskBus::Usb || NicBus::of(device) == NicBus::Usb);
+    let surplus = |(bus, count, most): (&'static str, usize, usize)| {
+        let why = format!("a VM has at most {most} devices with {IO_BUS}={bus}: choose another bus");
+        (most + 1..=count).map(move |number| ("devices".to_owned(), format!("{why} for number {number}")))
+    };
+    [("sata", sata, SATA_PORTS), ("usb", usb.count(), USB_PORTS)].into_iter().flat_map(surplus).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+    fn vm(config: Pairs<'_>, disks: &[Pairs<'_>]) -> Spec {
+        let disk =
+            |(number, keys): (usize, &Pairs<'_>)| (format!("d{number}"), map(&[&[("type", "disk")], *keys].concat()));
+        let devices = disks.iter().enumerate().map(disk).collect();
+        let spec = testing::instance("v1").spec;
+        Spec { kind: Kind::VirtualMachine, origin: Origin::Empty, config: map(config), devices, ..spec }
+    }
+
+    fn refusal(spec: &Spec, present: Option<&Spec>) -> String {
+        let checked = check(&ClusterState::default(), &ProjectName::default_project(), spec, present);
+        checked.err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn what_could_not_start_is_refused() {
+        let sata: Pairs<'_> = &[("source", "/dev/sdb"), ("io.bus", "sata")];
+        let usb: Pairs<'_> = &[("source", "/dev/sdb"), ("io.bus", "usb"), ("readonly", "true")];
+        let readonly = |source| [("source", source), ("io.bus", "sata"), ("readonly", "true")];
+        let volume = [&readonly("data")[..], &[("pool", "p")]].concat();
+        for (spec, told) in [
+            (vm(&[], &[&readonly("/dev/sdb")]), "devices.d0.readonly: only CDs on sata"),
+            (vm(&[], &[&volume]), "devices.d0.readonly: only CDs on sata"),
+            (vm(&[], &[&readonly("/srv/a.ISO"), &readonly("cloud-init:config"), usb]), ""),
+            (vm(&[], &[&[("source", "/srv/a.qcow2")]]), "devices.d0.source: the VM would see the qcow2"),
+            (vm(&[], &[sata; 6]), ""),
+            (vm(&[], &[sata; 7]), "devices: a VM has at most 6 devices with io.bus=sata"),
+            (vm(&[], &[usb; 9]), "devices: a VM has at most 8 devices with io.bus=usb"),
+            (vm(&[("security.csm", "true")], &[]), "config.security.csm: "),
+            (vm(&[("security.csm", "true"), ("security.secureboot", "false")], &[]), ""),
+            (
+                vm(&[("limits.memory.merge", "true"), ("limits.memory.hugepages", "true")], &[]),
+                "config.limits.memory.merge: ",
+            ),
+        ] {
+            let why = refusal(&spec, None);
+            assert!(why.starts_with(told) && why.is_empty() == told.is_empty(), "{told}: {why}");
+            assert_eq!(refusal(&spec, Some(&vm(&[], &[]))), why);
+            assert_eq!(refusal(&spec, Some(&spec)), "", "it was there before");
+            assert_eq!(refusal(&Spec { origin: Origin::External, ..spec.clone() }, None), "");
+            assert_eq!(refusal(&Spec { kind: Kind::Container, ..spec }, None), "");
+        }
+        assert_eq!(refusal(&vm(&[], &[sata; 7]), Some(&vm(&[], &[sata; 8]))), "");
+    }
+
+    #[test]
+    fn a_profile_keeps_its_vms_able_to_start() {
+        let (mut state, present) = (ClusterState::default(), testing::profile("default"));
+        let user = Instance { spec: vm(&[], &[&[("source", "/dev/sdb")]]), ..testing::instance("v1") };
+        state.instances.insert(user.id, user);
+        state.profiles.insert((present.project.clone(), present.name.clone()), present.clone());
+        for (key, field) in [("migration.stateful", "devices.d0: "), ("security.csm", "config.security.csm: ")] {
+            let changed = Profile { config: map(&[(key, "true")]), ..present.clone() };
+            let why = check_users(&state, &present, &changed).unwrap_err().to_string();
+            assert!(why.starts_with(field) && why.ends_with("(instance v1)"), "{why}");
+        }
+        assert!(check_users(&state, &present, &present).is_ok());
+    }
+
+    #[test]
+    fn a_smaller_root_disk_is_warned_of() {
+        let sized = |size| vm(&[], &[&[("path", "/"), ("pool", "p"), ("size", size)]]);
+        let present = Instance { spec: sized("2GiB"), ..testing::instance("v1") };
+        let warns = |size| warning(&ClusterState::default(), &sized(size), &present).is_some();
+        assert_eq!(["1GiB", "2GiB", "3GiB"].map(warns), [true, false, false]);
+    }
+}

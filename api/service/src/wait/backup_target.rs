@@ -1,0 +1,36 @@
+//! Waits until the home of an instance or a storage volume has sent a backup to its target.
+
+use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
+
+use super::backup::lost_home;
+use super::until;
+use crate::context::TaskContext;
+use crate::error::Error;
+
+/// Waits for the end of the run with this id.
+///
+/// # Errors
+/// The backup could not be made, or the home is offline.
+pub async fn saved(
+    tasks: &TaskContext,
+    of: VolumeId,
+    backup_target: &BackupTargetName,
+    id: SnapshotId,
+) -> Result<(), Error> {
+    let key = (of, backup_target.clone());
+    until(tasks, |view| {
+        let refused = |why: String| Some(Err(Error::Refused(why)));
+        let Some(series) = view.series.get(&key) else {
+            return refused("what was to be backed up has moved or was deleted meanwhile, or the target was".into());
+        };
+        if series.current == Some(id) {
+            return lost_home(view, of).map(Err);
+        }
+        match series.last.as_ref().filter(|last| last.id == id).map(|last| &last.failed) {
+            Some(None) => Some(Ok(())),
+            Some(Some(why)) => refused(format!("Failed backing up: {why}")),
+            None => refused("a later backup was made meanwhile".into()),
+        }
+    })
+    .await
+}

@@ -1,0 +1,92 @@
+//! Running instances: their homes report whether the guest follows a change of its configuration. A change that it
+//! cannot follow is taken back.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::Instance;
+use basalt_model::keys::instance::is_editable;
+use basalt_model::{Command, Generation};
+use basalt_service::wait::{self, Outcome};
+
+use super::to_the_end;
+use crate::call::Call;
+use crate::error::Error;
+
+impl Call {
+    /// Waits until a running guest follows `generation` of its configuration, which has replaced that of `before`.
+    /// Returns what the change still waits for, without what earlier ones do.
+    ///
+    /// # Errors
+    /// The guest cannot follow. The change is taken back, unless somebody has changed the instance since.
+    pub(crate) async fn instance_changed(
+        &self,
+        before: Instance,
+        generation: Generation,
+    ) -> Result<Option<String>, Error> {
+        let call = self.clone();
+        to_the_end(&self.api, async move {
+            let whole = wait::configured(&call.api.tasks, before.id, generation).await?;
+            let told = match call.api.view().instances.get(&before.id) {
+                Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
+                None => whole.clone(),
+            };
+            match told {
+                Outcome::AppliedVersions => Ok(None),
+                Outcome::Late(late) => Ok(Some(late)),
+                // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
+                Outcome::Refused(why) => {
+                    Err(Error::Internal(match call.take_back(&before, generation, &whole).await {
+                        true => format!("{why}; the change was not saved"),
+                        false => format!("saved, but not in force: {why}"),
+                    }))
+                }
+            }
+        })
+        .await
+    }
+
+    /// Gives an instance the configuration of `before` again if it still has `generation`, which its home has answered
+    /// with this `outcome`. Returns whether it has done so.
+    async fn take_back(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
+        let Outcome::Refused(why) = outcome else { return false };
+        // Otherwise another change lies between, and would be lost.
+        if wait::is_older(why, before) || generation != before.generation.next() {
+            return false;
+        }
+        let view = self.api.view();
+        let Some(changed) = view.instances.get(&before.id) else { return false };
+        // The reason may be that of a request, such as a stop that the guest ignores.
+        if !before.settled() || changed.run.request != before.run.request {
+            return false;
+        }
+        if !self.replace(changed, generation, before).await {
+            return false;
+        }
+        // The client may look at the guest, or change it, right after the response.
+        let taken_back = generation.next();
+        match wait::configured(&self.api.tasks, before.id, taken_back).await {
+            // An earlier change is to blame, which the home had not applied yet when this one was made.
+            Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
+            Ok(Outcome::AppliedVersions | Outcome::Late(_) | Outcome::Refused(_)) => true,
+            Err(error) => {
+                tracing::warn!(instance = %before.name, %error, "cannot tell whether its guest is as it was");
+                true
+            }
+        }
+    }
+
+    /// Replaces the configuration of `present` with that of `wanted` if the instance still has `generation`. Returns
+    /// whether it has done so.
+    async fn replace(&self, present: &Instance, generation: Generation, wanted: &Instance) -> bool {
+        let mut spec = wanted.spec.clone();
+        // The cluster keeps the other keys, which the home may have set since. Only those of an interface went with it,
+        // and come back with it: the running guest has it under its old name.
+        spec.config.retain(|key, _| is_editable(key) || !present.spec.config.contains_key(key));
+        let update = InstanceCommand::UpdateSpec { id: wanted.id, expect: Some(generation), spec: Box::new(spec) };
+        if let Err(error) = self.propose(Command::Instance(update)).await {
+            tracing::warn!(instance = %wanted.name, %error, "cannot take back a change that its guest does not follow");
+            return false;
+        }
+        self.happened("instance-updated", format!("/1.0/instances/{}", wanted.name), Some(&wanted.project));
+        true
+    }
+}

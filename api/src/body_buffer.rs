@@ -1,0 +1,123 @@
+//! Reads request bodies into memory before their handlers run. Files are the exception: handlers copy them piece by
+//! piece.
+//!
+//! ```text
+//!  small body -------------> read before anything is decided -----------------------------> handler
+//!  large body -> caller and access are known -> limit of the caller -> room in [`Bodies`] -> handler
+//! ```
+//! A response sent while the request body is still in flight costs the connection: the rest of the body could not be
+//! told apart from the next request. Python's `http.client` sends the body in a separate packet. Ansible sends a body
+//! (`null`) with every GET, and reports the server as unreachable if it closes the connection after a response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody, to_bytes};
+use axum::extract::Request;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::auth::Identity;
+use crate::body::{BODY_DEADLINE, MAX_JSON, read_bytes};
+use crate::error::Error;
+
+/// Largest body that is read up front, in bytes. Callers that are not trusted may send no more: a certificate and a
+/// token fit.
+const SMALL: usize = 16 * 1024;
+/// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
+const ROOM: usize = 64 << 20;
+
+/// Returns the request, with its body in memory if the announced size is small.
+///
+/// # Errors
+/// The body does not arrive in time, or ends early.
+pub(crate) async fn whole(request: Request) -> Result<Request, Error> {
+    if announced(&request).is_none_or(|size| size == 0 || size > SMALL) {
+        return Ok(request);
+    }
+    let (head, body) = request.into_parts();
+    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, SMALL)).await;
+    let bytes = bytes.map_err(|_| Error::Timeout)?.map_err(|_| Error::invalid("body", "ended early"))?;
+    Ok(Request::from_parts(head, Body::from(bytes)))
+}
+
+fn announced(request: &Request) -> Option<usize> {
+    request.body().size_hint().exact().map(|size| usize::try_from(size).unwrap_or(usize::MAX))
+}
+
+/// Memory that the large bodies of all requests share.
+#[derive(Debug)]
+pub(crate) struct Bodies {
+    room: Arc<Semaphore>,
+    /// Time that a request waits for room.
+    time_limit: Duration,
+}
+
+impl Default for Bodies {
+    fn default() -> Self {
+        Bodies { room: Arc::new(Semaphore::new(ROOM)), time_limit: BODY_DEADLINE }
+    }
+}
+
+impl Bodies {
+    /// Returns the request with its body in memory, and the room that the body takes until the response is ready.
+    ///
+    /// # Errors
+    /// The body is larger than the caller may send, does not arrive in time, or other requests take up all the room.
+    pub(crate) async fn read(
+        &self,
+        who: &Identity,
+        request: Request,
+    ) -> Result<(Request, Option<OwnedSemaphorePermit>), Error> {
+        let announced = announced(&request);
+        if announced.is_some_and(|size| size <= SMALL) {
+            return Ok((request, None));
+        }
+        let (limit, room) = match who.trusted() {
+            true => (MAX_JSON, Some(self.room(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?)),
+            false => (SMALL, None),
+        };
+        let (head, body) = request.into_parts();
+        let bytes = read_bytes(body, limit).await?;
+        Ok((Request::from_parts(head, Body::from(bytes)), room))
+    }
+
+    async fn room(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
+        let size = u32::try_from(size).unwrap_or(u32::MAX);
+        let waiting = tokio::time::timeout(self.time_limit, self.room.clone().acquire_many_owned(size)).await;
+        let full = || Error::Unavailable("too many large requests at the same time: try again".into());
+        waiting.ok().and_then(Result::ok).ok_or_else(full)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::Trust;
+
+    fn request(size: usize) -> Request {
+        Request::new(Body::from(vec![b' '; size]))
+    }
+
+    #[tokio::test]
+    async fn strangers_send_little() {
+        let bodies = Bodies::default();
+        let stranger = Identity::with(Trust::Untrusted);
+        assert!(bodies.read(&stranger, request(SMALL)).await.is_ok());
+        assert_eq!(bodies.read(&stranger, request(SMALL + 1)).await.unwrap_err(), Error::TooLarge(SMALL));
+        let unannounced = Body::from_stream(futures_util::stream::iter([Ok::<_, Error>(vec![b' '; SMALL + 1])]));
+        let refused = bodies.read(&stranger, Request::new(unannounced)).await;
+        assert_eq!(refused.unwrap_err(), Error::TooLarge(SMALL));
+        assert!(bodies.read(&Identity::with(Trust::Full), request(MAX_JSON)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn large_bodies_share_their_room() {
+        let bodies = Bodies { room: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
+        let client = Identity::with(Trust::Full);
+        let first = bodies.read(&client, request(MAX_JSON - 1)).await.unwrap();
+        assert!(matches!(bodies.read(&client, request(SMALL + 1)).await, Err(Error::Unavailable(_))));
+        assert!(bodies.read(&client, request(SMALL)).await.is_ok(), "small bodies need no room");
+        drop(first);
+        assert!(bodies.read(&client, request(SMALL + 1)).await.is_ok());
+    }
+}

@@ -1,0 +1,160 @@
+//! What this host has applied, as versions of the replicated state: responses to clients wait for it.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use basalt_model::instance::{Instance, Intent, Phase};
+use basalt_model::{InstanceId, NetworkName, StateView, Version};
+use tokio::sync::watch;
+
+/// Last versions that this host has applied.
+#[derive(Debug, Default)]
+pub struct AppliedVersions {
+    networks: watch::Sender<(Version, Errors)>,
+    zones: watch::Sender<Version>,
+}
+
+/// Networks that could not be set up, each with the reason.
+type Errors = BTreeMap<NetworkName, String>;
+
+impl AppliedVersions {
+    /// Records a complete pass over the networks.
+    pub(super) fn networks_passed(&self, version: Version, errors: Errors) {
+        self.networks.send_replace((version, errors));
+    }
+
+    /// Records that the zones of `version` are served.
+    pub fn zones_written(&self, version: Version) {
+        self.zones.send_replace(version);
+    }
+
+    /// Waits for a pass over the networks that has seen `version`, and returns its errors.
+    pub async fn networks(&self, version: Version) -> BTreeMap<NetworkName, String> {
+        let mut passed = self.networks.subscribe();
+        // The sender lives as long as this value, so this cannot fail.
+        passed.wait_for(|(seen, _)| *seen >= version).await.map(|pass| pass.1.clone()).unwrap_or_default()
+    }
+
+    /// Waits until the zones of `version` are served.
+    pub async fn zones(&self, version: Version) {
+        let _ = self.zones.subscribe().wait_for(|written| *written >= version).await;
+    }
+}
+
+/// Running guests that may not follow their configuration yet.
+#[derive(Debug, Default)]
+pub(super) struct Guests(watch::Sender<Pending>);
+
+#[derive(Debug, Default)]
+struct Pending {
+    /// Version up to which changed guests are known.
+    seen: Version,
+    /// Versions in which each guest may have changed since it last followed.
+    changed: BTreeMap<InstanceId, RangeInclusive<Version>>,
+}
+
+impl Guests {
+    /// Records which instances have changed between two versions of the state. Call this before their tasks are woken.
+    pub(super) fn changed(&self, before: &StateView, now: &StateView, instances: &[InstanceId]) {
+        self.0.send_modify(|pending| {
+            for id in instances {
+                if !now.instances.get(id).is_some_and(has_to_follow) {
+                    // What it did not follow yet, it does not have to follow any more.
+                    pending.changed.remove(id);
+                    continue;
+                }
+                let first = pending.changed.get(id).map_or(before.version.next(), |earlier| *earlier.start());
+                pending.changed.insert(*id, first..=now.version);
+            }
+            pending.seen = now.version;
+        });
+    }
+
+    /// Records that a guest follows `version`, or that its instance's task can do nothing more for that.
+    pub(super) fn done(&self, id: InstanceId, version: Version) {
+        self.0.send_if_modified(|pending| {
+            let done = pending.changed.get(&id).is_some_and(|changed| *changed.end() <= version);
+            done && pending.changed.remove(&id).is_some()
+        });
+    }
+
+    /// Waits until this is done for all guests that `version` has changed.
+    pub(super) async fn follow(&self, version: Version) {
+        let follow = |pending: &Pending| {
+            pending.seen >= version && !pending.changed.values().any(|changed| changed.contains(&version))
+        };
+        // The sender lives as long as this value, so this cannot fail.
+        let _ = self.0.subscribe().wait_for(follow).await;
+    }
+}
+
+/// Whether an instance has a guest that runs, and was not asked to end, for good or for a restart: that may take any
+/// time.
+fn has_to_follow(instance: &Instance) -> bool {
+    let stays = match instance.phase() {
+        Some(Phase::Running) => instance.run.intent == Intent::Frozen,
+        Some(Phase::Frozen) => matches!(instance.run.intent, Intent::Running | Intent::Frozen),
+        Some(Phase::Stopped | Phase::Failed) | None => return false,
+    };
+    stays || instance.settled()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::instance::{Placement, Report, Run};
+    use basalt_model::{ClusterState, Epoch, Generation, NodeId, Timestamp, testing};
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_version_waits_only_for_the_guests_that_it_has_changed() {
+        let running = |name: &str| {
+            let (phase, made, epoch) = (Phase::Running, true, Epoch(1));
+            let report =
+                Report { epoch, generation: Generation(1), phase, made, request: 1, reason: None, at: Timestamp(1) };
+            let mut instance = testing::instance(name);
+            instance.run = Run { intent: Intent::Running, request: 1, start: 1, ..Run::stopped() };
+            instance.placement = Placement::On { node: NodeId(1), epoch };
+            instance.report = Some(report);
+            instance
+        };
+        let (slow, quick, mut ending) = (running("slow"), running("quick"), running("ending"));
+        ending.run = Run { intent: Intent::Stopped, request: 2, ..ending.run };
+        let [slow_id, quick_id, ending_id] = [&slow, &quick, &ending].map(|instance| instance.id);
+        let mut state = ClusterState::default();
+        for instance in [slow, quick, ending] {
+            state.instances.insert(instance.id, instance);
+        }
+        let state = Arc::new(state);
+        let at = |version: u64| StateView::new(Version(version), Arc::clone(&state));
+        let guests = Guests::default();
+        let follow = |version: u64| guests.follow(Version(version)).now_or_never().is_some();
+
+        assert!(!follow(3), "nobody has looked at it");
+        guests.changed(&at(1), &at(3), &[slow_id]);
+        guests.changed(&at(3), &at(5), &[quick_id, ending_id]);
+        assert_eq!([1, 2, 3, 4, 5, 6].map(follow), [true, false, false, false, false, false]);
+        guests.done(quick_id, Version(4));
+        assert!(!follow(5), "the task has not seen the last change");
+        guests.done(quick_id, Version(5));
+        assert_eq!([2, 3, 4, 5].map(follow), [false, false, true, true]);
+        // Changed again before it follows.
+        guests.changed(&at(5), &at(6), &[slow_id]);
+        guests.done(slow_id, Version(3));
+        assert_eq!([2, 6].map(follow), [false, false]);
+        guests.done(slow_id, Version(6));
+        assert_eq!([2, 6].map(follow), [true, true]);
+        // Asked to end, or to start again, before it follows.
+        for intent in [Intent::Stopped, Intent::Running] {
+            guests.changed(&at(6), &at(7), &[slow_id]);
+            assert!(!follow(7));
+            let mut ending = ClusterState::clone(&state);
+            ending.instances.get_mut(&slow_id).unwrap().run = Run { intent, request: 2, ..Run::stopped() };
+            guests.changed(&at(7), &StateView::new(Version(8), Arc::new(ending)), &[slow_id]);
+            assert_eq!([7, 8].map(follow), [true, true], "{intent:?}");
+        }
+    }
+}

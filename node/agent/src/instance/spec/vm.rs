@@ -1,0 +1,211 @@
+//! Settings that only virtual machines have.
+
+use std::collections::BTreeMap;
+
+use basalt_driver::{FirmwareKind, Micro, Vm};
+use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough};
+use basalt_model::instance::{Config, Instance};
+use basalt_model::keys::instance as keys;
+use basalt_model::keys::parse::is_true;
+use basalt_model::limit::{Cpu, most_processors};
+use basalt_model::{ClusterState, microvm};
+use basalt_step::StepError;
+use uuid::Uuid;
+
+use super::{VmDisk, family};
+use crate::instance::templates;
+
+/// Images look for the CD with the agent by the name of its device.
+const AGENT_CD: &str = "agent";
+
+/// What was drawn for a VM, or follows from its limits.
+pub(super) struct Chosen {
+    pub(super) processors: u32,
+    pub(super) vsock_id: u32,
+    pub(super) generation_id: Uuid,
+}
+
+/// Returns how many processors `limits.cpu` gives a VM on a host with `cpus`.
+///
+/// # Errors
+/// They are too many for this host.
+pub(super) fn processors(limit: Option<&Cpu>, cpus: u32) -> Result<u32, StepError> {
+    let most = most_processors(cpus);
+    match limit {
+        None => Ok(1),
+        Some(Cpu::Set(set)) => Ok(u32::try_from(set.len()).unwrap_or(u32::MAX)),
+        Some(Cpu::Count(count)) if *count <= most => Ok(*count),
+        Some(Cpu::Count(count)) => Err(StepError::Refused(format!(
+            "limits.cpu is {count} and this host can start VMs with at most {most} CPUs: lower it, or move the instance \
+             to a larger member"
+        ))),
+    }
+}
+
+/// Builds the part of the specification that containers lack.
+pub(super) fn build(
+    view: &ClusterState,
+    instance: &Instance,
+    config: &Config,
+    Chosen { processors, vsock_id, generation_id }: Chosen,
+    disk: VmDisk,
+) -> Vm {
+    let windows = microvm::is_windows(config);
+    Vm {
+        uuid: keys::VOLATILE_UUID.of(config).unwrap_or(instance.id.0),
+        generation_id,
+        files: templates::directory(&disk.state),
+        disk_limits: disk_limits(view, instance),
+        disk_io: disk_io(view, instance),
+        nic_buses: nic_buses(view, instance),
+        names_interfaces: keys::AGENT_NIC_CONFIG.of(config),
+        agent_cd: agent_cd(view, instance, config),
+        passthrough: passthrough(view, instance),
+        iommu: keys::SECURITY_IOMMU.of(config),
+        nodes: keys::LIMITS_CPU_NODES.of(config),
+        tpm: tpm(view, instance),
+        boot_priorities: boot_priorities(view, instance),
+        disk: disk.disk,
+        state: disk.state,
+        firmware: match keys::SECURITY_SECUREBOOT.of(config) {
+            _ if keys::SECURITY_CSM.of(config) => FirmwareKind::Bios,
+            true => FirmwareKind::SecureUefi,
+            false => FirmwareKind::Uefi,
+        },
+        windows,
+        hyper_v: windows && !keys::MIGRATION_STATEFUL.of(config),
+        processors,
+        huge_pages: keys::LIMITS_MEMORY_HUGEPAGES.of(config),
+        merges_memory: keys::LIMITS_MEMORY_MERGE.of(config),
+        watchdog: keys::HARDWARE_WATCHDOG.of(config),
+        ignores_agent: !keys::SECURITY_AGENT_METRICS.of(config),
+        smbios: family(config, &keys::SMBIOS11),
+        vsock_id,
+        hardware_version: keys::HARDWARE_VERSION.of(config),
+        raw: keys::RAW_QEMU.of(config),
+        micro: microvm::is_chosen(config).then(|| {
+            Box::new(Micro {
+                kernel: keys::VM_KERNEL.of(config).map(Into::into),
+                initrd: keys::VM_INITRD.of(config).map(Into::into),
+                arguments: keys::VM_CMDLINE.of(config).unwrap_or_default(),
+            })
+        }),
+    }
+}
+
+/// Returns the limits on its disks, by device. The root disk counts as `root`.
+fn disk_limits(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskLimits> {
+    by_device(view, instance, |properties| Some(DiskLimits::of(properties)).filter(|limits| !limits.is_none()))
+}
+
+/// Returns how it is connected to its disks, by device, if not in the usual way. The root disk counts as `root`.
+fn disk_io(view: &ClusterState, instance: &Instance) -> BTreeMap<String, DiskIo> {
+    by_device(view, instance, |properties| Some(DiskIo::of(properties)).filter(|io| *io != DiskIo::default()))
+}
+
+/// Returns what it sees its interfaces as, by device, if not as virtio.
+fn nic_buses(view: &ClusterState, instance: &Instance) -> BTreeMap<String, NicBus> {
+    by_device(view, instance, |properties| Some(NicBus::of(properties)).filter(|bus| *bus != NicBus::default()))
+}
+
+/// Returns the device that is the CD with its agent. If its image needs one, it gets that without asking, unless the name is
+/// taken.
+fn agent_cd(view: &ClusterState, instance: &Instance, config: &Config) -> Option<String> {
+    let devices = view.parsed_devices(&instance.project, &instance.spec);
+    let given = devices.iter().find(|(_, device)| matches!(device, Device::Drive(drive) if drive.is_for_agent()));
+    let is_needed = keys::IMAGE.of(config).any(|(name, value)| name == "requirements.cdrom_agent" && is_true(value));
+    let is_free = devices.iter().all(|(name, _)| name != AGENT_CD);
+    given.map(|(name, _)| name.clone()).or_else(|| (is_needed && is_free).then(|| AGENT_CD.to_owned()))
+}
+
+/// Returns the hardware that it takes from its member, by device.
+fn passthrough(view: &ClusterState, instance: &Instance) -> BTreeMap<String, Passthrough> {
+    by_device(view, instance, |properties| match device::parse(properties) {
+        Ok(Device::Passthrough(hardware)) => Some(hardware),
+        Ok(_) | Err(_) => None,
+    })
+}
+
+/// Returns the device that is its TPM. Profiles may have several, which are one and the same.
+fn tpm(view: &ClusterState, instance: &Instance) -> Option<String> {
+    let devices = view.parsed_devices(&instance.project, &instance.spec);
+    devices.into_iter().find(|(_, device)| *device == Device::Tpm).map(|(name, _)| name)
+}
+
+/// Returns the priorities of the devices to boot from. The root disk counts as `root`.
+fn boot_priorities(view: &ClusterState, instance: &Instance) -> BTreeMap<String, u32> {
+    by_device(view, instance, device::boot_priority)
+}
+
+fn by_device<T>(
+    view: &ClusterState,
+    instance: &Instance,
+    setting: impl Fn(&BTreeMap<String, String>) -> Option<T>,
+) -> BTreeMap<String, T> {
+    let devices = view.expanded_devices(&instance.project, &instance.spec).into_iter();
+    let set = devices.filter_map(|(name, properties)| {
+        let name = if device::is_root(&properties) { "root".to_owned() } else { name };
+        Some((name, setting(&properties)?))
+    });
+    set.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::device::{DiskBus, DiskCache};
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    #[test]
+    fn a_host_gives_a_vm_a_few_times_its_own_processors() {
+        assert_eq!(processors(None, 2).unwrap(), 1);
+        assert_eq!(processors(Some(&Cpu::Set(vec![0, 1])), 2).unwrap(), 2);
+        assert_eq!(processors(Some(&Cpu::Count(8)), 2).unwrap(), 8);
+        let refused = processors(Some(&Cpu::Count(500)), 2).unwrap_err().to_string();
+        assert!(refused.starts_with("limits.cpu is 500") && refused.contains("at most 8 CPUs: lower it"), "{refused}");
+    }
+
+    #[test]
+    fn an_image_that_needs_a_cd_with_the_agent_gets_one() {
+        let (state, mut instance) = (ClusterState::default(), testing::instance("v1"));
+        let needs = map(&[("image.requirements.cdrom_agent", "true")]);
+        assert_eq!(agent_cd(&state, &instance, &map(&[])), None);
+        assert_eq!(agent_cd(&state, &instance, &needs).as_deref(), Some("agent"));
+        instance.spec.devices.insert("agent".into(), map(&[("type", "none")]));
+        assert_eq!(agent_cd(&state, &instance, &needs), None, "its user wants none");
+        instance.spec.devices.insert("cd".into(), map(&[("type", "disk"), ("source", "agent:config")]));
+        assert_eq!(agent_cd(&state, &instance, &map(&[])).as_deref(), Some("cd"));
+    }
+
+    #[test]
+    fn each_device_has_its_settings() {
+        let mut instance = testing::instance("v1");
+        let root = [
+            ("type", "disk"),
+            ("path", "/"),
+            ("pool", "p"),
+            ("limits.read", "30MB"),
+            ("boot.priority", "1"),
+            ("io.bus", "nvme"),
+        ];
+        let data = map(&[("type", "disk"), ("source", "/dev/sdb"), ("limits.write", "9iops")]);
+        let other = map(&[("type", "disk"), ("source", "/dev/sdc")]);
+        let [nic, usb] = ["virtio", "usb"].map(|bus| map(&[("type", "nic"), ("nictype", "p2p"), ("io.bus", bus)]));
+        let devices = [("disk", map(&root)), ("data", data), ("more", other), ("eth0", nic), ("eth1", usb)];
+        instance.spec.devices = devices.map(|(name, device)| (name.to_owned(), device)).into();
+        let limits = DiskLimits::default();
+        let wanted = [
+            ("data".to_owned(), DiskLimits { writes: Some(9), ..limits }),
+            ("root".to_owned(), DiskLimits { read_bytes: Some(30_000_000), ..limits }),
+        ];
+        assert_eq!(disk_limits(&ClusterState::default(), &instance), wanted.into());
+        assert_eq!(boot_priorities(&ClusterState::default(), &instance), [("root".to_owned(), 1)].into());
+        assert_eq!(nic_buses(&ClusterState::default(), &instance), [("eth1".to_owned(), NicBus::Usb)].into());
+        assert_eq!(tpm(&ClusterState::default(), &instance), None);
+        instance.spec.devices.insert("secrets".to_owned(), map(&[("type", "tpm")]));
+        assert_eq!(tpm(&ClusterState::default(), &instance).as_deref(), Some("secrets"));
+        let io = DiskIo { bus: DiskBus::Nvme, cache: DiskCache::None };
+        assert_eq!(disk_io(&ClusterState::default(), &instance), [("root".to_owned(), io)].into());
+    }
+}

@@ -1,0 +1,43 @@
+//! Files of a fake host that is stored in a directory.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use basalt_model::InstanceId;
+
+use super::slot::Slot;
+use crate::Error;
+
+pub(super) fn directory_error(directory: &Path, doing: &str, error: &io::Error) -> Error {
+    Error::Host(format!("fake host in {}: {doing}: {error}", directory.display()))
+}
+
+/// The listener also opens it for writing, so that it never sees an end of file.
+pub(super) fn open_wake(directory: &Path, listen: bool) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).read(listen);
+    if !listen {
+        options.custom_flags(nix::libc::O_NONBLOCK);
+    }
+    options.open(directory.join("wake"))
+}
+
+pub(super) fn slot_path(directory: &Path, id: InstanceId) -> PathBuf {
+    directory.join(format!("{id}.json"))
+}
+
+pub(super) fn load(directory: &Path, id: InstanceId) -> io::Result<Slot> {
+    match std::fs::read(slot_path(directory, id)) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Slot::default()),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let next = path.with_extension("next");
+    std::fs::write(&next, bytes)?;
+    std::fs::rename(&next, path)
+}

@@ -1,0 +1,185 @@
+//! Backup targets for the API, and the instances and volumes that are made of what they hold.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use basalt_backup::repository::{Repository, Saved};
+use basalt_backup::targets::BackupTargets;
+use basalt_model::{BackupTargetName, SnapshotId, VolumeId, backup_target as model};
+use basalt_pools::Pools;
+use basalt_port::PortError;
+use basalt_port::backup_targets::{BackupTargets as Port, Stored, StoredSeries};
+use basalt_port::backups::{BackupFile, Growth};
+use basalt_port::volumes::IncomingVolume;
+use basalt_runtime::chain;
+use basalt_step::StepError;
+use basalt_step::port_error::{of_kind, refused};
+use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
+use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_types::backup_file::Index;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::growth;
+
+/// Number of series that are looked at together.
+const AT_ONCE: usize = 8;
+
+/// Access to backup targets; new volumes are made by the agent.
+#[derive(Debug)]
+pub struct NodeBackupTargets {
+    pub backup_targets: Arc<BackupTargets>,
+    pub pools: Arc<Pools>,
+    pub incoming_volumes: Arc<IncomingVolumes>,
+}
+
+/// Only administrators use targets, so they may read all of an error.
+fn told(error: Error) -> PortError {
+    match error.kind() {
+        ErrorKind::Host => PortError::Unavailable(chain(&error)),
+        kind => of_kind(kind, chain(&error)),
+    }
+}
+
+fn id(series: VolumeId, guid: Guid) -> String {
+    format!("{series}.{guid}")
+}
+
+/// Opens the target, and finds a backup there by its [`id`].
+async fn find(
+    backup_targets: &BackupTargets,
+    backup_target: &BackupTargetName,
+    id: &str,
+) -> Result<(Repository, VolumeId, Saved), PortError> {
+    let missing = || PortError::NotFound(format!("Backup {id:?}"));
+    let (series, guid) = id.split_once('.').ok_or_else(missing)?;
+    let (series, guid): (VolumeId, Guid) =
+        (series.parse().map_err(|_| missing())?, guid.parse().map_err(|_| missing())?);
+    let backup_target = backup_targets.open(backup_target).await.map_err(told)?;
+    let saved = backup_target.saved(series).await.map_err(told)?.into_iter().find(|saved| saved.guid == guid);
+    Ok((backup_target, series, saved.ok_or_else(missing)?))
+}
+
+/// Returns what a backup is of.
+async fn index(backup_target: &Repository, series: VolumeId, saved: &Saved) -> Result<Index, Error> {
+    let subject = backup_target.manifest(series, saved).await?.subject;
+    let invalid = |error: serde_json::Error| Error::Invalid { what: "the backup".into(), why: error.to_string() };
+    serde_json::from_value(subject).map_err(invalid)
+}
+
+async fn look(backup_target: &Repository, series: VolumeId) -> Result<Option<StoredSeries>, Error> {
+    let all = backup_target.saved(series).await?;
+    if all.is_empty() {
+        return Ok(None);
+    }
+    let mut found = Index { name: series.to_string(), ..Index::default() };
+    for saved in all.iter().rev() {
+        match index(backup_target, series, saved).await {
+            // One that is damaged must not hide the others. Whoever tries it learns why.
+            Err(error) if error.kind() == ErrorKind::Invalid => {}
+            read => {
+                found = read?;
+                break;
+            }
+        }
+    }
+    let backups = all.iter().map(|saved| Stored {
+        id: id(series, saved.guid),
+        created_at: saved.at,
+        size: saved.bytes,
+        incremental: saved.base.is_some(),
+    });
+    Ok(Some(StoredSeries { id: series, index: found, backups: backups.collect() }))
+}
+
+#[async_trait]
+impl Port for NodeBackupTargets {
+    async fn begin(&self, backup_target: &model::BackupTarget) -> Result<(), PortError> {
+        self.backup_targets.begin(backup_target).await.map(drop).map_err(told)
+    }
+
+    async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
+        let backup_target = self.backup_targets.open(backup_target).await.map_err(told)?;
+        let all = backup_target.series().await.map_err(told)?;
+        let found = stream::iter(all).map(|series| look(&backup_target, series)).buffered(AT_ONCE);
+        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(told)?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    async fn open(
+        &self,
+        backup_target: &BackupTargetName,
+        id: &str,
+        check: bool,
+    ) -> Result<Box<dyn BackupFile>, PortError> {
+        let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
+        let index = index(&backup_target, series, &saved).await.map_err(told)?;
+        let (pools, incoming_volumes) = (Arc::clone(&self.pools), Arc::clone(&self.incoming_volumes));
+        Ok(Box::new(Opened {
+            index,
+            content: Content { backup_target, series, guid: saved.guid, check, pools },
+            incoming_volumes,
+        }))
+    }
+
+    async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
+        let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
+        backup_target.remove(series, saved.guid).await.map_err(told)
+    }
+}
+
+/// A backup whose manifest was read.
+#[derive(Debug)]
+struct Opened {
+    index: Index,
+    content: Content,
+    incoming_volumes: Arc<IncomingVolumes>,
+}
+
+impl BackupFile for Opened {
+    fn index(&self) -> &Index {
+        &self.index
+    }
+
+    fn restore(self: Box<Self>, id: VolumeId, _: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume> {
+        let Opened { content, incoming_volumes, .. } = *self;
+        Box::new(Rest { id, content, growth, incoming_volumes })
+    }
+}
+
+/// What is to become a volume.
+#[derive(Debug)]
+struct Content {
+    backup_target: Repository,
+    series: VolumeId,
+    guid: Guid,
+    check: bool,
+    pools: Arc<Pools>,
+}
+
+#[derive(Debug)]
+struct Rest {
+    id: VolumeId,
+    content: Content,
+    growth: Growth,
+    incoming_volumes: Arc<IncomingVolumes>,
+}
+
+#[async_trait]
+impl IncomingVolume for Rest {
+    async fn deliver(self: Box<Self>) -> Result<(), PortError> {
+        let (id, incoming_volumes) = (self.id, Arc::clone(&self.incoming_volumes));
+        incoming_volumes.offer(id, self).await.map_err(refused)
+    }
+}
+
+#[async_trait]
+impl Fill for Rest {
+    async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
+        let Rest { content: Content { backup_target, series, guid, check, pools }, growth, .. } = *self;
+        let progress = Progress::new();
+        let _shown = pools.transfers.show(to.id, &progress);
+        let restored =
+            backup_target.restore((series, guid), (store, &growth::widened(to, &growth)), check, &progress).await;
+        growth::fit(store, to, growth, restored).await
+    }
+}

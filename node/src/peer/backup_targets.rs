@@ -1,0 +1,167 @@
+//! Directories of backup targets, for the members that send their backups there. What they send is encrypted.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use basalt_backup::store::dir::Directory;
+use basalt_backup::store::{LARGEST, ObjectStore};
+use basalt_backup::targets::PeerStores;
+use basalt_model::backup_target::BackupTargetKind;
+use basalt_model::{BackupTargetName, Cluster, NodeId, keys};
+use basalt_runtime::chain;
+use basalt_storage::{Error, ErrorKind};
+use bytes::Bytes;
+use http::{Method, Request, StatusCode};
+use serde::{Deserialize, Serialize};
+
+use super::client::PeerClient;
+
+/// Time limit for one request.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// Largest answer in bytes: an object, or the list of a directory.
+const LARGEST_ANSWER: usize = 64 << 20;
+
+/// What a request is about.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Ask {
+    name: String,
+    /// Whether the name is that of a directory.
+    #[serde(rename = "folder")]
+    directory: bool,
+}
+
+/// Serves the directories that are on this member.
+pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
+    async fn serve(
+        State(cluster): State<Arc<dyn Cluster>>,
+        Path(backup_target): Path<String>,
+        Query(Ask { name, directory }): Query<Ask>,
+        method: Method,
+        body: Body,
+    ) -> Response {
+        let store = match store(&*cluster, &backup_target) {
+            Ok(store) => store,
+            Err(error) => return refusal(&error),
+        };
+        let done = match (method, directory) {
+            (Method::PUT, false) => match axum::body::to_bytes(body, LARGEST).await {
+                Ok(object) => store.put(&name, object).await.map(|()| StatusCode::OK.into_response()),
+                Err(_) => return StatusCode::BAD_REQUEST.into_response(),
+            },
+            (Method::GET, false) => store.get(&name).await.map(IntoResponse::into_response),
+            (Method::GET, true) => store.list(&name).await.map(|names| Json(names).into_response()),
+            (Method::DELETE, false) => store.remove(&name).await.map(|()| StatusCode::OK.into_response()),
+            (Method::DELETE, true) => store.clear(&name).await.map(|()| StatusCode::OK.into_response()),
+            (_, _) => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
+        };
+        done.unwrap_or_else(|error| refusal(&error))
+    }
+    Router::new()
+        .route(&format!("{}/{{vault}}", super::BACKUP_TARGETS), get(serve).put(serve).delete(serve))
+        .with_state(cluster)
+}
+
+/// Returns the directory of a target on this member.
+fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
+    let (view, me) = (cluster.view(), cluster.standing().me);
+    let found = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
+    let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.home == Some(me));
+    let path = found.and_then(|found| keys::backup_target::PATH.of(&found.config));
+    let unknown =
+        || Error::Invalid { what: format!("backup target {backup_target}"), why: "is not on this member".into() };
+    path.map(Directory::new).ok_or_else(unknown)
+}
+
+/// The status says of which kind the error is: see [`PeerDirectory::failure`].
+fn refusal(error: &Error) -> Response {
+    let status = match error.kind() {
+        ErrorKind::NotFound => StatusCode::NOT_FOUND,
+        ErrorKind::NoSpace => StatusCode::INSUFFICIENT_STORAGE,
+        ErrorKind::Invalid | ErrorKind::Unsupported => StatusCode::BAD_REQUEST,
+        ErrorKind::Busy => StatusCode::CONFLICT,
+        ErrorKind::Host => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    (status, chain(error)).into_response()
+}
+
+/// The directory of a target on another member.
+#[derive(Debug)]
+pub(crate) struct PeerDirectory {
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) home: NodeId,
+    pub(crate) backup_target: BackupTargetName,
+}
+
+impl PeerDirectory {
+    async fn ask(&self, method: Method, name: &str, directory: bool, body: Bytes) -> Result<Bytes, Error> {
+        // Names consist of letters, digits, dots, hyphens and slashes.
+        let path = format!("{}/{}?name={name}&folder={directory}", super::BACKUP_TARGETS, self.backup_target);
+        let request = Request::builder().method(method).uri(path).body(Body::from(body));
+        let request = request.map_err(|error| self.lost(error.to_string()))?;
+        let exchange = async {
+            let answer = self.peers.send(self.home, request).await.map_err(|error| self.lost(chain(&error)))?;
+            let status = answer.status();
+            let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST_ANSWER).await;
+            let body = body.map_err(|error| self.lost(chain(&error)))?;
+            if status.is_success() { Ok(body) } else { Err(self.failure(status, &body)) }
+        };
+        tokio::time::timeout(TIMEOUT, exchange).await.map_err(|_| self.lost("no answer in time".into()))?
+    }
+
+    fn place(&self) -> String {
+        format!("backup target {} on member {}", self.backup_target, self.home)
+    }
+
+    fn lost(&self, why: String) -> Error {
+        Error::Host { place: self.place(), step: "ask the member".into(), source: why.into() }
+    }
+
+    fn failure(&self, status: StatusCode, text: &[u8]) -> Error {
+        let (what, why) = (self.place(), String::from_utf8_lossy(text).into_owned());
+        match status {
+            StatusCode::NOT_FOUND => Error::NotFound { what },
+            StatusCode::INSUFFICIENT_STORAGE => {
+                Error::NoSpace { place: what, step: "store backup".into(), source: why.into() }
+            }
+            StatusCode::BAD_REQUEST => Error::Invalid { what, why },
+            StatusCode::CONFLICT => Error::Busy { what, why },
+            _ => self.lost(format!("it answered {status}: {why}")),
+        }
+    }
+}
+
+#[async_trait]
+impl ObjectStore for PeerDirectory {
+    async fn put(&self, name: &str, object: Bytes) -> Result<(), Error> {
+        self.ask(Method::PUT, name, false, object).await.map(drop)
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, Error> {
+        self.ask(Method::GET, name, false, Bytes::new()).await
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<String>, Error> {
+        let names = self.ask(Method::GET, directory, true, Bytes::new()).await?;
+        serde_json::from_slice(&names).map_err(|error| self.lost(error.to_string()))
+    }
+
+    async fn remove(&self, name: &str) -> Result<(), Error> {
+        self.ask(Method::DELETE, name, false, Bytes::new()).await.map(drop)
+    }
+
+    async fn clear(&self, directory: &str) -> Result<(), Error> {
+        self.ask(Method::DELETE, directory, true, Bytes::new()).await.map(drop)
+    }
+}
+
+impl PeerStores for PeerClient {
+    fn directory(self: Arc<Self>, member: NodeId, name: &BackupTargetName) -> Arc<dyn ObjectStore> {
+        Arc::new(PeerDirectory { peers: self, home: member, backup_target: name.clone() })
+    }
+}

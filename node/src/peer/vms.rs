@@ -1,0 +1,137 @@
+//! Running virtual machines on their way between members at level 9.
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use basalt_agent::Agent;
+use basalt_driver::ByteStream;
+use basalt_migration::source::vm;
+use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
+use basalt_model::{Epoch, InstanceId, NodeId};
+use basalt_port::transfer::Rounds;
+use basalt_runtime::{OnExit, Supervisor, chain};
+use basalt_step::StepError;
+use http::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+
+use super::client::PeerClient;
+use super::{transfers, upgrade};
+
+/// Name of the protocol that follows the upgrade.
+const PROTOCOL: &str = "basalt-machine";
+/// Last part of the address of a VM's hardware. Members of an earlier release take it for an unknown [`Line`].
+const HARDWARE: &str = "hardware";
+/// Longest description or refusal, in bytes.
+const LONGEST: usize = 1 << 20;
+
+/// Returns this member's agent once there is one.
+pub type Home = Arc<dyn Fn() -> Option<Arc<Agent>> + Send + Sync>;
+
+#[derive(Clone)]
+struct Service {
+    agent: Home,
+    supervisor: Supervisor,
+}
+
+fn refusal(why: &StepError) -> Response {
+    let status = if why.passes() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CONFLICT };
+    (status, why.to_string()).into_response()
+}
+
+/// Serves the VMs that leave this member.
+pub fn routes(agent: Home, supervisor: Supervisor) -> Router {
+    async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
+        let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
+        match vm::describe(agent.for_migration().migration(), OutgoingId { id, target_epoch: Epoch(epoch) }).await {
+            Ok(description) => description.into_response(),
+            Err(why) => refusal(&why),
+        }
+    }
+    async fn hardware(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
+        let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
+        match vm::hardware(&*agent, OutgoingId { id, target_epoch: Epoch(epoch) }).await {
+            Ok(Some(hardware)) => hardware.into_response(),
+            Ok(None) => StatusCode::NO_CONTENT.into_response(),
+            Err(why) => refusal(&why),
+        }
+    }
+    async fn connect(
+        State(service): State<Service>,
+        Path((id, epoch, line)): Path<(InstanceId, u64, String)>,
+        request: Request<Body>,
+    ) -> Response {
+        let Some(line) = Line::named(&line) else { return StatusCode::NOT_FOUND.into_response() };
+        let Some(agent) = (service.agent)() else {
+            return StatusCode::SERVICE_UNAVAILABLE.into_response();
+        };
+        let (answer, upgrade) = upgrade::accept(request, PROTOCOL);
+        let Some(upgrade) = upgrade else { return answer };
+        service.supervisor.spawn("VM connection", OnExit::Log, async move {
+            match upgrade.await {
+                Ok(connection) => {
+                    let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
+                    vm::depart(agent, migration_id, line, Box::new(TokioIo::new(connection)));
+                }
+                Err(error) => tracing::debug!(%error, "the new home of a VM has gone"),
+            }
+        });
+        answer
+    }
+    Router::new()
+        .route(&format!("{}/{{id}}/{{epoch}}", super::VMS), get(describe))
+        .route(&format!("{}/{{id}}/{{epoch}}/{HARDWARE}", super::VMS), get(hardware))
+        .route(&format!("{}/{{id}}/{{epoch}}/{{line}}", super::VMS), get(connect))
+        .with_state(Service { agent, supervisor })
+}
+
+/// Fetches VMs from other members.
+#[derive(Debug)]
+pub struct PeerVms(pub Arc<PeerClient>);
+
+fn path(OutgoingId { id, target_epoch }: OutgoingId) -> String {
+    format!("{}/{id}/{}", super::VMS, target_epoch.0)
+}
+
+impl PeerVms {
+    /// Asks a member for a text. `None` if it has none.
+    async fn ask(&self, home: NodeId, path: &str) -> Result<Option<String>, StepError> {
+        let answer = self.0.get(home, path).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
+        let status = answer.status();
+        let text = axum::body::to_bytes(Body::new(answer.into_body()), LONGEST).await;
+        let text = text.map_err(|error| StepError::PeerGone(chain(&error)))?;
+        let text = String::from_utf8_lossy(&text).into_owned();
+        match status {
+            StatusCode::OK => Ok(Some(text)),
+            StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => Ok(None),
+            StatusCode::CONFLICT => Err(StepError::Refused(text)),
+            _ => Err(StepError::PeerGone(format!("member {home} answered {status}: {text}"))),
+        }
+    }
+}
+
+#[async_trait]
+impl VmTransport for PeerVms {
+    async fn hardware(&self, home: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
+        self.ask(home, &format!("{}/{HARDWARE}", path(migration_id))).await
+    }
+
+    async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
+        let described = self.ask(home, &path(migration_id)).await?;
+        described.ok_or_else(|| StepError::PeerGone(format!("member {home} does not describe the VM")))
+    }
+
+    async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds> {
+        transfers::rounds(&self.0, home, id.into()).await
+    }
+
+    async fn open(&self, home: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>> {
+        let path = format!("{}/{}", path(migration_id), line.name());
+        Ok(Box::new(upgrade::open(&self.0, home, &path, PROTOCOL).await?))
+    }
+}

@@ -1,0 +1,80 @@
+//! Carries out a plan: proposes its commands, and waits until members have done what the next ones need. A volume that
+//! cannot come back holds up no other one. After a crash, a new search finds what is left to do.
+
+use std::time::Duration;
+
+use basalt_model::instance::Phase;
+use basalt_model::pool::PoolStatus;
+use basalt_model::{Cluster, ProposeError, StateView};
+use basalt_runtime::chain;
+
+use super::plan::Step;
+
+/// How long a member may take for one step.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns what has failed.
+pub(super) async fn carry_out(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
+    let mut failures = Vec::new();
+    for step in steps {
+        let failed = match step {
+            Step::Propose(command) => match cluster.propose(*command).await {
+                Ok(_) => None,
+                Err(ProposeError::Rejected(why)) => Some(why.to_string()),
+                // Nothing else would get through either.
+                Err(error) => {
+                    failures.push(chain(&error));
+                    return failures;
+                }
+            },
+            waits @ (Step::Pool(..) | Step::Instance(_)) => wait(cluster, &waits).await,
+        };
+        failures.extend(failed);
+    }
+    failures
+}
+
+/// Waits for a member. Returns why that was in vain.
+async fn wait(cluster: &dyn Cluster, step: &Step) -> Option<String> {
+    let settled = async {
+        let mut view = cluster.view();
+        loop {
+            if let Some(outcome) = outcome(&view, step) {
+                return outcome.err();
+            }
+            view = cluster.changed_since(view.version).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, settled).await.unwrap_or_else(|_| Some(late(&cluster.view(), step)))
+}
+
+/// Returns what has come of a step; `None` while nobody can say.
+fn outcome(view: &StateView, step: &Step) -> Option<Result<(), String>> {
+    match step {
+        Step::Propose(_) => Some(Ok(())),
+        Step::Pool(name, node) => match view.pools.get(name)?.status.get(node)? {
+            PoolStatus::Ready { .. } => Some(Ok(())),
+            PoolStatus::Failed { reason } => Some(Err(format!("storage pool {name}: {reason}"))),
+        },
+        Step::Instance(id) => {
+            let Some(instance) = view.instances.get(id) else { return Some(Ok(())) };
+            let report = instance.current_report().filter(|_| instance.settled())?;
+            match (&report.reason, report.phase) {
+                (Some(reason), Phase::Failed) => Some(Err(format!("instance {}: {reason}", instance.name))),
+                (_, _) => Some(Ok(())),
+            }
+        }
+    }
+}
+
+fn late(view: &StateView, step: &Step) -> String {
+    let what = match step {
+        Step::Propose(_) => "a change".to_owned(),
+        Step::Pool(name, _) => format!("storage pool {name}"),
+        Step::Instance(id) => {
+            let instance = view.instances.get(id).map(|instance| instance.name.as_str());
+            format!("instance {}", instance.unwrap_or_default())
+        }
+    };
+    format!("{what} was not looked at within {} s", TIMEOUT.as_secs())
+}

@@ -1,0 +1,207 @@
+//! An engine for virtual machines that can be moved while they run, as far as the agent can tell: nothing of them arrives.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use basalt_driver::fake::FakeDriver;
+use basalt_driver::{
+    ByteStream, Disk, Error, Event, GuestAccess, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Lines, Links,
+    Migratable, Probe, Quiesced, Sending, Stateful, Usage,
+};
+use basalt_model::InstanceId;
+use basalt_model::instance::{Engine, StopMode};
+use tokio::sync::mpsc;
+
+/// What was done to send VMs, in this order.
+pub(crate) type Steps = Arc<Mutex<Vec<&'static str>>>;
+
+#[derive(Debug)]
+pub(crate) struct Vms {
+    pub(crate) driver: FakeDriver,
+    /// How often a VM was let go on here after its move.
+    pub(crate) stays: Arc<AtomicUsize>,
+    pub(crate) steps: Steps,
+}
+
+/// A VM on its way to nowhere.
+#[derive(Debug)]
+struct Leaving {
+    steps: Steps,
+    /// How long each copy of its disk takes.
+    copy: Duration,
+}
+
+impl Leaving {
+    fn note(&self, step: &'static str) {
+        self.steps.lock().unwrap().push(step);
+    }
+}
+
+#[async_trait]
+impl Sending for Leaving {
+    async fn copy_changes(&self, _: Option<u64>) -> Result<(), Error> {
+        tokio::time::sleep(self.copy).await;
+        self.note("disk");
+        Ok(())
+    }
+
+    async fn begin_memory(&self) -> Result<(), Error> {
+        self.note("memory");
+        Ok(())
+    }
+
+    async fn paused(&self) -> Result<(), Error> {
+        // The disk is copied beside the memory.
+        while self.steps.lock().unwrap().last() != Some(&"disk") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        self.note("paused");
+        Ok(())
+    }
+
+    async fn finish(&self) -> Result<(), Error> {
+        self.note("rest");
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl InstanceDriver for Vms {
+    fn engine(&self) -> Engine {
+        self.driver.engine()
+    }
+
+    async fn probe(&self) -> Probe {
+        self.driver.probe().await
+    }
+
+    async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
+        self.driver.list().await
+    }
+
+    async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
+        self.driver.inspect(id).await
+    }
+
+    async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
+        self.driver.prepare(guest).await
+    }
+
+    async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
+        self.driver.start(guest).await
+    }
+
+    async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
+        self.driver.stop(id, mode).await
+    }
+
+    async fn pause(&self, id: InstanceId) -> Result<(), Error> {
+        self.driver.pause(id).await
+    }
+
+    async fn resume(&self, id: InstanceId) -> Result<(), Error> {
+        self.driver.resume(id).await
+    }
+
+    async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
+        self.driver.destroy(id).await
+    }
+
+    async fn usage(&self, id: InstanceId) -> Result<Usage, Error> {
+        self.driver.usage(id).await
+    }
+
+    async fn links(&self, id: InstanceId) -> Result<Links, Error> {
+        self.driver.links(id).await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Event>> {
+        self.driver.events()
+    }
+
+    fn access(&self) -> Option<&dyn GuestAccess> {
+        self.driver.access()
+    }
+
+    fn files(&self) -> Option<&dyn GuestFiles> {
+        Some(self)
+    }
+
+    fn migratable(&self) -> Option<&dyn Migratable> {
+        Some(self)
+    }
+
+    fn stateful(&self) -> Option<&dyn Stateful> {
+        self.driver.stateful()
+    }
+}
+
+#[async_trait]
+impl GuestFiles for Vms {
+    async fn sftp(&self, _: InstanceId) -> Result<Box<dyn ByteStream>, Error> {
+        Err(Error::Unsupported("there are no files".into()))
+    }
+
+    async fn quiesce(&self, _: InstanceId) -> Option<Box<dyn Quiesced>> {
+        Some(Box::new(Frozen))
+    }
+}
+
+/// File systems that stay frozen.
+struct Frozen;
+
+#[async_trait]
+impl Quiesced for Frozen {
+    async fn end(self: Box<Self>) -> bool {
+        true
+    }
+}
+
+#[async_trait]
+impl Migratable for Vms {
+    async fn check_hardware(&self, hardware: &str) -> Result<(), Error> {
+        Err(Error::Host(format!("this member has no {hardware}")))
+    }
+
+    async fn describe(&self, _: InstanceId) -> Result<String, Error> {
+        Ok(String::new())
+    }
+
+    async fn check(&self, _: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn track(&self, _: InstanceId, _: Option<&Disk>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn expect(&self, _: &GuestSpec, _: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn receive(&self, _: InstanceId, _: Lines) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn keep_packets(&self, _: InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    async fn settle(&self, _: InstanceId) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Where a pause has its limit, the disk changes too much for that.
+    async fn send(&self, _: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error> {
+        self.steps.lock().unwrap().extend(lines.volumes.iter().map(|_| "volume"));
+        let copy = pause.map_or(Duration::ZERO, |pause| pause + Duration::from_millis(300));
+        Ok(Box::new(Leaving { steps: self.steps.clone(), copy }))
+    }
+
+    async fn stay(&self, id: InstanceId) -> Result<(), Error> {
+        self.stays.fetch_add(1, Ordering::Relaxed);
+        self.driver.resume(id).await
+    }
+}

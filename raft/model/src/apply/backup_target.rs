@@ -1,0 +1,171 @@
+//! Backup targets, and the backups that are on their way to them.
+
+use super::{Outcome, invalid, next_generation, not_found};
+use crate::backup::Options;
+use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
+use crate::change::{Change, Held, Scope};
+use crate::command::{BackupCommand, BackupTargetCommand};
+use crate::generation::Expect;
+use crate::level::LEVEL_9;
+use crate::snapshot::Stage;
+use crate::{
+    BackupName, BackupTargetName, ClusterState, InstanceId, ProjectName, Rejected, SnapshotId, Timestamp, VolumeId,
+};
+
+/// Volume, and the target.
+type Key = (VolumeId, BackupTargetName);
+
+impl Change for BackupTargetCommand {
+    fn apply(&self, state: &mut ClusterState) -> Outcome {
+        match self {
+            BackupTargetCommand::Put { backup_target, expect } => put(state, backup_target, *expect),
+            BackupTargetCommand::Remove(name) => remove(state, name),
+            BackupTargetCommand::Begin { backup_target, volume, id, at } => {
+                begin(state, (*volume, backup_target.clone()), *id, *at)
+            }
+            BackupTargetCommand::End { backup_target, volume, id, at, failed } => {
+                let run = Run { id: *id, at: *at, failed: failed.clone() };
+                end(state, &(*volume, backup_target.clone()), run);
+                Ok(())
+            }
+            BackupTargetCommand::Verified { backup_target, verified } => {
+                let found =
+                    state.backup_targets.get_mut(backup_target).ok_or_else(|| not_found(WHAT, backup_target))?;
+                found.verified = Some(verified.clone());
+                Ok(())
+            }
+        }
+    }
+
+    fn feature_level(&self) -> u32 {
+        LEVEL_9
+    }
+
+    fn scope(&self, _: &ClusterState) -> Scope {
+        Scope::Nothing
+    }
+
+    fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
+        Vec::new()
+    }
+
+    fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+        for backup_target in state.backup_targets.values() {
+            if let Err(why) = backup_target::check(backup_target, state.feature_level) {
+                broken.push(format!("backup target {} may not be as it is: {why}", backup_target.name));
+            }
+        }
+        for ((volume, backup_target), series) in state.series.iter() {
+            let has_volume = state.instances.contains_key(&InstanceId(volume.0)) || state.volumes.contains_key(volume);
+            if !has_volume || !state.backup_targets.contains_key(backup_target) {
+                broken.push(format!("backups of {volume} go to {backup_target}, and one of both does not exist"));
+            }
+            if series.current.is_some() && series.current == series.last.as_ref().map(|run| run.id) {
+                broken.push(format!("a backup of {volume} to {backup_target} is over, and is still being made"));
+            }
+        }
+    }
+}
+
+fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -> Outcome {
+    let found = state.backup_targets.get(&backup_target.name);
+    let generation = next_generation(WHAT, &backup_target.name, found.map(|found| found.generation), expect)?;
+    let may_move = |found: &BackupTarget| state.feature_level >= LEVEL_9 && found.has_lost_home(state);
+    let is_new_home = found.is_none_or(|found| found.home != backup_target.home);
+    if let Some(found) = found
+        && (found.kind != backup_target.kind || (is_new_home && !may_move(found)))
+    {
+        return Err(invalid("driver", "a backup target stays where it is: create another one"));
+    }
+    if let Some(home) = backup_target.home.filter(|home| is_new_home && !state.members.contains_key(home)) {
+        return Err(not_found("member", home));
+    }
+    backup_target::check(backup_target, state.feature_level)
+        .map_err(|wrong| invalid(&format!("config.{}", wrong.key), wrong.why))?;
+    let verified = found.and_then(|found| found.verified.clone());
+    state
+        .backup_targets
+        .insert(backup_target.name.clone(), BackupTarget { generation, verified, ..backup_target.clone() });
+    Ok(())
+}
+
+fn remove(state: &mut ClusterState, name: &BackupTargetName) -> Outcome {
+    if !state.backup_targets.contains_key(name) {
+        return Err(not_found(WHAT, name));
+    }
+    if let Some(user) = state.backup_target_users(name).into_iter().next() {
+        return Err(Rejected::Busy(format!("{WHAT} {name} is used by {user}")));
+    }
+    let running: Vec<(VolumeId, SnapshotId)> = state
+        .series
+        .iter()
+        .filter(|((_, of), _)| of == name)
+        .filter_map(|((v, _), s)| Some((*v, s.current?)))
+        .collect();
+    running.into_iter().for_each(|key| drop_snapshot(state, key));
+    state.series.retain(|(_, of), _| of != name);
+    state.backup_targets.remove(name);
+    Ok(())
+}
+
+fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, at: Timestamp) -> Outcome {
+    let (volume, backup_target) = &key;
+    if !state.backup_targets.contains_key(backup_target) {
+        return Err(not_found(WHAT, backup_target));
+    }
+    let series = state.series.get(&key).cloned();
+    if let Some(Series { current, last, .. }) = &series {
+        // The proposer retries because the first reply was lost.
+        if *current == Some(id) || last.as_ref().is_some_and(|run| run.id == id) {
+            return Ok(());
+        }
+        if current.is_some() {
+            return Err(Rejected::Busy(format!("the last backup to {backup_target} is still being made")));
+        }
+    }
+    // Nobody else uses such a name.
+    let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
+    let options = Options { alone: true, ..Options::default() };
+    let create = BackupCommand::Create { volume: *volume, id, name, options, at, expires_at: Timestamp::NEVER };
+    create.apply(state)?;
+    let series = series.unwrap_or(Series { id: *volume, current: None, last: None, newest: Timestamp::NEVER });
+    state.series.insert(key, Series { current: Some(id), ..series });
+    Ok(())
+}
+
+/// Accepts the result of the backup that is being made. One that comes twice, or too late, changes nothing.
+fn end(state: &mut ClusterState, key: &Key, run: Run) {
+    let Some(series) = state.series.get_mut(key).filter(|series| series.current == Some(run.id)) else { return };
+    let id = run.id;
+    if run.failed.is_none() {
+        series.newest = run.at;
+    }
+    series.current = None;
+    series.last = Some(run);
+    drop_snapshot(state, (key.0, id));
+}
+
+/// Has the home remove the snapshot of a backup.
+fn drop_snapshot(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
+    if let Some(backup) = state.backups.get_mut(&key) {
+        backup.stage = Stage::Deleting;
+        state.instances.touch(InstanceId(key.0.0));
+    }
+}
+
+/// Gives a volume the series of the one whose place it takes, so that its backups go on from there.
+pub(super) fn follow(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
+    let moved: Vec<(Key, Series)> = state
+        .series
+        .iter()
+        .filter(|((of, _), _)| *of == from)
+        .map(|(key, series)| (key.clone(), series.clone()))
+        .collect();
+    for (key, series) in moved {
+        state.series.remove(&key);
+        if let Some(current) = series.current {
+            drop_snapshot(state, (from, current));
+        }
+        state.series.insert((to, key.1), Series { current: None, ..series });
+    }
+}

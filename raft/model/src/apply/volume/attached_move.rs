@@ -1,0 +1,71 @@
+//! Storage volumes that move to another member with their instance.
+
+use super::{available, copy, key};
+use crate::apply::{Outcome, backup, invalid};
+use crate::instance::Instance;
+use crate::snapshot::Stage;
+use crate::volume::Volume;
+use crate::{ClusterState, Epoch, NodeId, Rejected};
+
+/// Checks that no other work is under way on the volumes: their new home would not know of it.
+pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> Outcome {
+    for Volume { id, name, .. } in volumes {
+        available(state, *id)?;
+        copy::not_a_source(state, *id, None).map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
+        let backups = state.backups_of(*id).map(|backup| &backup.stage);
+        if state
+            .snapshots_of_volume(*id)
+            .map(|snapshot| &snapshot.stage)
+            .chain(backups)
+            .any(|stage| *stage == Stage::Pending)
+        {
+            return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the instance can take the volumes along. This refusal is for good: an evacuation must not wait for its end.
+pub(in crate::apply) fn check(
+    state: &ClusterState,
+    found: &Instance,
+    volumes: &[&Volume],
+    to: Option<NodeId>,
+) -> Outcome {
+    state.cannot_carry(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
+}
+
+/// Gives the volumes their new home.
+pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (home, epoch): (NodeId, Epoch)) {
+    for old in volumes {
+        let new = Volume { home, epoch, ..(*old).clone() };
+        state.volume_moves.remove(&new.id);
+        state.volume_names.remove(&key(old));
+        state.volume_names.insert(key(&new), new.id);
+        backup::end(state, new.id);
+        state.volumes.insert(new.id, new);
+    }
+}
+
+/// Refuses a change of a profile that would change the volumes of an instance while it carries them. Both of its members
+/// count on the devices that it had when the move began.
+pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
+    let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
+    match before.carried_by(user.id).is_empty() || disks(before) == disks(after) {
+        true => Ok(()),
+        false => Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name))),
+    }
+}
+
+pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
+    for (id, (_, epoch)) in state.volume_moves.iter() {
+        let Some(volume) = state.volumes.get(id).filter(|volume| volume.epoch < *epoch) else {
+            broken.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
+            continue;
+        };
+        let Some(carrier) = state.carrier(*id) else { continue };
+        if !volume.is_ready() || !state.instances_with(volume).any(|user| user.id == carrier.id) {
+            broken.push(format!("instance {} carries storage volume {}, and cannot use it", carrier.name, volume.name));
+        }
+    }
+}

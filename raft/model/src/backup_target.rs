@@ -1,0 +1,219 @@
+//! Backup targets: where scheduled backups are kept, when they are made, and how long they stay.
+//!
+//! ```text
+//!  leader, user --Begin--> Series { current } + a hidden backup --home sends that--> End --> Series { last, newest }
+//!                                                                  '--> the target: what can be restored
+//! ```
+//! What a target holds is known from itself alone, so that it can be restored after the cluster is lost. This records only
+//! what is going on. **Never here:** the key that the backups are encrypted with, and the credentials for a store. The
+//! operator keeps them in files on the members.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::Backup;
+use crate::instance::Config;
+use crate::keys::backup_target as keys;
+use crate::keys::{self as tables, InvalidKey};
+use crate::schedule::Schedule;
+use crate::{BackupTargetName, ClusterState, Generation, NodeId, SnapshotId, Timestamp, VolumeId};
+
+/// What users call it.
+pub(crate) const WHAT: &str = "backup target";
+
+/// Kind of place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupTargetKind {
+    /// A directory on one member.
+    #[serde(rename = "dir")]
+    Dir,
+    /// A bucket of an S3 store.
+    #[serde(rename = "s3")]
+    S3,
+}
+
+impl BackupTargetKind {
+    /// Returns the API name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            BackupTargetKind::Dir => "dir",
+            BackupTargetKind::S3 => "s3",
+        }
+    }
+}
+
+/// One backup target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTarget {
+    pub name: BackupTargetName,
+    pub kind: BackupTargetKind,
+    /// The member that has the directory.
+    pub home: Option<NodeId>,
+    pub description: String,
+    /// Keys of [`crate::keys::backup_target`].
+    pub config: Config,
+    pub generation: Generation,
+    /// The last backup that was restored to see whether it can be.
+    #[serde(default)]
+    pub verified: Option<Verified>,
+}
+
+/// Result of a restore into a throw-away instance or volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verified {
+    pub at: Timestamp,
+    /// What the backup is of, for people.
+    pub what: String,
+    pub failed: Option<String>,
+}
+
+/// The backups of one volume in one target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Series {
+    /// Names the series in the target: the id of the volume, or of the one that it was moved from.
+    pub id: VolumeId,
+    /// The backup that is being made, as a snapshot of the volume.
+    pub current: Option<SnapshotId>,
+    pub last: Option<Run>,
+    /// When the last backup was made that succeeded.
+    pub newest: Timestamp,
+}
+
+/// An attempt to make a backup, which is over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    pub id: SnapshotId,
+    /// When it ended.
+    pub at: Timestamp,
+    pub failed: Option<String>,
+}
+
+/// How many backups a series keeps: the first one of each of the last hours, days, weeks and months that have any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Keep {
+    pub hourly: usize,
+    pub daily: usize,
+    pub weekly: usize,
+    pub monthly: usize,
+}
+
+impl BackupTarget {
+    /// Whether its directory was on a member that has been removed.
+    pub fn has_lost_home(&self, state: &ClusterState) -> bool {
+        self.home.is_some_and(|home| !state.members.contains_key(&home))
+    }
+
+    /// Returns how many backups of each volume are kept.
+    pub fn keep(&self) -> Keep {
+        Keep {
+            hourly: keys::KEEP_HOURLY.of(&self.config),
+            daily: keys::KEEP_DAILY.of(&self.config),
+            weekly: keys::KEEP_WEEKLY.of(&self.config),
+            monthly: keys::KEEP_MONTHLY.of(&self.config),
+        }
+    }
+
+    /// Returns when backups are made of what has no schedule of its own.
+    pub fn schedule(&self) -> Schedule {
+        keys::SCHEDULE.of(&self.config)
+    }
+}
+
+/// Checks a target as all members of a cluster at this feature level do.
+///
+/// # Errors
+/// Names the key that is wrong, or missing.
+pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey> {
+    if let Err(wrong) = tables::validate(keys::TABLE, &backup_target.config, level)
+        && let Some(first) = wrong.into_iter().next()
+    {
+        return Err(first);
+    }
+    let wrong = |key: &str, why: &str| InvalidKey { key: key.to_owned(), why: why.to_owned() };
+    let path = keys::PATH.of(&backup_target.config);
+    let needed = |key: &tables::OptionalKey<String>| match key.of(&backup_target.config) {
+        None => Err(wrong(key.name(), "is missing: an S3 target needs it")),
+        Some(_) => Ok(()),
+    };
+    match backup_target.kind {
+        BackupTargetKind::Dir if backup_target.home.is_none() => Err(wrong(keys::PATH.name(), "is on no member")),
+        BackupTargetKind::Dir => match path {
+            None => Err(wrong(keys::PATH.name(), "is missing: the directory for the backups")),
+            Some(path) if !path.starts_with('/') || path.split('/').any(|part| part == "..") => {
+                Err(wrong(keys::PATH.name(), "is not an absolute path without .."))
+            }
+            Some(_) => match backup_target.config.keys().find(|key| keys::is_of_store(key)) {
+                Some(key) => Err(wrong(key, "is for S3 targets only")),
+                None => Ok(()),
+            },
+        },
+        BackupTargetKind::S3 if path.is_some() => {
+            Err(wrong(keys::PATH.name(), "is for directories only: use a prefix"))
+        }
+        BackupTargetKind::S3 => [&keys::S3_ENDPOINT, &keys::S3_BUCKET].into_iter().try_for_each(needed),
+    }
+}
+
+impl ClusterState {
+    /// Returns the series that a volume has, by target. The root volume of an instance has the instance's id.
+    pub fn series_of(&self, volume: impl Into<VolumeId>) -> impl Iterator<Item = (&BackupTargetName, &Series)> {
+        let volume = volume.into();
+        self.series
+            .iter()
+            .filter(move |((of, _), _)| *of == volume)
+            .map(|((_, backup_target), series)| (backup_target, series))
+    }
+
+    /// Whether a backup is on its way to a target. Users do not see it among their own.
+    pub fn is_scheduled(&self, backup: &Backup) -> bool {
+        self.series_of(backup.volume).any(|(_, series)| series.current == Some(backup.id))
+    }
+
+    /// Returns the URLs of what names a target in its own configuration.
+    pub fn backup_target_users(&self, backup_target: &BackupTargetName) -> Vec<String> {
+        let names = |config: &Config| tables::instance::BACKUPS_TARGET.text(config) == Some(backup_target.as_str());
+        let instances = self.instances.values().filter(|instance| names(&instance.spec.config));
+        let instances = instances.map(|one| format!("/1.0/instances/{}{}", one.name, one.project.suffix()));
+        let profiles = self.profiles.values().filter(|profile| names(&profile.config));
+        let profiles = profiles.map(|one| format!("/1.0/profiles/{}{}", one.name, one.project.suffix()));
+        let volumes = self.volumes.values().filter(|volume| volume.holds_name() && names(&volume.config));
+        instances.chain(profiles).chain(volumes.map(crate::volume::Volume::url)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::level::FEATURE_LEVEL;
+    use crate::testing::map;
+
+    fn backup_target(kind: BackupTargetKind, config: &[(&str, &str)]) -> BackupTarget {
+        BackupTarget { kind, config: map(config), ..crate::testing::backup_target("nas") }
+    }
+
+    #[test]
+    fn a_target_has_a_place() {
+        let s3 = [("s3.endpoint", "https://s3.example.org"), ("s3.bucket", "b")];
+        for (kind, config) in
+            [(BackupTargetKind::Dir, &[("path", "/srv/b"), ("keep.daily", "3")][..]), (BackupTargetKind::S3, &s3)]
+        {
+            assert_eq!(check(&backup_target(kind, config), FEATURE_LEVEL), Ok(()));
+        }
+        for (kind, config, key) in [
+            (BackupTargetKind::Dir, &[][..], "path"),
+            (BackupTargetKind::Dir, &[("path", "srv")], "path"),
+            (BackupTargetKind::Dir, &[("path", "/srv/../etc")], "path"),
+            (BackupTargetKind::Dir, &[("path", "/srv"), ("s3.bucket", "b")], "s3.bucket"),
+            (BackupTargetKind::Dir, &[("path", "/srv"), ("keep.daily", "many")], "keep.daily"),
+            (BackupTargetKind::S3, &s3[..1], "s3.bucket"),
+            (BackupTargetKind::S3, &[("path", "/srv"), s3[0], s3[1]], "path"),
+        ] {
+            assert_eq!(check(&backup_target(kind, config), FEATURE_LEVEL).unwrap_err().key, key, "{config:?}");
+        }
+    }
+
+    #[test]
+    fn a_target_has_defaults() {
+        let keep = backup_target(BackupTargetKind::Dir, &[("path", "/srv"), ("keep.hourly", "24")]).keep();
+        assert_eq!(keep, Keep { hourly: 24, daily: 7, weekly: 4, monthly: 6 });
+    }
+}

@@ -1,0 +1,43 @@
+//! Backup targets, and the backups that are on their way to them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup_target::{BackupTarget, Verified};
+use crate::generation::Expect;
+use crate::{BackupTargetName, SnapshotId, Timestamp, VolumeId};
+
+/// Backup targets. All of level 9.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupTargetCommand {
+    Put {
+        #[serde(rename = "vault")]
+        backup_target: Box<BackupTarget>,
+        expect: Expect,
+    },
+    /// What the target holds stays there.
+    Remove(BackupTargetName),
+    /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id, which is also
+    /// that of the snapshot.
+    Begin {
+        #[serde(rename = "vault")]
+        backup_target: BackupTargetName,
+        volume: VolumeId,
+        id: SnapshotId,
+        at: Timestamp,
+    },
+    /// The home of the volume has made the backup, or given up. Only the home sends it.
+    End {
+        #[serde(rename = "vault")]
+        backup_target: BackupTargetName,
+        volume: VolumeId,
+        id: SnapshotId,
+        at: Timestamp,
+        failed: Option<String>,
+    },
+    /// A backup was restored to see whether it can be.
+    Verified {
+        #[serde(rename = "vault")]
+        backup_target: BackupTargetName,
+        verified: Verified,
+    },
+}

@@ -1,0 +1,197 @@
+//! What a microVM cannot have. That changes with releases, so apply must not ask: the API does before it proposes a command,
+//! and the agent before it starts a guest.
+
+use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
+use crate::instance::{Config, Devices, Engine, Kind, Spec};
+use crate::keys::disk::{IO_BUS, PATH, TYPE};
+use crate::keys::instance::{
+    HARDWARE_NESTED, HARDWARE_WATCHDOG, IMAGE, LIMITS_CPU, LIMITS_CPU_NODES, LIMITS_MEMORY_HUGEPAGES,
+    LIMITS_MEMORY_MERGE, RAW_QEMU, SECURITY_IOMMU, SECURITY_SECUREBOOT, SMBIOS11, VM_CMDLINE, VM_ENGINE, VM_INITRD,
+    VM_KERNEL,
+};
+use crate::limit::Cpu;
+
+/// What to do about anything that a microVM lacks.
+pub const REMEDY: &str = "use vm.engine=qemu";
+
+/// How many of each a microVM can have.
+pub const MAX_PROCESSORS: usize = 128;
+pub const MAX_DISKS: usize = 26;
+pub const MAX_INTERFACES: usize = 16;
+/// Bytes in the command line of its kernel.
+pub const MAX_COMMAND_LINE: usize = 2047;
+
+/// A field, and what is wrong with it.
+pub type Fault = (String, String);
+
+/// Whether a virtual machine with this expanded configuration is a microVM.
+pub fn is_chosen(config: &Config) -> bool {
+    VM_ENGINE.of(config) == Engine::Vmm.as_str()
+}
+
+/// Whether the image of an instance says that it is Windows, as in `Windows Server 2022`.
+pub fn is_windows(config: &Config) -> bool {
+    IMAGE.of(config).any(|(name, value)| name == "os" && value.to_lowercase().contains("windows"))
+}
+
+/// Returns the keys and devices of an instance that do not go with `vm.engine`. Both are expanded.
+pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
+    if spec.kind != Kind::VirtualMachine {
+        return Vec::new();
+    }
+    let in_config = |(key, why): Fault| (format!("config.{key}"), why);
+    if !is_chosen(config) {
+        // Those of a profile are for its microVMs.
+        let set = [VM_KERNEL, VM_INITRD, VM_CMDLINE].into_iter().filter(|key| key.of(&spec.config).is_some());
+        let why = format!("is only for microVMs: unset it, or set {VM_ENGINE}=micro");
+        return set.map(|key| in_config((key.to_string(), why.clone()))).collect();
+    }
+    let lacks = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
+    let keys = lacking_keys(config).into_iter().map(lacks).chain(of_files(config)).map(in_config);
+    let lacking = devices.iter().filter_map(|(name, properties)| {
+        let (key, what) = lacking_device(properties, spec.devices.contains_key(name))?;
+        Some(lacks((format!("devices.{name}.{key}"), what)))
+    });
+    keys.chain(lacking).chain(beyond_limits(config, devices)).collect()
+}
+
+/// Returns a fault for each device that is one too many, so that a machine can lose them one by one.
+fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
+    let at_most = |most, what| format!("a microVM has at most {most} {what}");
+    let mut faults = Vec::new();
+    let processors = match LIMITS_CPU.of(config) {
+        Some(Cpu::Count(count)) => count as usize,
+        Some(Cpu::Set(set)) => set.len(),
+        None => 1,
+    };
+    if processors > MAX_PROCESSORS {
+        faults.push((format!("config.{LIMITS_CPU}"), format!("{}: {REMEDY}", at_most(MAX_PROCESSORS, "CPUs"))));
+    }
+    if VM_CMDLINE.of(config).is_some_and(|text| text.len() > MAX_COMMAND_LINE) {
+        faults.push((format!("config.{VM_CMDLINE}"), at_most(MAX_COMMAND_LINE, "bytes in its command line")));
+    }
+    let parsed: Vec<Device> = devices.values().filter_map(|properties| device::parse(properties).ok()).collect();
+    let disks = parsed.iter().filter(|device| matches!(device, Device::Root(_) | Device::Drive(_) | Device::Volume(_)));
+    let interfaces = parsed.iter().filter_map(Device::nic);
+    for (count, most, what) in [(disks.count(), MAX_DISKS, "disks"), (interfaces.count(), MAX_INTERFACES, "interfaces")]
+    {
+        let why = |number| format!("{}, and this is number {number}: {REMEDY}", at_most(most, what));
+        faults.extend((most + 1..=count).map(|number| ("devices".to_owned(), why(number))));
+    }
+    faults
+}
+
+/// Returns the keys that ask for something that microVMs lack, each with what that is.
+fn lacking_keys(config: &Config) -> Vec<(String, &'static str)> {
+    // It is on by default, and an image then boots without it.
+    let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
+    let all = [
+        (IMAGE.with("os"), is_windows(config), "firmware, which Windows needs"),
+        (SECURITY_SECUREBOOT.to_string(), wants_secure_boot, "secure boot"),
+        (HARDWARE_NESTED.to_string(), HARDWARE_NESTED.of(config), "nested virtualisation"),
+        (HARDWARE_WATCHDOG.to_string(), HARDWARE_WATCHDOG.of(config), "watchdog"),
+        (SECURITY_IOMMU.to_string(), SECURITY_IOMMU.of(config), "IOMMU"),
+        (LIMITS_CPU_NODES.to_string(), LIMITS_CPU_NODES.of(config).is_some(), "NUMA nodes"),
+        (LIMITS_MEMORY_HUGEPAGES.to_string(), LIMITS_MEMORY_HUGEPAGES.of(config), "huge pages"),
+        (LIMITS_MEMORY_MERGE.to_string(), LIMITS_MEMORY_MERGE.of(config), "merged memory"),
+        (RAW_QEMU.to_string(), RAW_QEMU.of(config).is_some(), "QEMU"),
+    ];
+    let asked = all.into_iter().filter(|(_, is_asked, _)| *is_asked).map(|(key, _, what)| (key, what));
+    asked.chain(SMBIOS11.of(config).map(|(name, _)| (SMBIOS11.with(name), "SMBIOS"))).collect()
+}
+
+fn of_files(config: &Config) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for key in [VM_KERNEL, VM_INITRD] {
+        if key.of(config).is_some_and(|path| !path.starts_with('/')) {
+            faults.push((key.to_string(), "is not an absolute path".to_owned()));
+        }
+    }
+    if VM_INITRD.of(config).is_some() && VM_KERNEL.of(config).is_none() {
+        faults.push((VM_INITRD.to_string(), format!("needs {VM_KERNEL}: the kernel on the root disk has its own")));
+    }
+    faults
+}
+
+/// Returns the key of a device that asks for something that microVMs lack, and what that is.
+fn lacking_device(properties: &Config, is_own: bool) -> Option<(&'static str, &'static str)> {
+    let is_virtio = matches!(DiskIo::of(properties).bus, DiskBus::VirtioScsi | DiskBus::VirtioBlk);
+    if !is_virtio || NicBus::of(properties) != NicBus::Virtio {
+        return Some((IO_BUS.name(), "other buses than virtio-blk for disks and virtio for network cards"));
+    }
+    let directory = (PATH.name(), "shared directories");
+    match device::parse(properties).ok()? {
+        Device::Tpm => Some((TYPE.name(), "TPM")),
+        Device::Passthrough(_) => Some((TYPE.name(), "PCI or USB devices of its member")),
+        // Those of profiles are for containers.
+        Device::Mount(_) => is_own.then_some(directory),
+        Device::Volume(volume) => volume.path.is_some().then_some(directory),
+        Device::Root(_) | Device::Drive(_) | Device::Nic(_) | Device::Unix(_) | Device::Proxy(_) | Device::None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::instance::Origin;
+    use crate::testing::map;
+
+    const MICRO: (&str, &str) = ("vm.engine", "micro");
+
+    fn told(kind: Kind, config: &[(&str, &str)], device: &[(&str, &str)]) -> Vec<String> {
+        let devices: Devices = [("d".to_owned(), map(device))].into();
+        let spec = Spec {
+            kind,
+            architecture: String::new(),
+            origin: Origin::Empty,
+            description: String::new(),
+            ephemeral: false,
+            config: map(config),
+            devices,
+            profiles: Vec::new(),
+        };
+        faults(&spec, &spec.config, &spec.devices).into_iter().map(|(field, why)| format!("{field}: {why}")).collect()
+    }
+
+    #[test]
+    fn what_a_microvm_lacks_is_named_with_the_other_engine() {
+        let none: &[(&str, &str)] = &[("type", "none")];
+        for (key, device, field) in [
+            (("image.os", "Windows Server 2022"), none, "config.image.os"),
+            (("security.secureboot", "true"), none, "config.security.secureboot"),
+            (("limits.cpu", "129"), none, "config.limits.cpu"),
+            (("smbios11.a", "b"), none, "config.smbios11.a"),
+            (MICRO, &[("type", "pci"), ("address", "01:00.0")], "devices.d.type"),
+            (MICRO, &[("type", "tpm")], "devices.d.type"),
+            (MICRO, &[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "devices.d.path"),
+            (MICRO, &[("type", "disk"), ("source", "/dev/sdb"), ("io.bus", "nvme")], "devices.d.io.bus"),
+        ] {
+            let found = told(Kind::VirtualMachine, &[MICRO, key], device);
+            assert!(matches!(&found[..], [one] if one.starts_with(field) && one.ends_with(REMEDY)), "{found:?}");
+            assert_eq!(told(Kind::Container, &[MICRO, key], device), [""; 0], "a profile may be for both");
+        }
+        let disk = [("type", "disk"), ("source", "/dev/sdb"), ("limits.max", "10MB")];
+        assert_eq!(told(Kind::VirtualMachine, &[MICRO, ("security.secureboot", "false")], &disk), [""; 0]);
+    }
+
+    #[test]
+    fn too_many_devices_and_arguments_are_refused() {
+        let many = |count, device: &[(&str, &str)]| {
+            let devices: Devices = (0..count).map(|number| (format!("d{number}"), map(device))).collect();
+            beyond_limits(&Config::new(), &devices).len()
+        };
+        assert_eq!([16, 17, 18].map(|count| many(count, &[("type", "nic"), ("network", "br0")])), [0, 1, 2]);
+        assert_eq!([26, 27].map(|count| many(count, &[("type", "disk"), ("source", "/dev/sdb")])), [0, 1]);
+        let long = |bytes| beyond_limits(&map(&[("vm.cmdline", &"x".repeat(bytes))]), &Devices::new()).len();
+        assert_eq!([2047, 2048].map(long), [0, 1]);
+    }
+
+    #[test]
+    fn a_kernel_is_a_file_of_the_member_and_only_for_microvms() {
+        let told = |config: &[(&str, &str)]| told(Kind::VirtualMachine, config, &[("type", "none")]).join("\n");
+        assert_eq!(told(&[MICRO, ("vm.kernel", "/k"), ("vm.initrd", "/i")]), "");
+        assert!(told(&[("vm.kernel", "/k")]).starts_with("config.vm.kernel: is only for microVMs"));
+        assert_eq!(told(&[MICRO, ("vm.kernel", "k")]), "config.vm.kernel: is not an absolute path");
+        assert!(told(&[MICRO, ("vm.initrd", "/i")]).starts_with("config.vm.initrd: needs vm.kernel"));
+    }
+}

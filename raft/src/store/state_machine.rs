@@ -1,0 +1,299 @@
+//! The state machine: applies committed commands and publishes one snapshot of the state per batch.
+//!
+//! Applying never waits for I/O. [`Snapshots::prepare`] writes snapshots from a clone that shares structure with the
+//! live state, and openraft is only told once the file exists.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::{Applied, ClusterState, Command, StateView, Version, invariant};
+use futures_util::{Stream, StreamExt};
+use openraft::OptionalSend;
+use openraft::entry::EntryPayload;
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use tracing::error;
+
+use super::snapshot::{self, Snapshot, SnapshotFile};
+use super::watchers::{Channels, Watchers};
+use crate::Error;
+use crate::metrics::Metrics;
+use crate::types::{Entry, LogId, Outcome, Request, SnapshotMeta, StoredMembership, TypeConfig};
+
+/// The state as of one applied entry.
+#[derive(Debug, Clone, Default)]
+struct AppliedState {
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    state: Arc<ClusterState>,
+}
+
+impl AppliedState {
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
+    }
+}
+
+/// State that the machine shares with [`Snapshots`].
+#[derive(Debug)]
+pub(crate) struct Shared {
+    dir: PathBuf,
+    metrics: Metrics,
+    latest: Mutex<AppliedState>,
+    /// Index of the last entry in the snapshot on disk.
+    saved: Mutex<u64>,
+    /// Whether the snapshot on disk is the one that the engine will ask for next.
+    prepared: AtomicBool,
+    /// Serialises writers of the snapshot file.
+    writing: tokio::sync::Mutex<()>,
+}
+
+/// The state machine that openraft drives.
+#[derive(Debug)]
+pub(crate) struct StateMachine {
+    shared: Arc<Shared>,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    state: ClusterState,
+    /// Last entry that was not about a single instance.
+    settings: Version,
+    /// Whether the batch so far has only changed configurations of instances.
+    only_edits: bool,
+    watchers: Watchers,
+}
+
+/// Writes snapshots while the machine keeps applying.
+#[derive(Debug, Clone)]
+pub(crate) struct Snapshots(Arc<Shared>);
+
+impl StateMachine {
+    /// Loads the state from the snapshot in `dir`, or starts with an empty one, and publishes it.
+    pub(crate) fn open(dir: PathBuf, channels: Channels, metrics: Metrics) -> Result<Self, Error> {
+        snapshot::remove_unfinished(&dir)?;
+        let (meta, state) = snapshot::load(&dir)?.unwrap_or_default();
+        let saved = meta.last_log_id.as_ref().map_or(0, |id| id.index());
+        let shared = Shared {
+            dir,
+            metrics,
+            latest: Mutex::default(),
+            saved: Mutex::new(saved),
+            prepared: AtomicBool::new(false),
+            writing: tokio::sync::Mutex::default(),
+        };
+        let mut state_machine = StateMachine {
+            shared: Arc::new(shared),
+            applied: meta.last_log_id,
+            membership: meta.last_membership,
+            state,
+            settings: Version(saved),
+            only_edits: false,
+            watchers: Watchers::new(channels),
+        };
+        state_machine.publish();
+        Ok(state_machine)
+    }
+
+    pub(crate) fn snapshots(&self) -> Snapshots {
+        Snapshots(Arc::clone(&self.shared))
+    }
+
+    pub(crate) fn applied(&self) -> Option<&LogId> {
+        self.applied.as_ref()
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<Outcome> {
+        let index = entry.log_id.index();
+        let answer = match entry.payload {
+            EntryPayload::Blank => None,
+            EntryPayload::Normal(request) => Some(self.apply_request(&request, index)?),
+            EntryPayload::Membership(membership) => {
+                self.settings = Version(index);
+                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                None
+            }
+        };
+        self.only_edits &= answer.is_some();
+        self.applied = Some(entry.log_id);
+        Ok(Outcome(answer))
+    }
+
+    fn apply_request(&mut self, request: &Request, index: u64) -> io::Result<Result<Applied, basalt_model::Rejected>> {
+        // Skipping an unreadable command would make replicas diverge: better to stop.
+        let command = request.decode().map_err(io::Error::other)?;
+        if !matches!(command, Command::Instance(_)) {
+            self.settings = Version(index);
+        }
+        self.only_edits &= matches!(command, Command::Instance(InstanceCommand::UpdateSpec { .. }));
+        Ok(self.state.apply(&command).map(|()| Applied { version: Version(index) }))
+    }
+
+    fn publish(&mut self) {
+        self.store_view();
+        self.watchers.wake(self.settings, false);
+    }
+
+    /// Makes the state visible to readers without waking those who wait for it.
+    fn store_view(&self) {
+        let index = self.applied.as_ref().map_or(0, |id| id.index());
+        let state = Arc::new(self.state.clone());
+        if cfg!(debug_assertions) {
+            let broken = invariant::check(&state);
+            if !broken.is_empty() {
+                error!(index, ?broken, "THE REPLICATED STATE VIOLATES ITS INVARIANTS");
+                if cfg!(test) {
+                    panic!("invariants broken at {index}: {broken:?}");
+                }
+            }
+        }
+        let latest =
+            AppliedState { applied: self.applied, membership: self.membership.clone(), state: Arc::clone(&state) };
+        let previous =
+            std::mem::replace(&mut *self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner), latest);
+        debug_assert!(
+            *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
+            "a command about an instance changed a setting at {index}, and who waits for that is not woken"
+        );
+        self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
+        self.watchers.store(StateView::new(Version(index), state));
+    }
+}
+
+/// Whether everything is the same that is watched with [`Cluster::settings_changed_since`].
+///
+/// [`Cluster::settings_changed_since`]: basalt_model::Cluster::settings_changed_since
+fn same_settings(a: &ClusterState, b: &ClusterState) -> bool {
+    // Each start from an image changes when that was last used.
+    let held =
+        |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
+    let (held_before, held_now): (Vec<_>, Vec<_>) = (held(a), held(b));
+    a.secrets == b.secrets
+        && a.feature_level == b.feature_level
+        && a.config == b.config
+        && a.members == b.members
+        && a.certificates == b.certificates
+        && a.projects == b.projects
+        && held_before == held_now
+        && a.zones == b.zones
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = Snapshots;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut answers = Vec::new();
+        self.only_edits = true;
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let outcome = self.apply_entry(entry)?;
+            answers.extend(responder.map(|r| (r, outcome)));
+            // A long batch must not hold up heartbeats, which share this thread.
+            tokio::task::consume_budget().await;
+        }
+        // A caller that has its answer must find the change in the view. Watchers come last: a dozen tasks would otherwise
+        // run before the one that a client waits for.
+        self.store_view();
+        for (responder, outcome) in answers {
+            responder.send(outcome);
+        }
+        self.watchers.wake(self.settings, self.only_edits);
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Snapshots {
+        self.snapshots()
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, file: SnapshotFile) -> Result<(), io::Error> {
+        let shared = Arc::clone(&self.shared);
+        // Held until the state is published: a writer that waits would otherwise replace the snapshot by an older one.
+        let _one = shared.writing.lock().await;
+        let (dir, announced) = (shared.dir.clone(), meta.clone());
+        let work =
+            basalt_runtime::spawn_blocking("raft-snapshot-install", move || snapshot::install(&dir, &file, &announced));
+        self.state = work.await.map_err(io::Error::other)??;
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.settings = Version(self.applied.as_ref().map_or(0, |id| id.index()));
+        *self.shared.saved.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.applied.as_ref().map_or(0, |id| id.index());
+        self.publish();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        Ok(snapshot::open(&self.shared.dir)?.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Snapshots {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        // Normally prepared already, so that a full disk fails there without harm: a snapshot that cannot be built
+        // stops the engine.
+        let prepared = self.0.prepared.swap(false, Ordering::AcqRel);
+        if !prepared || snapshot::open(&self.0.dir)?.is_none() {
+            self.write().await?;
+        }
+        let found = snapshot::open(&self.0.dir)?.ok_or_else(|| io::Error::other("the snapshot is gone"))?;
+        Ok(Snapshot { meta: found.0, snapshot: found.1 })
+    }
+}
+
+impl Snapshots {
+    fn latest(&self) -> AppliedState {
+        self.0.latest.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Index of the last entry in the snapshot on disk.
+    pub(crate) fn saved(&self) -> u64 {
+        *self.0.saved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Number of entries applied since the snapshot on disk.
+    pub(crate) fn behind(&self) -> u64 {
+        let applied = self.latest().applied.as_ref().map_or(0, |id| id.index());
+        applied.saturating_sub(self.saved())
+    }
+
+    /// Writes the snapshot that the engine will ask for next.
+    pub(crate) async fn prepare(&self) -> io::Result<()> {
+        self.write().await?;
+        self.0.prepared.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Writes a snapshot of the current state.
+    async fn write(&self) -> io::Result<()> {
+        let _one = self.0.writing.lock().await;
+        let latest = self.latest();
+        let dir = self.0.dir.clone();
+        let index = latest.applied.as_ref().map_or(0, |id| id.index());
+        let written = basalt_runtime::spawn_blocking("raft-snapshot", move || {
+            snapshot::write(&dir, &latest.meta(), &latest.state).map(drop)
+        });
+        let written = written.await.map_err(io::Error::other).and_then(|written| written);
+        match &written {
+            Ok(()) => {
+                let mut saved = self.0.saved.lock().unwrap_or_else(PoisonError::into_inner);
+                *saved = index.max(*saved);
+                self.0.metrics.snapshots.inc();
+            }
+            Err(_) => self.0.metrics.snapshot_failures.inc(),
+        }
+        written
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! Decides what an evacuation does to an instance, for the evacuation itself and for its forecast.
+
+use basalt_model::evacuation::Mode;
+use basalt_model::instance::Instance;
+use basalt_model::level::LEVEL_9;
+use basalt_model::target::Target;
+use basalt_model::{ClusterState, keys};
+
+use crate::Request;
+
+/// Effect of an evacuation on one instance.
+pub(super) enum Action<T> {
+    /// It moves to this destination.
+    Moves(T),
+    /// It stays, stopped.
+    Stays {
+        force: bool,
+        /// Why it cannot move, if it was to.
+        why: Option<String>,
+    },
+    /// The instance keeps running, because it cannot be moved.
+    Not(String),
+}
+
+/// Returns what happens to the instance. `destination` looks for another member that can take it, if that matters.
+pub(super) fn action<T>(
+    view: &ClusterState,
+    instance: &Instance,
+    mode: Mode,
+    destination: impl FnOnce() -> Result<T, String>,
+) -> Action<T> {
+    let stays = |force, why| Action::Stays { force, why };
+    // An instance that could not be created has nothing to move.
+    if !instance.made() {
+        return stays(false, None);
+    }
+    let key = keys::instance::CLUSTER_EVACUATE;
+    match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
+        (Mode::Stop, _) | (Mode::Own, "stop") => stays(false, None),
+        (Mode::Force, _) | (Mode::Own, "force-stop") => stays(true, None),
+        (Mode::Migrate, _) | (Mode::Own, "migrate") => destination().map_or_else(Action::Not, Action::Moves),
+        (Mode::Own, _) => destination().map_or_else(|why| stays(false, Some(why)), Action::Moves),
+    }
+}
+
+/// Returns what the instance needs of another member.
+///
+/// # Errors
+/// Something binds it to its own.
+pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
+    if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
+        return Err(format!("its device {name} exists only on this member"));
+    }
+    let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
+    if let Some(why) = view.cannot_carry(instance, &carried, None) {
+        return Err(why);
+    }
+    let not = instance.placement.home().map(|(node, _)| node);
+    // As for the move itself: see `departure`.
+    let near = view.standbys_of(instance.id).next();
+    Ok(Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.carrying(&carried))
+}
+
+/// Returns the target for an instance, or its copy, that cannot be on its own member.
+pub(crate) fn away(target: &Target) -> Target {
+    match target {
+        Target::Any | Target::Member(_) => Target::Any,
+        Target::Group(group) => Target::Group(group.clone()),
+    }
+}
+
+/// Whether the guest runs on while the instance is moved.
+pub(crate) fn runs_on(view: &ClusterState, instance: &Instance) -> bool {
+    view.feature_level >= LEVEL_9 && instance.can_move_live()
+}

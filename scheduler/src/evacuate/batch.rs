@@ -1,0 +1,112 @@
+//! Begins to move or stop the instances that an order concerns: some at a time, as `cluster.evacuation_parallelism` says.
+
+use basalt_model::Command;
+use basalt_model::command::MemberCommand;
+use basalt_model::evacuation::{Evacuation, Mode, Order, Stage, Task};
+use basalt_model::instance::{Instance, Intent, Placement};
+use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
+use basalt_model::member::Member;
+use basalt_model::{NodeId, Timestamp};
+
+use super::action::{Action, action, runs_on};
+use super::capacity::Rooms;
+use super::next::{Next, empty, fill};
+use super::{Planner, command, runs};
+
+impl Planner<'_> {
+    /// Returns the steps for instances that have their turn now.
+    pub(super) fn carry_out(&self, member: &Member, order: Order) -> Vec<Command> {
+        let (mut under_way, mut waiting) = (Vec::new(), Vec::new());
+        for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
+            let next = match order.task {
+                Task::Evacuate(_) => empty(self.view, member, order, instance),
+                Task::Restore => fill(self.view, member, order, instance),
+            };
+            match next {
+                Next::Nothing => {}
+                Next::Wait => under_way.push(instance),
+                Next::Begin => waiting.push(instance),
+            }
+        }
+        if under_way.is_empty() && waiting.is_empty() {
+            return vec![Command::Member(MemberCommand::OrderDone { id: member.id, at: order.at })];
+        }
+        waiting.truncate(EVACUATION_PARALLELISM.of(&self.view.config).saturating_sub(under_way.len()));
+        if waiting.is_empty() || !self.view.online(member.id) {
+            // While the member is offline, every move from or to it would fail.
+            return Vec::new();
+        }
+        match order.task {
+            Task::Evacuate(mode) => self.leave_all(member, (order.at, mode), &under_way, &waiting),
+            Task::Restore => waiting.into_iter().filter_map(|i| self.come_back(member, order, i)).collect(),
+        }
+    }
+
+    fn leave_all(
+        &self,
+        member: &Member,
+        (order, mode): (Timestamp, Mode),
+        under_way: &[&Instance],
+        waiting: &[&Instance],
+    ) -> Vec<Command> {
+        // Those that are still to be stopped need room, too.
+        let is_leaving = |instance: &&Instance| {
+            let is_here = matches!(instance.placement, Placement::On { node, .. } if node == member.id);
+            is_here && instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away)
+        };
+        let earlier: Vec<&Instance> = under_way.iter().copied().filter(is_leaving).collect();
+        let all = [&earlier[..], waiting].concat();
+        let (mut rooms, requests) = Rooms::new(self.view, self.liveness, &all);
+        let ways = all.iter().zip(requests).map(|(instance, request)| {
+            let chosen = self.destinations.of(member.id, instance.id);
+            action(self.view, instance, mode, || rooms.find(&request?, chosen))
+        });
+        let ways: Vec<Action<NodeId>> = ways.collect();
+        let turn = all.into_iter().zip(ways).skip(earlier.len());
+        turn.map(|(instance, way)| self.leave(member.id, order, instance, &way)).collect()
+    }
+
+    fn leave(&self, from: NodeId, order: Timestamp, instance: &Instance, way: &Action<NodeId>) -> Command {
+        let runs = runs(instance);
+        let base = instance.pending.evacuation.clone().unwrap_or_else(|| Evacuation {
+            origin: from,
+            target: instance.target.clone(),
+            starts: false,
+            stage: Stage::Idle,
+            order,
+            failed: None,
+        });
+        // An instance that an earlier order stopped here must still run in the end.
+        let starts = runs || base.starts && base.origin == from;
+        let evacuation = Evacuation { starts, order, failed: None, ..base };
+        let stop = |force| runs.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
+        let (evacuation, run) = match way {
+            Action::Not(why) => (Evacuation { failed: Some(why.clone()), ..evacuation }, None),
+            Action::Moves(_) => {
+                let run = if runs_on(self.view, instance) { None } else { stop(false) };
+                (Evacuation { stage: Stage::Leaving { from, moves: true }, ..evacuation }, run)
+            }
+            Action::Stays { force, .. } if runs => {
+                (Evacuation { stage: Stage::Leaving { from, moves: false }, ..evacuation }, stop(*force))
+            }
+            Action::Stays { .. } => (evacuation, None),
+        };
+        command(instance, Some(evacuation), run, self.now)
+    }
+
+    fn come_back(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
+        let present = instance.pending.evacuation.as_ref()?;
+        let (home, _) = instance.placement.home()?;
+        let evacuation = Evacuation { order: order.at, failed: None, ..present.clone() };
+        if home == member.id {
+            return Some(self.arrive(instance, &evacuation, None));
+        }
+        if !self.view.online(home) {
+            return Some(self.leave_behind(instance, &evacuation, home));
+        }
+        let runs = runs(instance);
+        let stops = runs && !runs_on(self.view, instance);
+        let run = stops.then(|| (Intent::Stopped, self.stop_mode(instance, false)));
+        Some(command(instance, Some(Evacuation { stage: Stage::Returning, starts: runs, ..evacuation }), run, self.now))
+    }
+}

@@ -1,0 +1,105 @@
+//! Finds members with room for the instances of one that is evacuated.
+//!
+//! [`Destinations`] are chosen for all of them when the evacuation begins, each with the room that the earlier ones leave, as
+//! in its forecast. An instance goes there when it has its turn, unless that member cannot take it any more. A choice that was
+//! made only then would follow every change of the load, and all that leave at the same time would go to the same member.
+
+use std::collections::BTreeMap;
+
+use basalt_model::evacuation::{Mode, Order, Task};
+use basalt_model::instance::Instance;
+use basalt_model::member::Member;
+use basalt_model::port::Liveness;
+use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
+
+use super::action::{Action, action, elsewhere};
+use crate::Request;
+use crate::capacity::{Board, Seat};
+use crate::filter;
+use crate::place::choose;
+
+/// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses anew for those
+/// that are left.
+#[derive(Debug, Clone, Default)]
+pub struct Destinations(BTreeMap<NodeId, Chosen>);
+
+#[derive(Debug, Clone)]
+struct Chosen {
+    /// The order that it was chosen for.
+    order: Timestamp,
+    homes: BTreeMap<InstanceId, NodeId>,
+}
+
+impl Destinations {
+    /// Chooses for evacuations that have begun, and forgets those that are over.
+    pub(super) fn follow(&mut self, view: &ClusterState, liveness: &dyn Liveness) {
+        let order = |member: &Member| member.order.filter(|order| matches!(order.task, Task::Evacuate(_)));
+        self.0.retain(|node, chosen| {
+            let present = view.members.get(node).and_then(order);
+            present.is_some_and(|order| order.at == chosen.order)
+        });
+        for member in view.members.values() {
+            let Some(Order { task: Task::Evacuate(mode), at }) = order(member) else { continue };
+            self.0.entry(member.id).or_insert_with(|| {
+                let moves = |(instance, way): (&Instance, Action<NodeId>)| match way {
+                    Action::Moves(to) => Some((instance.id, to)),
+                    Action::Stays { .. } | Action::Not(_) => None,
+                };
+                Chosen {
+                    order: at,
+                    homes: ways(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
+                }
+            });
+        }
+    }
+
+    /// Returns where an instance of `node` is to go.
+    pub(super) fn of(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
+        self.0.get(&node)?.homes.get(&id).copied()
+    }
+}
+
+/// Returns what the evacuation of a member, which accepts no instances any more, does to those that it has.
+pub(super) fn ways<'a>(
+    view: &'a ClusterState,
+    liveness: &dyn Liveness,
+    node: NodeId,
+    mode: Mode,
+) -> Vec<(&'a Instance, Action<NodeId>)> {
+    let instances: Vec<&Instance> = view.living_on(node).filter(|i| i.placement.moving().is_none()).collect();
+    let (mut rooms, requests) = Rooms::new(view, liveness, &instances);
+    let all = instances.into_iter().zip(requests);
+    all.map(|(instance, request)| (instance, action(view, instance, mode, || rooms.find(&request?, None)))).collect()
+}
+
+/// The members, with what instances need that leave theirs one after another.
+pub(super) struct Rooms<'a>(Board<'a>);
+
+impl<'a> Rooms<'a> {
+    /// Also returns what each of these instances needs of another member, or what binds it to its own.
+    pub(super) fn new(
+        view: &'a ClusterState,
+        liveness: &dyn Liveness,
+        instances: &[&Instance],
+    ) -> (Self, Vec<Result<Request, String>>) {
+        let requests: Vec<Result<Request, String>> = instances.iter().map(|i| elsewhere(view, i)).collect();
+        let able: Vec<Request> = requests.iter().flatten().cloned().collect();
+        (Rooms(Board::new(view, liveness, &able)), requests)
+    }
+
+    /// Returns the member that gets an instance: `chosen` if that still has room, else the best one.
+    ///
+    /// # Errors
+    /// Why no member can take it.
+    pub(super) fn find(&mut self, request: &Request, chosen: Option<NodeId>) -> Result<NodeId, String> {
+        let Rooms(board) = self;
+        let is_free = |seat: &Seat<'_>| filter::check(board.view, seat, request).is_ok();
+        let kept = board.seats.iter().position(|seat| Some(seat.member.id) == chosen && is_free(seat));
+        let at = match kept {
+            Some(at) => at,
+            None => choose(board, request).map_err(|why| why.to_string())?,
+        };
+        board.book(at, request);
+        Ok(board.seats[at].member.id)
+    }
+}

@@ -1,0 +1,215 @@
+//! A tree as its guest sees it: symbolic links are followed, and resolved within the tree.
+//!
+//! The kernel resolves each path in one call (`openat2` with `RESOLVE_IN_ROOT`): absolute links and `..` stay inside,
+//! however the guest moves things meanwhile, and the magic links of `/proc` are never followed. An entry is held by an
+//! `O_PATH` descriptor, and checked before it is opened for real. All calls block.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{self, AtFlags, Dir, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps};
+use rustix::io::Errno;
+
+use super::{Attributes, Node, NodeKind, invalid_path};
+
+/// How often a lookup is repeated while the guest moves directories.
+const MAX_TRIES: usize = 100;
+
+/// A guest's `/`.
+#[derive(Debug)]
+pub struct Chroot {
+    root: OwnedFd,
+    flags: ResolveFlags,
+}
+
+/// A directory in a guest's tree.
+#[derive(Debug)]
+pub struct Directory {
+    node: Node,
+}
+
+/// A directory that is being listed.
+#[derive(Debug)]
+pub struct Listing {
+    directory: Directory,
+    dir: Dir,
+}
+
+impl Chroot {
+    /// Opens a directory of ours that no guest runs in. Mounts in it are not entered.
+    pub fn open(root: &Path) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let root = fs::open(root, flags, Mode::empty())?;
+        Ok(Chroot { root, flags: ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV })
+    }
+
+    /// The root of a running process, with everything that is mounted in it. `process` is its open directory in `/proc`.
+    pub fn of_process(process: impl AsFd) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let root = fs::openat(process, "root", flags, Mode::empty())?;
+        Ok(Chroot { root, flags: ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS })
+    }
+
+    /// The entry at `path`. A symbolic link there is followed, or returned itself.
+    pub fn node(&self, path: &Path, follow: bool) -> io::Result<Node> {
+        let last = if follow { OFlags::empty() } else { OFlags::NOFOLLOW };
+        Node::open(self.resolve(path, OFlags::PATH | last)?)
+    }
+
+    /// The directory that contains `path`, and the last component of `path`, which is never `.` or `..`.
+    pub fn place(&self, path: &Path) -> io::Result<(Directory, OsString)> {
+        let name = path.file_name().ok_or_else(|| invalid_path("names no entry"))?;
+        let parent = path.parent().unwrap_or(Path::new(""));
+        let node = Node::open(self.resolve(parent, OFlags::PATH | OFlags::DIRECTORY)?)?;
+        Ok((Directory { node }, name.to_owned()))
+    }
+
+    fn resolve(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
+        let path = if path.as_os_str().is_empty() { Path::new("/") } else { path };
+        for _ in 0..MAX_TRIES {
+            match fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), self.flags) {
+                // The kernel could not rule out that a concurrent rename moved us out of the tree: try again.
+                Err(Errno::AGAIN) => {}
+                other => return Ok(other?),
+            }
+        }
+        Err(Errno::AGAIN.into())
+    }
+}
+
+impl Directory {
+    /// The directory itself.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// One of its entries; a symbolic link is not followed.
+    pub fn entry(&self, name: &OsStr) -> io::Result<Node> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Node::open(fs::openat(self.node.fd(), name, flags, Mode::empty())?)
+    }
+
+    /// Creates a file and opens it for reading and writing; fails if the name is taken by anything.
+    pub fn create(&self, name: &OsStr, mode: u32, append: bool) -> io::Result<File> {
+        let mut flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        flags.set(OFlags::APPEND, append);
+        let fd = fs::openat(self.node.fd(), name, flags, Mode::from_raw_mode(mode & 0o777))?;
+        // The umask must not apply.
+        fs::fchmod(&fd, Mode::from_raw_mode(mode & 0o7777))?;
+        Ok(File::from(fd))
+    }
+
+    /// Creates a directory.
+    pub fn mkdir(&self, name: &OsStr, mode: u32) -> io::Result<()> {
+        fs::mkdirat(self.node.fd(), name, Mode::from_raw_mode(mode & 0o777))?;
+        let made = self.entry(name)?;
+        match made.attributes().kind {
+            NodeKind::Dir => made.chmod(mode),
+            // The guest has replaced it already.
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes anything but a directory.
+    pub fn unlink(&self, name: &OsStr) -> io::Result<()> {
+        Ok(fs::unlinkat(self.node.fd(), name, AtFlags::empty())?)
+    }
+
+    /// Removes an empty directory.
+    pub fn rmdir(&self, name: &OsStr) -> io::Result<()> {
+        Ok(fs::unlinkat(self.node.fd(), name, AtFlags::REMOVEDIR)?)
+    }
+
+    /// Moves an entry to another directory or name.
+    pub fn rename(&self, name: &OsStr, to: &Directory, new: &OsStr, replace: bool) -> io::Result<()> {
+        let flags = if replace { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        Ok(fs::renameat_with(self.node.fd(), name, to.node.fd(), new, flags)?)
+    }
+
+    /// Creates a symbolic link.
+    pub fn symlink(&self, name: &OsStr, target: &Path) -> io::Result<()> {
+        Ok(fs::symlinkat(target, self.node.fd(), name)?)
+    }
+
+    /// Creates `new` in `to` as a hard link to `name`.
+    pub fn hard_link(&self, name: &OsStr, to: &Directory, new: &OsStr) -> io::Result<()> {
+        Ok(fs::linkat(self.node.fd(), name, to.node.fd(), new, AtFlags::empty())?)
+    }
+}
+
+impl Node {
+    /// The entry of an open file, even if its name was removed.
+    pub fn of_file(file: &File) -> io::Result<Self> {
+        Node::open(file.try_clone()?.into())
+    }
+
+    /// The target of a symbolic link.
+    pub fn target(&self) -> io::Result<PathBuf> {
+        let target = fs::readlinkat(self.fd(), "", Vec::new())?;
+        Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
+    }
+
+    /// Opens exactly this regular file.
+    pub fn reopen(&self, read: bool, write: bool, append: bool) -> io::Result<File> {
+        if self.attributes().kind != NodeKind::File {
+            return Err(invalid_path("names no regular file"));
+        }
+        let mut flags = match (read, write) {
+            (true, true) => OFlags::RDWR,
+            (false, true) => OFlags::WRONLY,
+            (true | false, false) => OFlags::RDONLY,
+        };
+        flags |= OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
+        flags.set(OFlags::APPEND, append);
+        Ok(File::from(fs::open(self.proc_path(), flags, Mode::empty())?))
+    }
+
+    /// Sets the times of last access and last modification, in seconds since 1970.
+    pub fn set_times(&self, accessed: i64, modified: i64) -> io::Result<()> {
+        let at = |tv_sec| Timespec { tv_sec, tv_nsec: 0 };
+        let times = Timestamps { last_access: at(accessed), last_modification: at(modified) };
+        Ok(fs::utimensat(fs::CWD, self.proc_path(), &times, AtFlags::empty())?)
+    }
+
+    /// Starts to list this directory.
+    pub fn list(self) -> io::Result<Listing> {
+        if self.attributes().kind != NodeKind::Dir {
+            return Err(Errno::NOTDIR.into());
+        }
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let dir = Dir::new(fs::openat(self.fd(), ".", flags, Mode::empty())?)?;
+        Ok(Listing { directory: Directory { node: self }, dir })
+    }
+
+    /// Magic number of its file system, as in statfs(2).
+    pub fn filesystem(&self) -> io::Result<u64> {
+        Ok(fs::fstatfs(self.fd())?.f_type as u64)
+    }
+}
+
+impl Listing {
+    /// The next entries, at most `count`; none at the end. Entries that vanish meanwhile are left out.
+    pub fn next(&mut self, count: usize) -> io::Result<Vec<(OsString, Attributes)>> {
+        let mut entries = Vec::new();
+        while entries.len() < count {
+            let Some(entry) = self.dir.read() else { break };
+            let name = OsString::from_vec(entry?.file_name().to_bytes().to_vec());
+            if name == "." || name == ".." {
+                continue;
+            }
+            match self.directory.entry(&name) {
+                Ok(node) => entries.push((name, node.attributes().clone())),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(entries)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,276 @@
+//! Scheduled backups: to a directory of another member and to an S3 store, while members are killed, replies are lost, keys
+//! are wrong and the place is full. What is restored is what was saved.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use basalt_tests::imageserver::Authority;
+use basalt_tests::s3::{BUCKET, KEY, S3Store, SECRET};
+use basalt_tests::testbed::{Node, Options, Testbed};
+use basalt_tests::{census, facility, image, require, wait};
+use rand::rngs::StdRng;
+use rand::{RngCore, SeedableRng};
+use serde_json::{Value, json};
+
+/// Deadline for a run that begins again; two suites may share two cores.
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Bytes of the large file: several parts of a backup.
+const SIZE: usize = 24 << 20;
+const NAS: &str = "/1.0/backup-targets/nas";
+
+/// Mode and content of every file in a directory.
+type Tree = BTreeMap<PathBuf, (u32, u64)>;
+
+fn tree(directory: &Path) -> Tree {
+    let mut found = Tree::new();
+    let mut directories = vec![directory.to_owned()];
+    while let Some(next) = directories.pop() {
+        for entry in std::fs::read_dir(&next).unwrap() {
+            let path = entry.unwrap().path();
+            let about = path.symlink_metadata().unwrap();
+            let mut content = DefaultHasher::new();
+            if about.is_dir() {
+                directories.push(path.clone());
+            } else if about.is_file() {
+                std::fs::read(&path).unwrap().hash(&mut content);
+            }
+            found.insert(path.strip_prefix(directory).unwrap().to_owned(), (about.mode(), content.finish()));
+        }
+    }
+    found
+}
+
+/// An instance on a node with the fake driver, whose files the test changes from outside.
+struct Subject {
+    root: PathBuf,
+    random: StdRng,
+}
+
+impl Subject {
+    fn create(node: &Node, name: &str) -> Self {
+        let before = census::of(node).unwrap().volumes;
+        node.api().create(name, "", Some(&node.name), &Value::Null).unwrap();
+        let subject = Self { root: new_root(node, &before), random: StdRng::seed_from_u64(11) };
+        let mut large = vec![0; SIZE];
+        StdRng::seed_from_u64(12).fill_bytes(&mut large);
+        std::fs::create_dir_all(subject.root.join("etc")).unwrap();
+        std::fs::write(subject.root.join("large"), large).unwrap();
+        subject
+    }
+
+    /// Changes something small.
+    fn change(&mut self) -> Tree {
+        std::fs::write(self.root.join("etc/state"), self.random.next_u64().to_string()).unwrap();
+        tree(&self.root)
+    }
+}
+
+/// The root file system of the instance that this node has had since `before`.
+fn new_root(node: &Node, before: &std::collections::BTreeSet<String>) -> PathBuf {
+    let all = census::of(node).unwrap().volumes;
+    let id = all.difference(before).next().expect("a new volume");
+    let pools = std::fs::read_dir(node.dir.join("storage-pools")).unwrap();
+    let mut roots = pools.map(|pool| pool.unwrap().path().join("instances").join(id).join("rootfs"));
+    roots.find(|root| root.exists()).unwrap()
+}
+
+/// Runs `basalt` with these words.
+fn run(node: &Node, line: &str) -> String {
+    node.basalt(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn refused(node: &Node, line: &str) -> String {
+    let output = node.basalt_raw(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    assert!(!output.status.success(), "{line} did not fail");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// Restores a backup on `node`, and returns the files. Deletes the instance again.
+fn restored(node: &Node, target: &str, backup: &str) -> Tree {
+    let before = census::of(node).unwrap().volumes;
+    run(node, &format!("backup restore {target} {backup} copy --target {}", node.name));
+    let found = tree(&new_root(node, &before));
+    run(node, "delete copy");
+    found
+}
+
+/// Names of the backups of `a`, oldest first.
+fn backups(node: &Node, target: &str) -> Vec<String> {
+    let list = run(node, &format!("backup list {target} a --format csv"));
+    list.lines().map(|line| line.split(',').next().unwrap().to_owned()).collect()
+}
+
+/// Backups whose data is in a directory, whole or not.
+fn with_data(safe: &Path) -> Vec<PathBuf> {
+    let inside = |directory: PathBuf| {
+        let entries =
+            std::fs::read_dir(directory).map(|all| all.map(|entry| entry.unwrap().path()).collect::<Vec<_>>());
+        entries.unwrap_or_default()
+    };
+    inside(safe.join("data")).into_iter().flat_map(inside).collect()
+}
+
+#[test]
+fn a_directory_of_another_member() {
+    require!(facility::testbed());
+    let keys = tempfile::tempdir().unwrap();
+    let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
+    let bed = Testbed::cluster(&Options { arguments, ..Options::fake(3) }).unwrap();
+    let [one, two, other] = &bed.nodes[..] else { panic!("three nodes") };
+    let (safe, key) = (bed.dir().join("safe"), keys.path().join("nas.key"));
+    let create = format!("backup target create nas dir path={} --target {}", safe.display(), two.name);
+    assert!(refused(one, &create).contains("basalt backup key"), "it says how to begin");
+    run(one, &format!("backup key {}", key.display()));
+    assert!(refused(one, &create).contains("there is no directory"), "its disk may not be mounted yet");
+    std::fs::create_dir(&safe).unwrap();
+    run(one, &create);
+
+    let mut subject = Subject::create(one, "a");
+    let mut states = vec![subject.change()];
+    run(other, "backup run nas a");
+    states.push(subject.change());
+    run(other, "backup run nas a");
+    let size =
+        |at: usize| other.api().get(&format!("{NAS}/backups?recursion=1")).unwrap()[at]["size"].as_u64().unwrap();
+    assert!(size(0) > SIZE as u64 && size(1) < SIZE as u64 / 100, "the second one has only the changes");
+
+    // Whichever member is killed in the middle, the backup is made, and nothing else is left.
+    for killed in [one, two] {
+        states.push(subject.change());
+        // Everything has to be sent again.
+        std::fs::rename(subject.root.join("large"), subject.root.join(format!("for-{}", killed.name))).unwrap();
+        std::fs::copy(subject.root.join(format!("for-{}", killed.name)), subject.root.join("large")).unwrap();
+        *states.last_mut().unwrap() = tree(&subject.root);
+        let before = with_data(&safe).len();
+        let begun = other.api().call("POST", &format!("{NAS}/backups"), &json!({"name": "a"})).unwrap();
+        wait::until_true("the first part is there", TIMEOUT, || Ok(with_data(&safe).len() > before)).unwrap();
+        killed.restart().unwrap();
+        other.api().timeout(TIMEOUT).finish(&begun).unwrap();
+        assert_eq!(
+            (with_data(&safe).len(), backups(other, "nas").len()),
+            (2, 2),
+            "the first of the day, and the newest"
+        );
+    }
+    for (state, backup) in [&states[0], &states[states.len() - 1]].into_iter().zip(backups(other, "nas")) {
+        assert!(restored(two, "nas", &backup) == *state, "{backup}");
+    }
+
+    // Each member has the key that it has now.
+    let right = std::fs::read(&key).unwrap();
+    std::fs::write(&key, "0".repeat(64)).unwrap();
+    assert!(refused(other, "backup run nas a").contains("another key"));
+    let is_told = || Ok(run(other, "warning list").contains("Backup failure"));
+    wait::until_true("there is a warning", TIMEOUT, is_told).unwrap();
+    std::fs::write(&key, right).unwrap();
+
+    // Only the newest one, and the whole one that it builds on.
+    run(other, "backup target set nas keep.daily=0 keep.weekly=0 keep.monthly=0");
+    let last = subject.change();
+    run(other, "backup run nas a");
+    assert_eq!((backups(other, "nas").len(), with_data(&safe).len()), (2, 2));
+    assert!(restored(one, "nas", "a") == last);
+
+    // The backups outlive the target, and the instance.
+    run(other, "delete --force a");
+    run(other, "backup target delete nas");
+    run(one, &create);
+    assert!(restored(one, "nas", "a") == last);
+
+    // A target that is in use outlives its member.
+    run(one, "profile set default backups.target=nas");
+    let elsewhere = format!("backup target create nas dir path={} --target {}", safe.display(), other.name);
+    assert!(refused(one, &elsewhere).contains("already exists"));
+    run(one, &format!("cluster remove --force {}", two.name));
+    let says_what_to_do = || Ok(refused(one, "backup list nas").contains("basalt backup target create nas"));
+    wait::until_true("the error says what to do", TIMEOUT, says_what_to_do).unwrap();
+    run(one, &elsewhere);
+    assert!(restored(one, "nas", "a") == last);
+}
+
+#[test]
+fn an_s3_store() {
+    require!(facility::testbed());
+    let keys = tempfile::tempdir().unwrap();
+    let authority = Authority::new(keys.path()).unwrap();
+    let arguments =
+        ["--backup-keys", keys.path().to_str().unwrap(), "--image-ca-file", authority.file.to_str().unwrap()];
+    let bed =
+        Testbed::cluster(&Options { arguments: arguments.map(str::to_owned).to_vec(), ..Options::fake(1) }).unwrap();
+    let node = &bed.nodes[0];
+    let store = S3Store::start(&authority, &bed.fabric.netns(), (bed.fabric.address(254).into(), 9000)).unwrap();
+    run(node, &format!("backup key {}", keys.path().join("nas.key").display()));
+    let login = |secret: &str| {
+        let (path, text) =
+            (keys.path().join("nas.s3"), format!("aws_access_key_id = {KEY}\naws_secret_access_key = {secret}\n"));
+        std::fs::write(&path, text).unwrap();
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).unwrap();
+    };
+    let create = format!("backup target create nas s3 s3.endpoint={} s3.bucket={BUCKET} s3.prefix=cluster1", store.url);
+    login("wrong");
+    assert!(refused(node, &create).contains("SignatureDoesNotMatch"));
+    login(SECRET);
+    run(node, &create);
+
+    let mut subject = Subject::create(node, "a");
+    let first = subject.change();
+    store.lose_replies(3);
+    run(node, "backup run nas a");
+    let stored = store.names();
+    assert!(stored.len() > 5 && stored.iter().all(|name| name.starts_with("cluster1/")), "{stored:?}");
+
+    let second = subject.change();
+    store.set_full(true);
+    assert!(refused(node, "backup run nas a").contains("no space left"));
+    assert_eq!(backups(node, "nas").len(), 1);
+    store.set_full(false);
+    run(node, "backup run nas a");
+    for (state, backup) in [first, second].iter().zip(backups(node, "nas")) {
+        assert!(restored(node, "nas", &backup) == *state, "{backup}");
+    }
+    for backup in backups(node, "nas").iter().rev() {
+        run(node, &format!("backup delete nas {backup}"));
+    }
+    assert_eq!(store.names(), ["cluster1/basalt-vault"], "nothing is left of them");
+}
+
+#[test]
+fn a_trial_restore_boots_the_container() {
+    require!(facility::containers());
+    let keys = tempfile::tempdir().unwrap();
+    let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
+    let bed = Testbed::cluster(&Options { arguments, ..Options::real(1) }).unwrap();
+    let (node, safe) = (&bed.nodes[0], bed.dir().join("safe"));
+    let file = bed.dir().join("busybox.tar.gz");
+    image::busybox(&file).unwrap();
+    run(node, &format!("image import {} --alias busybox", file.display()));
+    std::fs::create_dir(&safe).unwrap();
+    run(node, &format!("backup key {}", keys.path().join("nas.key").display()));
+    run(node, &format!("backup target create nas dir path={}", safe.display()));
+    run(node, "launch busybox c1 -c backups.target=nas");
+    run(node, "backup run nas c1");
+    let metric = || {
+        let page = node.api().call("GET", "/1.0/metrics", &Value::Null).unwrap().bytes;
+        let page = String::from_utf8(page).unwrap();
+        page.lines().find_map(|line| line.strip_prefix("basalt_backup_verified{target=\"nas\"} ")?.parse::<u8>().ok())
+    };
+    let told = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
+    run(node, "backup verify nas");
+    assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
+    told(1);
+
+    // A bit of the disk has changed.
+    let part = with_data(&safe)[0].join("c000000");
+    let mut content = std::fs::read(&part).unwrap();
+    let middle = content.len() / 2;
+    content[middle] ^= 1;
+    std::fs::write(&part, content).unwrap();
+    assert!(refused(node, "backup verify nas").contains("damaged"));
+    assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
+    told(0);
+}
