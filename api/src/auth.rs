@@ -200,9 +200,10 @@ impl Identity {
     /// # Errors
     /// The certificate was removed or restricted.
     pub(crate) fn check_again(&self, newer: &StateView) -> Result<(), Error> {
-        match self.is_revocable() && !self.seen.granted(newer).includes(&self.seen.access) {
-            true => Err(Error::NotTrusted),
-            false => Ok(()),
+        if self.is_revocable() && !self.seen.granted(newer).includes(&self.seen.access) {
+            Err(Error::NotTrusted)
+        } else {
+            Ok(())
         }
     }
 
@@ -248,11 +249,10 @@ impl Identity {
     /// certificate: for them, the address decides.
     pub(crate) fn is(&self, owner: &Requestor) -> bool {
         let host = |address: &str| address.parse::<SocketAddr>().ok().map(|address| address.ip());
-        match self.seen.username.is_empty() {
-            true => host(&self.seen.address).is_some_and(|here| host(&owner.address) == Some(here)),
-            false => {
-                self.trusted() && self.seen.protocol.as_str() == owner.protocol && self.seen.username == owner.username
-            }
+        if self.seen.username.is_empty() {
+            host(&self.seen.address).is_some_and(|here| host(&owner.address) == Some(here))
+        } else {
+            self.trusted() && self.seen.protocol.as_str() == owner.protocol && self.seen.username == owner.username
         }
     }
 

@@ -67,9 +67,10 @@ impl Late {
 
     /// Names the members in a header of a successful response.
     pub(crate) fn tell(&self, reply: Reply) -> Reply {
-        match self.0.is_empty() {
-            true => reply,
-            false => warned(reply, [format!("saved, but not in force yet on {}", self.0.join(", "))]),
+        if self.0.is_empty() {
+            reply
+        } else {
+            warned(reply, [format!("saved, but not in force yet on {}", self.0.join(", "))])
         }
     }
 }
@@ -292,9 +293,10 @@ impl Call {
     /// Waits until a member has applied `version`; `None` if it does not answer in time.
     async fn follows(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
         let waited = async {
-            match node == self.me() {
-                true => Ok(self.applied_here(part, version).await),
-                false => self.ask_applied(node, part, version).await,
+            if node == self.me() {
+                Ok(self.applied_here(part, version).await)
+            } else {
+                self.ask_applied(node, part, version).await
             }
         };
         match timeout(LIMIT, waited).await {

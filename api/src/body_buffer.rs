@@ -72,9 +72,10 @@ impl Bodies {
         if announced.is_some_and(|size| size <= SMALL) {
             return Ok((request, None));
         }
-        let (limit, room) = match who.trusted() {
-            true => (MAX_JSON, Some(self.room(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?)),
-            false => (SMALL, None),
+        let (limit, room) = if who.trusted() {
+            (MAX_JSON, Some(self.room(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?))
+        } else {
+            (SMALL, None)
         };
         let (head, body) = request.into_parts();
         let bytes = read_bytes(body, limit).await?;

@@ -170,10 +170,7 @@ impl Call {
             Ok(_) | Err(_) if dialect::means_default(given) => ProjectName::default_project(),
             Ok(_) | Err(_) => return Err(missing()),
         };
-        match self.who.sees(&name) {
-            true => Ok(name),
-            false => Err(Error::NotFound(format!("Project {:?}", name.as_str()))),
-        }
+        if self.who.sees(&name) { Ok(name) } else { Err(Error::NotFound(format!("Project {:?}", name.as_str()))) }
     }
 
     /// Waits for a project that another member may have created a moment ago. It is no error if there is none: clients
@@ -240,10 +237,7 @@ impl Call {
             Feature::Images | Feature::Networks => project.is_ok_and(|project| !project.is_default()),
             Feature::Profiles | Feature::Volumes => project.is_ok_and(|project| self.who.sees(&project)),
         };
-        match own {
-            true => Ok(()),
-            false => Err(Error::Forbidden(format!("not allowed to modify {what} of this project"))),
-        }
+        if own { Ok(()) } else { Err(Error::Forbidden(format!("not allowed to modify {what} of this project"))) }
     }
 
     /// Returns the projects whose access control lists and address sets a list request covers.

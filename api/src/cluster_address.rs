@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 /// Returns the address for the other members when the API is reached at `host`. That may be a name, or an address that is
 /// translated to the one in `listen`; so it stands for the cluster port too, unless that has an address of its own.
 pub fn cluster_address(host: &str, listen: SocketAddr, cluster_listen: SocketAddr) -> String {
-    match cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
-        true => format!("{host}:{}", cluster_listen.port()),
-        false => cluster_listen.to_string(),
+    if cluster_listen.ip().is_unspecified() || cluster_listen.ip() == listen.ip() {
+        format!("{host}:{}", cluster_listen.port())
+    } else {
+        cluster_listen.to_string()
     }
 }
 

@@ -20,10 +20,7 @@ impl Dialect {
     /// Detects the dialect from the caller's `User-Agent`.
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let agent = headers.get(USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
-        match agent.to_ascii_lowercase().contains("incus") {
-            true => Dialect::Incus,
-            false => Dialect::Lxd,
-        }
+        if agent.to_ascii_lowercase().contains("incus") { Dialect::Incus } else { Dialect::Lxd }
     }
 
     /// Returns `environment.server`.

@@ -32,9 +32,10 @@ pub(crate) fn given(headers: &HeaderMap) -> Option<&str> {
 pub(crate) fn check(headers: &HeaderMap, present: impl FnOnce() -> String) -> Result<(), Error> {
     let Some(given) = given(headers).filter(|given| !given.is_empty() && *given != "*") else { return Ok(()) };
     let present = present();
-    match edited(given) == edited(&present) {
-        true => Ok(()),
-        false => Err(Error::Changed(format!("{given:?} is not {present:?}"))),
+    if edited(given) == edited(&present) {
+        Ok(())
+    } else {
+        Err(Error::Changed(format!("{given:?} is not {present:?}")))
     }
 }
 

@@ -58,12 +58,11 @@ pub(crate) async fn encoded(response: Response) -> Response {
         return Response::from_parts(head, Body::empty());
     };
     head.headers.append(VARY, HeaderValue::from_static("accept-encoding"));
-    let packed = match plain.len() > LONG {
-        false => pack(&plain),
-        true => {
-            let plain = plain.clone();
-            tokio::task::spawn_blocking(move || pack(&plain)).await.unwrap_or(None)
-        }
+    let packed = if plain.len() > LONG {
+        let plain = plain.clone();
+        tokio::task::spawn_blocking(move || pack(&plain)).await.unwrap_or(None)
+    } else {
+        pack(&plain)
     };
     let Some(packed) = packed else { return Response::from_parts(head, Body::from(plain)) };
     head.headers.remove(CONTENT_LENGTH);

@@ -240,9 +240,10 @@ impl Relay {
             } else if let Message::Binary(bytes) = message
                 && let Some(version) = version(&bytes)
             {
-                time_limit = match applied::reached(&*self.0.cluster, version, time_limit).await {
-                    true => applied::LIMIT,
-                    false => Duration::ZERO,
+                time_limit = if applied::reached(&*self.0.cluster, version, time_limit).await {
+                    applied::LIMIT
+                } else {
+                    Duration::ZERO
                 };
             }
         }

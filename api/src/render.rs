@@ -58,10 +58,7 @@ pub(crate) fn member(view: &StateView, home: Option<NodeId>) -> String {
 /// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
 /// not all programs can represent the zero time.
 fn last_used(at: Timestamp) -> String {
-    match at == Timestamp::NEVER {
-        true => "1970-01-01T00:00:00Z".to_owned(),
-        false => clock::text(at),
-    }
+    if at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(at) }
 }
 
 /// Keys that LXD or Incus refuse. Their clients send all that they see when they move an instance there, or refresh a copy.

@@ -61,10 +61,7 @@ impl fmt::Display for Refusal {
             (None, true) => f.write_str("the request")?,
         }
         write!(f, ": {}", self.error)?;
-        match self.details.is_empty() {
-            true => Ok(()),
-            false => write!(f, ": {}", self.details),
-        }
+        if self.details.is_empty() { Ok(()) } else { write!(f, ": {}", self.details) }
     }
 }
 

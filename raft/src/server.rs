@@ -120,10 +120,7 @@ fn append_request(core: &Core, message: &Message) -> Result<AppendRequest, Statu
 
 fn vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
     let rpc: VoteRequest = decode(&message.body)?;
-    match history::is_former_candidate(&rpc, applied(core)) {
-        true => Err(former()),
-        false => Ok(rpc),
-    }
+    if history::is_former_candidate(&rpc, applied(core)) { Err(former()) } else { Ok(rpc) }
 }
 
 fn applied(core: &Core) -> Version {

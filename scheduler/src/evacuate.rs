@@ -165,9 +165,10 @@ impl Planner<'_> {
         let report = instance.current_report();
         let runs = instance.phase() == Some(Phase::Running);
         // One that had ended by itself before is left like that.
-        let failed = match evacuation.starts && instance.run.intent == Intent::Running && !runs {
-            true => Some(report.and_then(|r| r.reason.clone()).unwrap_or_else(|| "it did not start".into())),
-            false => evacuation.failed.clone(),
+        let failed = if evacuation.starts && instance.run.intent == Intent::Running && !runs {
+            Some(report.and_then(|r| r.reason.clone()).unwrap_or_else(|| "it did not start".into()))
+        } else {
+            evacuation.failed.clone()
         };
         let home = instance.placement.home().is_some_and(|(node, _)| node == evacuation.origin);
         // The instance came back, and its user has moved it since: it now belongs where it is.
@@ -225,9 +226,10 @@ impl Planner<'_> {
             spec: instance.spec.clone(),
         };
         let (id, plan, expect) = (instance.id, Box::new(plan), Some(instance.generation));
-        Command::Instance(match runs_on(self.view, instance) {
-            true => InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: true },
-            false => InstanceCommand::Move { id, to, plan, expect },
+        Command::Instance(if runs_on(self.view, instance) {
+            InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: true }
+        } else {
+            InstanceCommand::Move { id, to, plan, expect }
         })
     }
 
@@ -260,10 +262,7 @@ fn has_ended(instance: &Instance) -> bool {
 
 /// Whether a guest runs, or is about to.
 fn runs(instance: &Instance) -> bool {
-    match instance.settled() {
-        true => instance.runs(),
-        false => matches!(instance.run.intent, Intent::Running | Intent::Frozen),
-    }
+    if instance.settled() { instance.runs() } else { matches!(instance.run.intent, Intent::Running | Intent::Frozen) }
 }
 
 fn command(instance: &Instance, to: Option<Evacuation>, run: Option<(Intent, StopMode)>, at: Timestamp) -> Command {

@@ -8,9 +8,10 @@ use crate::Reason;
 
 /// Returns the refusal of a request, with every member and its reason.
 pub fn explain(name: &InstanceName, reasons: &[(MemberName, Reason)]) -> String {
-    match reasons.is_empty() {
-        true => format!("no member can take instance {name}: the cluster has none"),
-        false => format!("no member can take instance {name}: {}", listed(reasons)),
+    if reasons.is_empty() {
+        format!("no member can take instance {name}: the cluster has none")
+    } else {
+        format!("no member can take instance {name}: {}", listed(reasons))
     }
 }
 

@@ -220,9 +220,10 @@ fn pool(view: &ClusterState, seat: &Seat<'_>, name: &PoolName, needed: u64) -> R
     let live = seat.load.as_ref().and_then(|load| load.pool_free.get(name.as_str()));
     let live = live.map(|free| free.saturating_sub(seat.fresh_disk.get(name).copied().unwrap_or(0)));
     let free = live.map_or(promised, |live| live.min(promised));
-    match needed > free || live == Some(0) {
-        true => Err(Reason::Disk { pool: name.clone(), free, total, needed }),
-        false => Ok(()),
+    if needed > free || live == Some(0) {
+        Err(Reason::Disk { pool: name.clone(), free, total, needed })
+    } else {
+        Ok(())
     }
 }
 
@@ -276,10 +277,7 @@ fn huge_pages(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
     let Some(offer) = seat.member.announced.offer.filter(|_| request.huge_pages) else { return Ok(()) };
     let (total, needed) = (offer.huge_pages, seat.memory_of(request.memory));
     let free = total.saturating_sub(seat.huge_pages);
-    match needed > free {
-        true => Err(Reason::HugePages { free, total, needed }),
-        false => Ok(()),
-    }
+    if needed > free { Err(Reason::HugePages { free, total, needed }) } else { Ok(()) }
 }
 
 fn memory(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
@@ -291,8 +289,5 @@ fn memory(seat: &Seat<'_>, request: &Request) -> Result<(), Reason> {
     // The kernel does not count huge pages as available.
     let live = seat.load.as_ref().filter(|_| !request.huge_pages).map(available);
     let free = live.map_or(promised, |live| live.min(promised));
-    match needed > free {
-        true => Err(Reason::Memory { free, total, needed }),
-        false => Ok(()),
-    }
+    if needed > free { Err(Reason::Memory { free, total, needed }) } else { Ok(()) }
 }

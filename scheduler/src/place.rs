@@ -87,10 +87,7 @@ pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -
     };
     let mut others = refusals(&board, request);
     others.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::There));
-    let why = match others.is_empty() {
-        true => merit.to_owned(),
-        false => format!("{merit} ({})", listed(&others)),
-    };
+    let why = if others.is_empty() { merit.to_owned() } else { format!("{merit} ({})", listed(&others)) };
     Ok(Choice { node: board.seats[best].member.id, why })
 }
 

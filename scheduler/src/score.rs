@@ -32,10 +32,7 @@ pub struct Score {
 impl Score {
     pub(crate) fn of(board: &Board<'_>, seat: &Seat<'_>, request: &Request) -> Score {
         let domain = &board.domains[seat.domain];
-        let siblings = match board.domains.len() > 1 {
-            true => domain.siblings(request) * 1000 / domain.open.max(1),
-            false => 0,
-        };
+        let siblings = if board.domains.len() > 1 { domain.siblings(request) * 1000 / domain.open.max(1) } else { 0 };
         let unlimited = seat.unlimited + u64::from(request.memory.is_none());
         let promised = u128::from(seat.memory)
             + u128::from(seat.memory_of(request.memory))

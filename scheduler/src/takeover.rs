@@ -72,10 +72,7 @@ fn refusal(board: &Board<'_>, request: &Request, kept: &[(NodeId, u64)]) -> Stri
         Some(format!("{}: {reason}", seat.member.name))
     });
     let reasons: Vec<String> = reasons.collect();
-    match reasons.is_empty() {
-        true => "no member that is online has a copy of it".to_owned(),
-        false => reasons.join("; "),
-    }
+    if reasons.is_empty() { "no member that is online has a copy of it".to_owned() } else { reasons.join("; ") }
 }
 
 #[cfg(test)]

@@ -160,9 +160,10 @@ pub(crate) fn same(found: Content, wanted: Content, origin: &str) -> Result<(), 
         Content::Block => "the disk of a virtual machine",
         Content::Iso => "an ISO image",
     };
-    match found == wanted {
-        true => Ok(()),
-        false => Err(Error::invalid(origin, format!("holds {}, not {}", name(found), name(wanted)))),
+    if found == wanted {
+        Ok(())
+    } else {
+        Err(Error::invalid(origin, format!("holds {}, not {}", name(found), name(wanted))))
     }
 }
 

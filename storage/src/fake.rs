@@ -102,9 +102,10 @@ impl FakeStore {
     }
 
     fn limited(&self, size: Option<u64>) -> Result<(), Error> {
-        match self.kind == PoolKind::Dir && size.is_some() {
-            true => Err(Error::unsupported("fake pool", "cannot limit the size of a volume")),
-            false => Ok(()),
+        if self.kind == PoolKind::Dir && size.is_some() {
+            Err(Error::unsupported("fake pool", "cannot limit the size of a volume"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -23,9 +23,12 @@ impl StorageHost {
     /// Gives a state directory the name that a lost one had, so that it opens the pools of that. A directory with pools in it
     /// keeps the name under which they were made. Blocks.
     pub fn name_again(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
-        let named = left_pools(state_dir).and_then(|pools| match pools.is_empty() {
-            true => state_id::store_name(state_dir, name),
-            false => state_id::identify(state_dir).map(drop),
+        let named = left_pools(state_dir).and_then(|pools| {
+            if pools.is_empty() {
+                state_id::store_name(state_dir, name)
+            } else {
+                state_id::identify(state_dir).map(drop)
+            }
         });
         named.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))
     }

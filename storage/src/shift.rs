@@ -56,10 +56,7 @@ impl IdMap {
 
     /// The guest id behind one on disk; `None` for ids that are not the guest's.
     fn guest_id(self, id: u32) -> Option<u32> {
-        match self.holds(id) {
-            true => Some(id - self.base),
-            false => (id >= self.size).then_some(id),
-        }
+        if self.holds(id) { Some(id - self.base) } else { (id >= self.size).then_some(id) }
     }
 
     /// The id on disk for one of the guest.
@@ -157,9 +154,10 @@ impl Unshift {
         if name == capability::NAME.as_bytes() {
             return capability::remap(&value, |id| change.id(id));
         }
-        match acl::NAMES.iter().any(|acl| acl.as_bytes() == name) {
-            true => acl::remap(&value, |id| change.id(id)).unwrap_or(value),
-            false => value,
+        if acl::NAMES.iter().any(|acl| acl.as_bytes() == name) {
+            acl::remap(&value, |id| change.id(id)).unwrap_or(value)
+        } else {
+            value
         }
     }
 }

@@ -87,9 +87,10 @@ impl S3Store {
 fn respond(config: &Arc<rustls::ServerConfig>, tcp: TcpStream, state: &Mutex<State>) -> Result<()> {
     let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone())?, tcp);
     let request = read(&mut stream)?;
-    let answer = match is_signed(&request) {
-        true => answer(&request, &mut state.lock().expect("no thread panics while it holds it")),
-        false => Some(("403 Forbidden", b"<Error><Code>SignatureDoesNotMatch</Code></Error>".to_vec())),
+    let answer = if is_signed(&request) {
+        answer(&request, &mut state.lock().expect("no thread panics while it holds it"))
+    } else {
+        Some(("403 Forbidden", b"<Error><Code>SignatureDoesNotMatch</Code></Error>".to_vec()))
     };
     let Some((status, content)) = answer else { return Ok(()) };
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", content.len())?;
@@ -201,9 +202,12 @@ fn list(request: &Request, state: &State) -> String {
     let page: Vec<&String> = found.iter().take(PAGE).collect();
     let entries: String = page
         .iter()
-        .map(|name| match name.ends_with('/') {
-            true => format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
-            false => format!("<Contents><Key>{name}</Key><Size>1</Size></Contents>"),
+        .map(|name| {
+            if name.ends_with('/') {
+                format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>")
+            } else {
+                format!("<Contents><Key>{name}</Key><Size>1</Size></Contents>")
+            }
         })
         .collect();
     let is_cut = found.len() > page.len();

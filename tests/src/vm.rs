@@ -103,12 +103,11 @@ pub fn run(job: &Job<'_>) -> Result<String> {
         &line.into_iter().chain(board.split(' ')).chain(hardware).chain(rest).chain(devices).collect::<Vec<_>>(),
     );
     let output = std::fs::read_to_string(&log).with_context(|| format!("the machine has not started: {ran:?}"))?;
-    match output.contains(&format!("{ENDED}0")) {
-        true => Ok(output),
-        false => {
-            let lines: Vec<&str> = output.lines().collect();
-            bail!("{}\n{ran:?}", lines[lines.len().saturating_sub(60)..].join("\n"))
-        }
+    if output.contains(&format!("{ENDED}0")) {
+        Ok(output)
+    } else {
+        let lines: Vec<&str> = output.lines().collect();
+        bail!("{}\n{ran:?}", lines[lines.len().saturating_sub(60)..].join("\n"))
     }
 }
 

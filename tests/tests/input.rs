@@ -185,20 +185,19 @@ fn part_of(socket: PathBuf, text: &'static str, slowly: bool) -> (String, Durati
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
     let begun = Instant::now();
-    match slowly {
-        false => stream.write_all(text.as_bytes()).unwrap(),
-        true => {
-            let mut writer = stream.try_clone().unwrap();
-            std::thread::spawn(move || {
-                for byte in text.bytes().cycle() {
-                    // The server closes the connection in the end.
-                    if writer.write_all(&[byte]).is_err() {
-                        break;
-                    }
-                    std::thread::sleep(Duration::from_millis(700));
+    if slowly {
+        let mut writer = stream.try_clone().unwrap();
+        std::thread::spawn(move || {
+            for byte in text.bytes().cycle() {
+                // The server closes the connection in the end.
+                if writer.write_all(&[byte]).is_err() {
+                    break;
                 }
-            });
-        }
+                std::thread::sleep(Duration::from_millis(700));
+            }
+        });
+    } else {
+        stream.write_all(text.as_bytes()).unwrap()
     }
     let mut response = Vec::new();
     let _ = stream.read_to_end(&mut response);

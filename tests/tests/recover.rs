@@ -40,9 +40,10 @@ fn recorded(node: &Node, count: usize, words: &[&str]) {
 fn empty(node: &Node, kept: &str) {
     let entries = std::fs::read_dir(&node.dir).unwrap().map(Result::unwrap);
     for entry in entries.filter(|entry| entry.file_name() != kept) {
-        match entry.file_type().unwrap().is_dir() {
-            true => std::fs::remove_dir_all(entry.path()).unwrap(),
-            false => std::fs::remove_file(entry.path()).unwrap(),
+        if entry.file_type().unwrap().is_dir() {
+            std::fs::remove_dir_all(entry.path()).unwrap()
+        } else {
+            std::fs::remove_file(entry.path()).unwrap()
         }
     }
 }
@@ -113,9 +114,10 @@ fn a_single_member_gets_everything_back() {
             Ok(api.get("/1.0/warnings?recursion=1")?.to_string().contains("basalt recover"))
         })
         .unwrap();
-        match by_incus {
-            true => with_incus(node),
-            false => drop(node.basalt(&["recover", "--yes", "--start"]).unwrap()),
+        if by_incus {
+            with_incus(node)
+        } else {
+            drop(node.basalt(&["recover", "--yes", "--start"]).unwrap())
         }
         let mail = api.get("/1.0/instances/mail?recursion=1").unwrap();
         assert_eq!(mail["devices"]["data"], disk, "{mail}");

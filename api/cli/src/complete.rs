@@ -78,12 +78,13 @@ fn with_keys(command: Command, path: &str, parent: Option<&[String]>) -> Command
         return command;
     };
     let name = command.get_name().to_owned();
-    command.mut_args(|argument| match ARGUMENTS.contains(&argument.get_id().as_str()) {
-        true => {
+    command.mut_args(|argument| {
+        if ARGUMENTS.contains(&argument.get_id().as_str()) {
             let suffix = if takes_values(&argument) { "=" } else { "" };
             argument.add(ArgValueCompleter::new(Keys { objects: objects.clone(), command: name.clone(), suffix }))
+        } else {
+            argument
         }
-        false => argument,
     })
 }
 

@@ -59,10 +59,8 @@ impl Error {
     pub(crate) fn transport(doing: impl Into<String>, source: impl Into<Cause>) -> Self {
         let source: Cause = source.into();
         // The TLS library explains this to programmers.
-        let source: Cause = match is_cut_off(&*source) {
-            true => "the server closed it, as when it restarts".into(),
-            false => source,
-        };
+        let source: Cause =
+            if is_cut_off(&*source) { "the server closed it, as when it restarts".into() } else { source };
         Self::Transport { doing: doing.into(), source }
     }
 

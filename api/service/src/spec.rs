@@ -253,9 +253,10 @@ pub fn replaced_config(present: &Map, given: Map) -> Given<'_> {
 pub fn merged(present: &Map, given: Map) -> Map {
     let mut config = present.clone();
     for (key, value) in given {
-        match value.is_empty() {
-            true => config.remove(&key),
-            false => config.insert(key, value),
+        if value.is_empty() {
+            config.remove(&key)
+        } else {
+            config.insert(key, value)
         };
     }
     config

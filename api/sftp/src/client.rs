@@ -349,9 +349,10 @@ impl OpenFile for Opened {
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), FileError> {
         let mut session = self.session.lock().await;
-        let offset = match self.append {
-            true => session.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await?.size,
-            false => offset,
+        let offset = if self.append {
+            session.attributes(ask::FSTAT, Subject::Handle(&self.handle)).await?.size
+        } else {
+            offset
         };
         session.write(&self.handle, offset, &bytes).await
     }

@@ -273,9 +273,10 @@ impl Session {
     async fn read(&self, id: u32, handle: u32, (offset, length): (u64, u32), answers: &mut Packets) -> Answered {
         let length = (length as usize).min(MAX_DATA);
         let data = self.file(handle)?.read_at(offset, length).await?;
-        match data.is_empty() && length > 0 {
-            true => answers.status(id, Code::Eof, "end of file"),
-            false => answers.data(id, &data),
+        if data.is_empty() && length > 0 {
+            answers.status(id, Code::Eof, "end of file")
+        } else {
+            answers.data(id, &data)
         }
         Ok(())
     }
@@ -286,9 +287,10 @@ impl Session {
         let name = |entry: &basalt_port::files::FileEntry| wire::long_name(&entry.name, &entry.attributes);
         let names: Vec<(&OsStr, String, Option<&FileAttributes>)> =
             entries.iter().map(|entry| (entry.name.as_os_str(), name(entry), Some(&entry.attributes))).collect();
-        match names.is_empty() {
-            true => answers.status(id, Code::Eof, "end of directory"),
-            false => answers.names(id, &names),
+        if names.is_empty() {
+            answers.status(id, Code::Eof, "end of directory")
+        } else {
+            answers.names(id, &names)
         }
         Ok(())
     }
@@ -301,9 +303,10 @@ impl Session {
     }
 
     fn has_room(&self) -> Answered {
-        match self.handles.len() < MAX_HANDLES {
-            true => Ok(()),
-            false => Err(Refusal::Protocol(Code::Failure, "too many open handles")),
+        if self.handles.len() < MAX_HANDLES {
+            Ok(())
+        } else {
+            Err(Refusal::Protocol(Code::Failure, "too many open handles"))
         }
     }
 

@@ -33,12 +33,11 @@ impl Call {
                 Outcome::AppliedVersions => Ok(None),
                 Outcome::Late(late) => Ok(Some(late)),
                 // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
-                Outcome::Refused(why) => {
-                    Err(Error::Internal(match call.take_back(&before, generation, &whole).await {
-                        true => format!("{why}; the change was not saved"),
-                        false => format!("saved, but not in force: {why}"),
-                    }))
-                }
+                Outcome::Refused(why) => Err(Error::Internal(if call.take_back(&before, generation, &whole).await {
+                    format!("{why}; the change was not saved")
+                } else {
+                    format!("saved, but not in force: {why}")
+                })),
             }
         })
         .await

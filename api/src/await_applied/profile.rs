@@ -63,9 +63,12 @@ impl Call {
         let here = self.project().ok();
         let seen = found.iter().filter(|((project, _), _)| self.who.sees(project)).take(NAMED);
         let mut all: Vec<String> = seen
-            .map(|((project, name), why)| match here.as_ref() == Some(*project) {
-                true => format!("{name} ({why})"),
-                false => format!("{name} in project {project} ({why})"),
+            .map(|((project, name), why)| {
+                if here.as_ref() == Some(*project) {
+                    format!("{name} ({why})")
+                } else {
+                    format!("{name} in project {project} ({why})")
+                }
             })
             .collect();
         match (found.len() - all.len(), all.is_empty()) {

@@ -93,9 +93,10 @@ pub(crate) fn page(names: Names, instances: &[Sample], daemon: Option<Daemon>, r
         let name = names.name(name);
         let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
         for (labels, value) in samples {
-            let _ = match labels.is_empty() {
-                true => writeln!(page, "{name} {value}"),
-                false => writeln!(page, "{name}{{{labels}}} {value}"),
+            let _ = if labels.is_empty() {
+                writeln!(page, "{name} {value}")
+            } else {
+                writeln!(page, "{name}{{{labels}}} {value}")
             };
         }
     }

@@ -33,8 +33,5 @@ pub(super) async fn instance(call: Call, Segment(name): Segment<String>) -> Repl
 pub(super) async fn project(call: Call, Segment(name): Segment<String>) -> Reply {
     let missing = || Error::NotFound("Project".into());
     let name = ProjectName::new(name).map_err(|_| missing())?;
-    match call.view.projects.contains_key(&name) && call.who.sees(&name) {
-        true => answer(&call, &name),
-        false => Err(missing()),
-    }
+    if call.view.projects.contains_key(&name) && call.who.sees(&name) { answer(&call, &name) } else { Err(missing()) }
 }

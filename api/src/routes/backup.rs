@@ -181,13 +181,12 @@ pub(super) async fn create(call: Call, owner: Owner, body: wire::Post) -> Reply 
         let volume = owner.id();
         Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at })
     };
-    let name = match body.name.is_empty() {
-        false => {
-            let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
-            call.propose(wanted(name.clone())).await?;
-            name
-        }
-        true => named(&call, &owner, wanted).await?,
+    let name = if body.name.is_empty() {
+        named(&call, &owner, wanted).await?
+    } else {
+        let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
+        call.propose(wanted(name.clone())).await?;
+        name
     };
     let new = owner.operation(&call, "Backing up", &name);
     let api = call.api.clone();

@@ -88,9 +88,10 @@ fn kind(text: &str) -> Result<CertificateKind, Error> {
 fn projects(call: &Call, given: &[String]) -> Result<BTreeSet<ProjectName>, Error> {
     let known = |text: &String| {
         let name = ProjectName::new(text.as_str()).map_err(|e| Error::invalid("projects", e))?;
-        match call.view.projects.contains_key(&name) {
-            true => Ok(name),
-            false => Err(Error::invalid("projects", format!("there is no project {text:?}"))),
+        if call.view.projects.contains_key(&name) {
+            Ok(name)
+        } else {
+            Err(Error::invalid("projects", format!("there is no project {text:?}")))
         }
     };
     given.iter().map(known).collect()

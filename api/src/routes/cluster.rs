@@ -109,9 +109,10 @@ fn new(description: &'static str) -> New {
 /// The other members could not reach it there.
 fn reachable(listen: SocketAddr, own: String) -> Result<String, Error> {
     let loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
-    match listen.ip().is_unspecified() && loopback {
-        true => Err(Error::invalid("server_address", "is missing: name an address where other members reach this one")),
-        false => Ok(own),
+    if listen.ip().is_unspecified() && loopback {
+        Err(Error::invalid("server_address", "is missing: name an address where other members reach this one"))
+    } else {
+        Ok(own)
     }
 }
 

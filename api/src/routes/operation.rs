@@ -149,10 +149,7 @@ fn find(call: &Call, id: &str) -> Result<Found, Error> {
         };
         let secret = call.query("secret").is_some_and(|s| handle.knows(s));
         let bears_secret = call.query("secret").is_some() && !call.who.trusted();
-        return match seen || secret || bears_secret {
-            true => Ok(Found::Here(handle)),
-            false => Err(missing()),
-        };
+        return if seen || secret || bears_secret { Ok(Found::Here(handle)) } else { Err(missing()) };
     }
     if let Some(token) = call.view.tokens.get(&TokenId(id)).filter(|t| !t.expired(clock::now())) {
         return if call.who.full() { Ok(Found::Token(token.clone())) } else { Err(missing()) };
@@ -223,9 +220,10 @@ async fn websocket(call: Call, Segment(id): Segment<String>, request: Request) -
         return Err(Error::NotTrusted);
     }
     if !handle.knows(secret) {
-        return Err(match call.who.trusted() && handle.snapshot().is_final() {
-            true => Error::Refused("the operation has ended".into()),
-            false => Error::NotTrusted,
+        return Err(if call.who.trusted() && handle.snapshot().is_final() {
+            Error::Refused("the operation has ended".into())
+        } else {
+            Error::NotTrusted
         });
     }
     let (mut parts, _) = request.into_parts();

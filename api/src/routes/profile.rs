@@ -159,10 +159,7 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Reply {
     };
     let updated = call.propose(Command::Profile(update)).await?;
     call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
-    let late = match concerned {
-        true => call.profile_changed(present, updated.version).await?,
-        false => Late::default(),
-    };
+    let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
     late.tell(reply::warned(reply::empty(), warnings))
 }
 

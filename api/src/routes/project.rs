@@ -179,9 +179,10 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
 
 /// Checks the name of a new project. Stored names may contain underscores: older releases allowed them.
 fn new_name(text: String) -> Result<ProjectName, Error> {
-    match text.contains('_') {
-        true => Err(Error::invalid("name", format!("{text:?} contains an underscore: use a hyphen instead"))),
-        false => ProjectName::new(text).map_err(|e| Error::invalid("name", e)),
+    if text.contains('_') {
+        Err(Error::invalid("name", format!("{text:?} contains an underscore: use a hyphen instead")))
+    } else {
+        ProjectName::new(text).map_err(|e| Error::invalid("name", e))
     }
 }
 

@@ -162,9 +162,10 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
 }
 
 fn checked(path: &str) -> Result<PathBuf, Error> {
-    match path.is_empty() || path.contains('\0') {
-        true => Err(Error::invalid("path", "is missing or malformed")),
-        false => Ok(PathBuf::from(path)),
+    if path.is_empty() || path.contains('\0') {
+        Err(Error::invalid("path", "is missing or malformed"))
+    } else {
+        Ok(PathBuf::from(path))
     }
 }
 
@@ -194,10 +195,7 @@ async fn upload(file: &dyn OpenFile, path: &Path, set: SetAttributes, body: Body
         offset += length;
     }
     // Set last, since writing clears set-uid bits. An existing file keeps attributes that are not given.
-    match set == SetAttributes::default() {
-        true => Ok(()),
-        false => file.set_attributes(set).await.map_err(refused),
-    }
+    if set == SetAttributes::default() { Ok(()) } else { file.set_attributes(set).await.map_err(refused) }
 }
 
 /// Creates a directory; succeeds if it already exists.
@@ -207,10 +205,7 @@ async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, set: SetAttributes
         Err(FileError::Exists) if files.stat(tree, path, true).await?.kind == FileKind::Dir => {}
         Err(error) => return Err(error),
     }
-    match set == SetAttributes::default() {
-        true => Ok(()),
-        false => files.set_attributes(tree, path, set).await,
-    }
+    if set == SetAttributes::default() { Ok(()) } else { files.set_attributes(tree, path, set).await }
 }
 
 /// Creates a link, in place of another one if need be; anything else in its place stays.

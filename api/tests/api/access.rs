@@ -86,9 +86,10 @@ impl Remote {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyServer));
         let private = PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
-        let config = match certified {
-            true => builder.with_client_auth_cert(vec![key.cert.der().clone()], private).unwrap(),
-            false => builder.with_no_client_auth(),
+        let config = if certified {
+            builder.with_client_auth_cert(vec![key.cert.der().clone()], private).unwrap()
+        } else {
+            builder.with_no_client_auth()
         };
         Remote { address, config: Arc::new(config), der }
     }

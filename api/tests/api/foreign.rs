@@ -92,9 +92,10 @@ fn snapshots(config: &Config) -> Vec<(String, u64)> {
 #[async_trait]
 impl Migrations for FakeMigrations {
     fn check(&self, peer: &Peer) -> Result<(), PortError> {
-        match peer.operation.starts_with("http:") {
-            true => Err(PortError::Invalid("only https is allowed".into())),
-            false => Ok(()),
+        if peer.operation.starts_with("http:") {
+            Err(PortError::Invalid("only https is allowed".into()))
+        } else {
+            Ok(())
         }
     }
 

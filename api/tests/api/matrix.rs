@@ -218,10 +218,8 @@ async fn a_hidden_project_is_as_good_as_none() {
             continue;
         }
         let ask = async |project: &str| {
-            let path = match path.starts_with("/1.0/projects/") {
-                true => path.replace("{name}", project),
-                false => filled(&path, true),
-            };
+            let path =
+                if path.starts_with("/1.0/projects/") { path.replace("{name}", project) } else { filled(&path, true) };
             let answer = send(&guest, &method, &path, &format!("project={project}")).await;
             (answer.code, String::from_utf8_lossy(&answer.bytes).replace(project, "X"))
         };

@@ -110,9 +110,10 @@ impl HostDiagnostics for FakeDiagnostics {
     }
 
     async fn path(&self, _view: &StateView, _network: &Network) -> Seen {
-        match self.looks().await {
-            true => self.seen.lock().unwrap().clone(),
-            false => Seen { lacking: Some("this member knows no southbound database".into()), ..Seen::default() },
+        if self.looks().await {
+            self.seen.lock().unwrap().clone()
+        } else {
+            Seen { lacking: Some("this member knows no southbound database".into()), ..Seen::default() }
         }
     }
 
@@ -390,9 +391,10 @@ impl Drop for Over {
 #[async_trait]
 impl Remotes for FakeRemotes {
     fn check(&self, url: &str) -> Result<(), PortError> {
-        match url.starts_with("https://") {
-            true => Ok(()),
-            false => Err(PortError::Invalid(format!("{url}: is not an https URL"))),
+        if url.starts_with("https://") {
+            Ok(())
+        } else {
+            Err(PortError::Invalid(format!("{url}: is not an https URL")))
         }
     }
 
@@ -488,11 +490,10 @@ pub(crate) struct NoFiles;
 #[async_trait]
 impl Files for NoFiles {
     async fn stat(&self, _: Tree, path: &Path, _: bool) -> Result<FileAttributes, FileError> {
-        match path == Path::new("/") {
-            true => {
-                Ok(FileAttributes { kind: FileKind::Dir, mode: 0o755, uid: 0, gid: 0, size: 0, links: 1, modified: 0 })
-            }
-            false => Err(FileError::NotFound),
+        if path == Path::new("/") {
+            Ok(FileAttributes { kind: FileKind::Dir, mode: 0o755, uid: 0, gid: 0, size: 0, links: 1, modified: 0 })
+        } else {
+            Err(FileError::NotFound)
         }
     }
     async fn set_attributes(&self, _: Tree, _: &Path, _: SetAttributes) -> Result<(), FileError> {

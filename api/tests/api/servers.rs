@@ -170,9 +170,10 @@ async fn what_cannot_be_copied_is_refused_on_both_sides() {
     ] {
         for url in ["/1.0/instances/c1", "/1.0/instances/c1/snapshots/none"] {
             let answer = source.post(url, json!({"migration": true, "target": target})).await;
-            match url.ends_with("none") {
-                true => drop(answer.error(404)),
-                false => assert!(answer.error(400).contains(field), "{target}"),
+            if url.ends_with("none") {
+                drop(answer.error(404))
+            } else {
+                assert!(answer.error(400).contains(field), "{target}")
             }
         }
     }

@@ -100,17 +100,11 @@ impl Volumes for FakeVolumes {
     }
 
     async fn grow_pool(&self, _: &PoolName, size: u64) -> Result<(), PortError> {
-        match size < 5 << 30 {
-            true => Err(PortError::Invalid("a pool can only grow".into())),
-            false => Ok(()),
-        }
+        if size < 5 << 30 { Err(PortError::Invalid("a pool can only grow".into())) } else { Ok(()) }
     }
 
     async fn remount_pool(&self, _: &PoolName, options: &str) -> Result<(), PortError> {
-        match options == "fubar" {
-            true => Err(PortError::Invalid("btrfs.mount_options: bad option".into())),
-            false => Ok(()),
-        }
+        if options == "fubar" { Err(PortError::Invalid("btrfs.mount_options: bad option".into())) } else { Ok(()) }
     }
 }
 
@@ -124,9 +118,10 @@ struct Upload {
 impl VolumeUpload for Upload {
     async fn write(&mut self, bytes: Bytes) -> Result<(), PortError> {
         self.content.extend_from_slice(&bytes);
-        match self.content.len() > 1 << 20 {
-            true => Err(PortError::NoSpace("storage pool default is full".into())),
-            false => Ok(()),
+        if self.content.len() > 1 << 20 {
+            Err(PortError::NoSpace("storage pool default is full".into()))
+        } else {
+            Ok(())
         }
     }
 

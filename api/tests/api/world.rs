@@ -94,12 +94,11 @@ impl Cluster for LocalCluster {
     }
 
     async fn linearizable(&self) -> Result<StateView, ReadError> {
-        match self.shared.stale.load(Ordering::SeqCst) {
-            true => Err(ReadError("cut off".into())),
-            false => {
-                let newest = self.shared.view.borrow().version;
-                Ok(self.applied(newest).await)
-            }
+        if self.shared.stale.load(Ordering::SeqCst) {
+            Err(ReadError("cut off".into()))
+        } else {
+            let newest = self.shared.view.borrow().version;
+            Ok(self.applied(newest).await)
         }
     }
 
@@ -233,10 +232,8 @@ impl World {
         let listen =
             if shared.view.borrow().initialised() { "0.0.0.0:8443" } else { "127.0.0.1:8443" }.parse().unwrap();
         for number in 1..=members {
-            let view = match number == members && !late.is_zero() {
-                true => trail(&shared.view, late),
-                false => shared.view.clone(),
-            };
+            let view =
+                if number == members && !late.is_zero() { trail(&shared.view, late) } else { shared.view.clone() };
             let cluster = LocalCluster { shared: shared.clone(), me: NodeId(number), view };
             let diagnostics = Arc::new(FakeDiagnostics::default());
             let volumes = Arc::new(FakeVolumes::new(cluster.clone()));
@@ -350,9 +347,12 @@ fn opened(view: &StateView) -> Vec<Command> {
         let is_own = pool.member_config.contains_key(&node);
         pool.name.as_str().starts_with("broken") && members.last() == Some(&node) && !is_own
     };
-    let status = |pool: &Pool, node: NodeId| match is_broken(pool, node) {
-        true => PoolStatus::Failed { reason: "no such device".into() },
-        false => PoolStatus::Ready { total: 1 << 40 },
+    let status = |pool: &Pool, node: NodeId| {
+        if is_broken(pool, node) {
+            PoolStatus::Failed { reason: "no such device".into() }
+        } else {
+            PoolStatus::Ready { total: 1 << 40 }
+        }
     };
     let report = |pool: &Pool, node: NodeId| {
         Command::Pool(PoolCommand::Status { name: pool.name.clone(), node, status: status(pool, node) })

@@ -59,9 +59,10 @@ impl Index {
                 (volume_snapshots.iter().map(|snapshot| &snapshot.name).collect(), whole)
             }
         };
-        match names.difference(&described).count().saturating_mul(whole) > MAX_REPEATED {
-            true => Err("says too little of its snapshots, and too much of the rest"),
-            false => Ok(()),
+        if names.difference(&described).count().saturating_mul(whole) > MAX_REPEATED {
+            Err("says too little of its snapshots, and too much of the rest")
+        } else {
+            Ok(())
         }
     }
 }

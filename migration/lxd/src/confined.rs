@@ -147,10 +147,7 @@ fn confine(root: &Path, job: &Job) -> io::Result<()> {
 /// Shows a directory or file at another place, which is made if it is missing.
 fn bind(from: &Path, to: &Path, flags: MsFlags) -> io::Result<()> {
     let at = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", from.display()));
-    let make = || match from.metadata()?.is_dir() {
-        true => std::fs::create_dir(to),
-        false => File::create_new(to).map(drop),
-    };
+    let make = || if from.metadata()?.is_dir() { std::fs::create_dir(to) } else { File::create_new(to).map(drop) };
     match make() {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(at(error)),
         Ok(()) | Err(_) => {}

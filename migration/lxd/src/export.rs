@@ -28,9 +28,10 @@ impl Offered {
 #[async_trait]
 impl Library for Offered {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        match self.has(request) {
-            true => self.sender.export_volume(request).await,
-            false => Err(Refusal { why: "this was not offered".into(), passes: false }),
+        if self.has(request) {
+            self.sender.export_volume(request).await
+        } else {
+            Err(Refusal { why: "this was not offered".into(), passes: false })
         }
     }
 }

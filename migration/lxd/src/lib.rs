@@ -77,10 +77,7 @@ fn add(meter: &Mutex<Meter<'_>>, bytes: u64) {
 /// Says why rsync has failed.
 fn rsync_failed(error: &ExecError) -> String {
     let said: Vec<&str> = error.stderr().lines().filter(|line| !line.trim().is_empty()).collect();
-    match said.is_empty() {
-        true => chain(error),
-        false => format!("rsync failed: {}", said.join("; ")),
-    }
+    if said.is_empty() { chain(error) } else { format!("rsync failed: {}", said.join("; ")) }
 }
 
 /// The other server is gone, or does not keep to the protocol.

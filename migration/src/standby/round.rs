@@ -59,10 +59,7 @@ async fn refresh(
         return Ok(());
     }
     let kept: BTreeSet<SnapshotId> = selection.snapshots.iter().map(|(_, snapshot)| *snapshot).collect();
-    let last = match found.is_some() && at_once {
-        true => store.snapshots.list(id).await?.pop(),
-        false => None,
-    };
+    let last = if found.is_some() && at_once { store.snapshots.list(id).await?.pop() } else { None };
     let source = Source { node, pool: pool.clone(), volume: instance.id.into(), epoch, selection, runs: false };
     let stamp = found.as_ref().map_or(history, |found| found.epoch);
     let to = NewVolume::custom(id, stamp, layout::content(instance.spec.kind), None);

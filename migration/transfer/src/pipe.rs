@@ -115,10 +115,7 @@ impl Output {
 
     /// Waits until this many bytes fit into the current chunk.
     fn poll_space(&mut self, cx: &Context<'_>, length: usize) -> Poll<io::Result<()>> {
-        match self.chunk.len() + length > CHUNK {
-            true => self.poll_send(cx),
-            false => Poll::Ready(Ok(())),
-        }
+        if self.chunk.len() + length > CHUNK { self.poll_send(cx) } else { Poll::Ready(Ok(())) }
     }
 
     /// Writes a message and everything before it.
@@ -230,10 +227,7 @@ impl SectionReader<'_> {
 
     /// Reads the end.
     pub(crate) async fn finish(mut self) -> io::Result<()> {
-        match self.is_empty().await? {
-            true => Ok(()),
-            false => Err(bad("sends more than it should")),
-        }
+        if self.is_empty().await? { Ok(()) } else { Err(bad("sends more than it should")) }
     }
 
     /// Waits for data; 0 at the end.

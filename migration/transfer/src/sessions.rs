@@ -79,10 +79,7 @@ impl Sessions {
         if self.supervisor.shutdown().is_cancelled() {
             return;
         }
-        let session = match hello.version == VERSION {
-            true => self.find(hello.session, hello.is_new),
-            false => None,
-        };
+        let session = if hello.version == VERSION { self.find(hello.session, hello.is_new) } else { None };
         match session {
             // If it has just ended, the connection is dropped, and the next one learns it.
             Some(session) => drop(session.send((connection, hello)).await),

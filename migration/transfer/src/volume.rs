@@ -117,9 +117,10 @@ pub async fn fetch(
     (to, refresh, way): (&NewVolume, bool, Way),
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
-    let link: Box<dyn Link> = match source.node == ctx.me {
-        true => Box::new(Here(ctx.volume_sender.sessions())),
-        false => ctx.transport.link(source.node),
+    let link: Box<dyn Link> = if source.node == ctx.me {
+        Box::new(Here(ctx.volume_sender.sessions()))
+    } else {
+        ctx.transport.link(source.node)
     };
     let options = FetchOptions {
         source: source.volume,
@@ -142,9 +143,10 @@ async fn whole(
     (store, to): (&Store, &NewVolume),
     progress: &Progress,
 ) -> Result<Attached, StepError> {
-    let mut stream: Box<dyn AsyncRead + Send + Unpin> = match home == ctx.me {
-        true => Box::new(ctx.volume_sender.send(ask).await?),
-        false => ctx.transport.open(home, &ask).await.map_err(StepError::PeerGone)?,
+    let mut stream: Box<dyn AsyncRead + Send + Unpin> = if home == ctx.me {
+        Box::new(ctx.volume_sender.send(ask).await?)
+    } else {
+        ctx.transport.open(home, &ask).await.map_err(StepError::PeerGone)?
     };
     Ok(store.streams.receive(to, &mut *stream, progress).await?)
 }

@@ -181,9 +181,10 @@ impl Interface {
             let address = value.split('/').next().filter(|_| key.ends_with(".address"))?;
             address.parse::<IpAddr>().ok()
         };
-        match self.at_start.iter().any(|setting| setting == "l2proxy = 1") {
-            true => self.at_start.iter().filter_map(address).collect(),
-            false => Vec::new(),
+        if self.at_start.iter().any(|setting| setting == "l2proxy = 1") {
+            self.at_start.iter().filter_map(address).collect()
+        } else {
+            Vec::new()
         }
     }
 

@@ -91,11 +91,12 @@ fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u3
     lchown(path, Some(uid), Some(gid))?;
     // The umask may have taken some of it away.
     std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
-    match statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
-        true => Err(io::Error::other(format!(
+    if statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
+        Err(io::Error::other(format!(
             "{} is on a file system that is mounted with nodev: mount it without",
             directory.display()
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }

@@ -142,9 +142,10 @@ fn clone(disk: &Disk, is_dir: bool, scratch: &Path) -> io::Result<OwnedFd> {
     }
     mount(Some("tmpfs"), scratch, Some("tmpfs"), MsFlags::empty(), NONE)?;
     let place = scratch.join("disk");
-    match is_dir {
-        true => std::fs::create_dir(&place)?,
-        false => drop(File::create(&place)?),
+    if is_dir {
+        std::fs::create_dir(&place)?
+    } else {
+        drop(File::create(&place)?)
     }
     mount(Some(&disk.source), &place, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)?;
     let readonly = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
@@ -164,9 +165,12 @@ impl Guest {
         writeln!(made, "{}", path.display())?;
         let parent = path.parent().unwrap_or(path);
         let existing = path.ancestors().find(|directory| directory.is_dir()).unwrap_or(parent);
-        self.as_owner(existing, || match is_dir {
-            true => std::fs::create_dir_all(path),
-            false => std::fs::create_dir_all(parent).and_then(|()| File::create_new(path).map(drop)),
+        self.as_owner(existing, || {
+            if is_dir {
+                std::fs::create_dir_all(path)
+            } else {
+                std::fs::create_dir_all(parent).and_then(|()| File::create_new(path).map(drop))
+            }
         })
     }
 

@@ -53,9 +53,10 @@ pub(crate) fn profile(container: &LowLevel) -> String {
 pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
     let program = program.to_string_lossy();
     let profile = std::fs::read_to_string(directory.file("seccomp")).unwrap_or_default();
-    match profile.lines().any(|line| line == OWN_CALLS) {
-        true => Invocation::new(SETARCH).arg("linux32").arg(program),
-        false => Invocation::new(program),
+    if profile.lines().any(|line| line == OWN_CALLS) {
+        Invocation::new(SETARCH).arg("linux32").arg(program)
+    } else {
+        Invocation::new(program)
     }
 }
 

@@ -51,9 +51,10 @@ pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
         None => Ok(disk.source.clone()),
         Some(name) if name.len() <= MAX_NAME => Ok(directory(runtime).join(name)),
         Some(_) => {
-            let why = match is_whole(disk) {
-                true => "the path is too long for recursive=false or raw.mount.options: use a shorter link to it",
-                false => "the path in the volume is too long: use a directory above it",
+            let why = if is_whole(disk) {
+                "the path is too long for recursive=false or raw.mount.options: use a shorter link to it"
+            } else {
+                "the path in the volume is too long: use a directory above it"
             };
             Err(Error::Unsupported(format!("device {}: source: {why}", disk.device)))
         }
@@ -124,9 +125,10 @@ fn is_whole(disk: &Disk) -> bool {
 
 /// Whether the guest sees a directory.
 pub(crate) fn is_dir(disk: &Disk) -> bool {
-    match is_whole(disk) {
-        true => disk.source.is_dir(),
-        false => open_within(disk).and_then(|found| is_directory(&found)).unwrap_or(false),
+    if is_whole(disk) {
+        disk.source.is_dir()
+    } else {
+        open_within(disk).and_then(|found| is_directory(&found)).unwrap_or(false)
     }
 }
 
@@ -172,10 +174,7 @@ async fn make_at(place: &Path, disk: &Disk, group: Option<u32>) -> io::Result<()
     if is_mounted(place)? {
         return Ok(());
     }
-    let is_dir = match is_whole(disk) {
-        true => disk.source.metadata()?.is_dir(),
-        false => is_directory(&open_within(disk)?)?,
-    };
+    let is_dir = if is_whole(disk) { disk.source.metadata()?.is_dir() } else { is_directory(&open_within(disk)?)? };
     make_directory(place.parent().unwrap_or(place), group)?;
     let made = if is_dir { std::fs::create_dir(place) } else { File::create_new(place).map(drop) };
     match made {

@@ -210,9 +210,8 @@ fn joined<T: Ord + Copy + ToString>(mut ranges: Vec<(T, T)>, next: impl Fn(T) ->
             Some(_) | None => apart.push((first, last)),
         }
     }
-    let text = |(first, last): (T, T)| match first == last {
-        true => first.to_string(),
-        false => format!("{}-{}", first.to_string(), last.to_string()),
+    let text = |(first, last): (T, T)| {
+        if first == last { first.to_string() } else { format!("{}-{}", first.to_string(), last.to_string()) }
     };
     apart.into_iter().map(text).collect()
 }

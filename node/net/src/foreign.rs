@@ -162,9 +162,10 @@ fn needed<'a>(bridge: &'a BridgeSpec, uplinks: Uplinks<'a>) -> Vec<(&'static str
         if dhcp {
             // A client without an address asks everyone.
             let only = |ip: Ipv4Addr| Some(IpNet::from(IpAddr::V4(ip)));
-            let (source, destination, port) = match packet.ipv4 {
-                true => (only(Ipv4Addr::UNSPECIFIED), only(Ipv4Addr::BROADCAST), 67),
-                false => (None, None, 547),
+            let (source, destination, port) = if packet.ipv4 {
+                (only(Ipv4Addr::UNSPECIFIED), only(Ipv4Addr::BROADCAST), 67)
+            } else {
+                (None, None, 547)
             };
             packets.push(("DHCP requests", Packet { source, destination, port, ..packet }));
         }

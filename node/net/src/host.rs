@@ -261,11 +261,10 @@ impl Host {
 }
 
 async fn bring_up(name: &IfName, link: &Link) -> Result<(), Error> {
-    match link.up {
-        true => Ok(()),
-        false => netlink::change(link.index, Change { up: true, ..Change::default() })
-            .await
-            .map_err(failed(name, "bring it up")),
+    if link.up {
+        Ok(())
+    } else {
+        netlink::change(link.index, Change { up: true, ..Change::default() }).await.map_err(failed(name, "bring it up"))
     }
 }
 

@@ -126,10 +126,7 @@ fn has_raw(vm: &Vm, options: &[&str]) -> Result<bool, Error> {
 /// Returns the firmware of a VM, which at its `last` start had the one that is recorded. `None` if that is a part of QEMU,
 /// or of `raw.qemu`.
 pub(crate) fn firmware(vm: &Vm, last: Option<&str>) -> Result<Option<Firmware>, Error> {
-    match replaces_firmware(vm)? {
-        true => Ok(None),
-        false => firmware::of_vm(vm.firmware, last).map_err(Error::Host),
-    }
+    if replaces_firmware(vm)? { Ok(None) } else { firmware::of_vm(vm.firmware, last).map_err(Error::Host) }
 }
 
 /// QEMU's arguments for a guest.

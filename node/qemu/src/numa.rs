@@ -69,13 +69,14 @@ impl Topology {
             return Err(refused(format!("this member has no NUMA node {missing}, only [{}]", all.join(", "))));
         }
         let has: u64 = chosen.iter().filter_map(|number| self.0.get(number)).map(|node| node.memory).sum();
-        match has < memory {
-            true => Err(refused(format!(
+        if has < memory {
+            Err(refused(format!(
                 "{chosen:?} has {} MiB of the {} MiB needed: name more nodes",
                 has >> 20,
                 memory >> 20
-            ))),
-            false => Ok(chosen),
+            )))
+        } else {
+            Ok(chosen)
         }
     }
 

@@ -124,15 +124,12 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     let mut need = |has: bool, what: &str| problems.extend((!has).then(|| what.to_owned()));
     need(
         kvm,
-        match exists("/dev/kvm") {
-            true => {
-                "/dev/kvm runs no ordinary guests, so virtual machines are emulated and slow: enable nested \
+        if exists("/dev/kvm") {
+            "/dev/kvm runs no ordinary guests, so virtual machines are emulated and slow: enable nested \
                  virtualisation in the host's own hypervisor"
-            }
-            false => {
-                "no /dev/kvm, so virtual machines are emulated and slow: enable virtualisation in the host's firmware, \
+        } else {
+            "no /dev/kvm, so virtual machines are emulated and slow: enable virtualisation in the host's firmware, \
                  and load kvm_intel or kvm_amd"
-            }
         },
     );
     need(has_firmware[0], &firmware::missing(true));

@@ -28,9 +28,10 @@ echo 1 >drivers_autoprobe
 /// A client of the guest's agent that does not go through the driver.
 fn client(bed: &TestBed, guest: &GuestSpec) -> Agent {
     let vm = guest.vm().unwrap();
-    let transport = match bed.log(guest.id, "vsock").exists() {
-        true => Transport::Program(bed.log(guest.id, "vsock/guest")),
-        false => Transport::Kernel(vm.vsock_id),
+    let transport = if bed.log(guest.id, "vsock").exists() {
+        Transport::Program(bed.log(guest.id, "vsock/guest"))
+    } else {
+        Transport::Kernel(vm.vsock_id)
     };
     Agent::new(guest.id, transport, &Keys::load_or_make(&vm.state).unwrap()).unwrap()
 }

@@ -44,9 +44,10 @@ impl<'a> Download<'a> {
                 self.import.start_rootfs().await.map_err(Error::Store)?;
             }
             let kind = answer.text(&CONTENT_TYPE).unwrap_or_default().to_ascii_lowercase();
-            match offer.files.len() == 1 && kind.starts_with("multipart/form-data") {
-                true => self.parts(answer).await?,
-                false => self.file(answer, file, what).await?,
+            if offer.files.len() == 1 && kind.starts_with("multipart/form-data") {
+                self.parts(answer).await?
+            } else {
+                self.file(answer, file, what).await?
             }
         }
         Ok(())
@@ -116,11 +117,10 @@ impl<'a> Download<'a> {
     }
 
     fn fits(&self, url: &Url, more: u64) -> Result<(), Error> {
-        match self.import.size().saturating_add(more) <= self.limit {
-            true => Ok(()),
-            false => {
-                Err(Error::refused(url, format!("is larger than images.remote_size_limit ({} bytes)", self.limit)))
-            }
+        if self.import.size().saturating_add(more) <= self.limit {
+            Ok(())
+        } else {
+            Err(Error::refused(url, format!("is larger than images.remote_size_limit ({} bytes)", self.limit)))
         }
     }
 }

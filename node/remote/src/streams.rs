@@ -161,9 +161,10 @@ pub(super) fn find(products: &[Product], base: &Url, query: &Query<'_>) -> Resul
     if let Some(offer) = by_fingerprint(products, base, query) {
         return offer;
     }
-    Err(Error::Missing(match named {
-        true => format!("Image {:?} on {base} with a usable {} build", query.name, query.kind.as_str()),
-        false => format!("Image {:?} for {} on {base}", query.name, query.architectures.join(" or ")),
+    Err(Error::Missing(if named {
+        format!("Image {:?} on {base} with a usable {} build", query.name, query.kind.as_str())
+    } else {
+        format!("Image {:?} for {} on {base}", query.name, query.architectures.join(" or "))
     }))
 }
 

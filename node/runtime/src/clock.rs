@@ -15,10 +15,7 @@ impl Clock {
     pub fn now(&self) -> Timestamp {
         let host = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64);
         let last = self.0.fetch_max(host, Ordering::SeqCst);
-        match last < host {
-            true => Timestamp(host),
-            false => Timestamp(self.0.fetch_add(1, Ordering::SeqCst) + 1),
-        }
+        if last < host { Timestamp(host) } else { Timestamp(self.0.fetch_add(1, Ordering::SeqCst) + 1) }
     }
 }
 

@@ -52,15 +52,14 @@ impl Backups for NodeBackups {
         let parts = index.snapshots.iter().zip(snapshots);
         let parts = parts.map(|(name, id)| Part { point: Point::Snapshot(id), name: name.clone(), config: None });
         let parts: Vec<Part> = parts.chain([Part { point, name: String::new(), config }]).collect();
-        let held = match backup.options.in_place {
-            true => self.sender.unused(id).await.map_err(refused)?,
-            false => self.sender.pools.lock(id).read().await,
+        let held = if backup.options.in_place {
+            self.sender.unused(id).await.map_err(refused)?
+        } else {
+            self.sender.pools.lock(id).read().await
         };
         self.sender.stays(id).map_err(refused)?;
-        let streams = match backup.options.optimized {
-            true => Streams::measure(&store, id, &parts).await.map_err(error)?,
-            false => None,
-        };
+        let streams =
+            if backup.options.optimized { Streams::measure(&store, id, &parts).await.map_err(error)? } else { None };
         index.optimized = streams.is_some();
         let file = archive::Export {
             volume: id,

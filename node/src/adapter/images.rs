@@ -31,9 +31,10 @@ struct Upload {
 #[async_trait]
 impl ImageUpload for Upload {
     async fn metadata(&mut self, bytes: bytes::Bytes) -> Result<(), PortError> {
-        match self.in_rootfs {
-            true => Err(PortError::Invalid("the metadata part must come before the rootfs part".into())),
-            false => self.import.write(&bytes).await.map_err(error),
+        if self.in_rootfs {
+            Err(PortError::Invalid("the metadata part must come before the rootfs part".into()))
+        } else {
+            self.import.write(&bytes).await.map_err(error)
         }
     }
 

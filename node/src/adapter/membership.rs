@@ -47,11 +47,12 @@ fn split(address: &str) -> Result<(String, u16), PortError> {
     };
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let unspecified = bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    match bare.is_empty() || unspecified {
-        true => Err(PortError::Invalid(format!(
+    if bare.is_empty() || unspecified {
+        Err(PortError::Invalid(format!(
             "server_address: {address:?} is not an address that other members can reach: name one of this machine's own"
-        ))),
-        false => Ok((host.to_owned(), port)),
+        )))
+    } else {
+        Ok((host.to_owned(), port))
     }
 }
 
@@ -81,9 +82,10 @@ impl NodeMembership {
         let view = self.arrived().await?;
         let served = pki::fingerprint(&view.secrets.api_certificate).map_err(internal)?;
         let name = view.members.get(&self.raft.standing().me).map(|member| member.name.clone());
-        match served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
-            true => Ok(()),
-            false => Err(PortError::Conflict("this node is part of a cluster already".into())),
+        if served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
+            Ok(())
+        } else {
+            Err(PortError::Conflict("this node is part of a cluster already".into()))
         }
     }
 

@@ -129,9 +129,10 @@ impl PeerClient {
 }
 
 fn succeeded(node: NodeId, answer: Response<Incoming>) -> Result<Response<Incoming>, PortError> {
-    match answer.status().is_success() {
-        true => Ok(answer),
-        false => Err(PortError::Unavailable(format!("member {node} answered {}", answer.status()))),
+    if answer.status().is_success() {
+        Ok(answer)
+    } else {
+        Err(PortError::Unavailable(format!("member {node} answered {}", answer.status())))
     }
 }
 

@@ -108,9 +108,10 @@ impl Admission {
         for _ in 0..8 {
             let view = self.cluster.linearizable().await.map_err(unavailable)?;
             if let Some(member) = view.members.values().find(|m| m.redeemed.as_ref() == Some(&secret_hash)) {
-                return match member.name == ask.name && same_key(&member.certificate_pem, &ask.csr) {
-                    true => Ok(given(&view, member)),
-                    false => Err(refuse("the token is not valid: it was used already")),
+                return if member.name == ask.name && same_key(&member.certificate_pem, &ask.csr) {
+                    Ok(given(&view, member))
+                } else {
+                    Err(refuse("the token is not valid: it was used already"))
                 };
             }
             let member = self.member(&view, &ask, &secret_hash)?;

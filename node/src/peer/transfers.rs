@@ -72,9 +72,10 @@ impl Transfers for PeerTransfers {
     }
 
     async fn rounds(&self, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-        match node == self.cluster.standing().me {
-            true => self.pools.transfers.rounds().remove(&volume),
-            false => rounds(&self.peers, node, volume).await,
+        if node == self.cluster.standing().me {
+            self.pools.transfers.rounds().remove(&volume)
+        } else {
+            rounds(&self.peers, node, volume).await
         }
     }
 }

@@ -177,9 +177,10 @@ impl Recovery {
             return self.search.run(named).await;
         }
         let unavailable = |why: &str| Err(PortError::Unavailable(why.to_owned()));
-        let found = match view.online(member.id) {
-            true => tokio::time::timeout(TIMEOUT, self.ask_other(member.id, named)).await,
-            false => Ok(unavailable("it is offline")),
+        let found = if view.online(member.id) {
+            tokio::time::timeout(TIMEOUT, self.ask_other(member.id, named)).await
+        } else {
+            Ok(unavailable("it is offline"))
         };
         found.unwrap_or_else(|_| unavailable("it took too long")).unwrap_or_else(|why| Finds {
             refusals: vec![format!("the pools of member {} could not be searched: {why}", member.name)],
@@ -222,9 +223,6 @@ impl Recovery {
             tracing::warn!(%note, "recovery");
         }
         let failures = carry_out(&*self.search.cluster, plan.steps).await;
-        match failures.is_empty() {
-            true => Ok(findings),
-            false => Err(Error::Failed(failures)),
-        }
+        if failures.is_empty() { Ok(findings) } else { Err(Error::Failed(failures)) }
     }
 }

@@ -48,12 +48,11 @@ pub(super) fn routes(services: &Services) -> Router {
 async fn ready(State(control): State<Control>) -> Answer {
     let standing = control.cluster.standing();
     let catches_up = standing.stale && control.started.elapsed() < CATCH_UP;
-    match standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !catches_up {
-        true => (StatusCode::OK, Json(Envelope::sync(None))),
-        false => {
-            let why = "this member has not received the state of its cluster yet".to_owned();
-            (StatusCode::SERVICE_UNAVAILABLE, Json(Envelope::error(503, why)))
-        }
+    if standing.me == NodeId::default() || control.telemetry.agent.get().is_some() && !catches_up {
+        (StatusCode::OK, Json(Envelope::sync(None)))
+    } else {
+        let why = "this member has not received the state of its cluster yet".to_owned();
+        (StatusCode::SERVICE_UNAVAILABLE, Json(Envelope::error(503, why)))
     }
 }
 

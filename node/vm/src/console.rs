@@ -38,10 +38,8 @@ fn last_words(log: &[u8]) -> String {
 
 /// A guest can print what changes the terminal of whoever reads it.
 fn escaped(line: &str) -> String {
-    let escape = |letter: char| match letter.is_control() {
-        true => letter.escape_default().to_string(),
-        false => letter.to_string(),
-    };
+    let escape =
+        |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.to_string() };
     line.chars().take(LONGEST_LINE).map(escape).collect()
 }
 

@@ -87,9 +87,10 @@ pub fn wanted(state: &ClusterState, network: &model::Network) -> Wanted {
 /// `eth0 of c1`, with the project unless it is the default one.
 fn label(port: &port::Port<'_>) -> String {
     let instance = port.instance;
-    match instance.project == ProjectName::default_project() {
-        true => format!("{} of {}", port.device, instance.name),
-        false => format!("{} of {}/{}", port.device, instance.project, instance.name),
+    if instance.project == ProjectName::default_project() {
+        format!("{} of {}", port.device, instance.name)
+    } else {
+        format!("{} of {}/{}", port.device, instance.project, instance.name)
     }
 }
 

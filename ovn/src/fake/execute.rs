@@ -58,9 +58,10 @@ fn one(tables: &mut Tables, next: &mut u128, named: &Named<'_>, operation: &Oper
             let part = |row: &Row| columns.iter().filter_map(|c| Some((c.clone(), row.get(c)?.clone()))).collect();
             let found: Vec<Row> =
                 held.iter().filter(|(u, row)| matches(**u, row, where_)).map(|(_, r)| part(r)).collect();
-            match (found == *rows) == (*until == Until::Equal) {
-                true => Ok(OpResult::Done),
-                false => Err("timed out: \"wait\" timed out".into()),
+            if (found == *rows) == (*until == Until::Equal) {
+                Ok(OpResult::Done)
+            } else {
+                Err("timed out: \"wait\" timed out".into())
             }
         }
         Operation::Select { table, where_, .. } => {
@@ -169,8 +170,5 @@ fn typed(table: Table, name: &str, datum: &Datum) -> Result<(), String> {
             Datum::Map(_) => false,
         },
     };
-    match good {
-        true => Ok(()),
-        false => Err(format!("{}.{name} cannot hold {datum:?}", table.name())),
-    }
+    if good { Ok(()) } else { Err(format!("{}.{name} cannot hold {datum:?}", table.name())) }
 }

@@ -111,18 +111,20 @@ impl Session {
                 None => return Err(self.unknown("an operation has no result")),
             }
         }
-        match results.len() == operations.len() {
-            true => Ok(results),
-            false => Err(self.unknown(format!("{} results of {} operations", results.len(), operations.len()))),
+        if results.len() == operations.len() {
+            Ok(results)
+        } else {
+            Err(self.unknown(format!("{} results of {} operations", results.len(), operations.len())))
         }
     }
 
     /// An error for the request as a whole. Nothing was executed, unless the server canceled it midway.
     fn request_error(&self, error: &[u8]) -> Error {
         let refusal = refusal(error);
-        match refusal.error == "canceled" {
-            true => self.unknown("the server canceled the request"),
-            false => self.refused(refusal),
+        if refusal.error == "canceled" {
+            self.unknown("the server canceled the request")
+        } else {
+            self.refused(refusal)
         }
     }
 }

@@ -44,12 +44,11 @@ pub(super) async fn run(shared: Arc<Shared>, remotes: Vec<Remote>, mut queue: mp
             (None, _) => debug!(database, %remote, why, "still no connection to the database"),
         }
         // A link that serves only briefly, again and again, does not reset the backoff.
-        match served.is_some_and(|time| time >= max) {
-            true => {
-                failures = 0;
-                backoff.reset();
-            }
-            false => failures += 1,
+        if served.is_some_and(|time| time >= max) {
+            failures = 0;
+            backoff.reset();
+        } else {
+            failures += 1
         }
         if failures > 0 && failures % remotes.len() == 0 {
             tokio::time::sleep(backoff.next_delay()).await;
@@ -173,12 +172,11 @@ async fn read(reader: &mut (impl AsyncRead + Unpin), decoder: &mut Decoder) -> i
 
 /// Writes pending output; flushes the stream if there is none.
 async fn write(writer: &mut (impl AsyncWrite + Unpin), out: &mut BytesMut) -> io::Result<usize> {
-    match out.is_empty() {
-        false => {
-            let bytes = writer.write(out).await?;
-            out.advance(bytes);
-            Ok(bytes)
-        }
-        true => writer.flush().await.map(|()| 0),
+    if out.is_empty() {
+        writer.flush().await.map(|()| 0)
+    } else {
+        let bytes = writer.write(out).await?;
+        out.advance(bytes);
+        Ok(bytes)
     }
 }

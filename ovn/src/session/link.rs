@@ -310,9 +310,10 @@ impl Link {
         for pending in self.pending.into_values() {
             if let Pending::Call { reply, end } = pending {
                 // The server cannot execute a request that it only received in part.
-                let _ = reply.send(match end > self.written {
-                    true => Outcome::NotSent(why.to_owned()),
-                    false => Outcome::Lost(why.to_owned()),
+                let _ = reply.send(if end > self.written {
+                    Outcome::NotSent(why.to_owned())
+                } else {
+                    Outcome::Lost(why.to_owned())
                 });
             }
         }

@@ -42,10 +42,7 @@ impl Remote {
     pub fn list(text: &str) -> Result<Vec<Self>, Error> {
         let all: Vec<Self> =
             text.split(',').map(str::trim).filter(|r| !r.is_empty()).map(str::parse).collect::<Result<_, _>>()?;
-        match all.is_empty() {
-            true => Err(Error::invalid("remotes", "the list is empty")),
-            false => Ok(all),
-        }
+        if all.is_empty() { Err(Error::invalid("remotes", "the list is empty")) } else { Ok(all) }
     }
 
     /// Connects.
@@ -120,9 +117,10 @@ impl fmt::Display for Remote {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }

@@ -54,10 +54,7 @@ fn certificates(what: &str, pem: &str) -> Result<Vec<CertificateDer<'static>>, E
     let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|e| Error::invalid(what, format!("not PEM: {e}")))?;
-    match found.is_empty() {
-        true => Err(Error::invalid(what, "it contains no certificate")),
-        false => Ok(found),
-    }
+    if found.is_empty() { Err(Error::invalid(what, "it contains no certificate")) } else { Ok(found) }
 }
 
 #[derive(Debug)]

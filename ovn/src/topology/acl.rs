@@ -78,10 +78,8 @@ fn group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
         let Some(about) = terms::matching(facts, net, rule.direction, &rule.terms) else { continue };
         let (side, word) = (near(rule.direction), word(rule.direction));
         let id = format!("acl/{}/{word}/{}", list.number, rule.index);
-        let text = match about.is_empty() {
-            true => format!("{side} == @{name}"),
-            false => format!("{side} == @{name} && {about}"),
-        };
+        let text =
+            if about.is_empty() { format!("{side} == @{name}") } else { format!("{side} == @{name} && {about}") };
         let log = rule.logged.then(|| format!("basalt_acl{}-{word}-{}", list.number, rule.index));
         let action = of_moving(moves, rule.direction, rule.action);
         let row = AclRow { direction: rule.direction, priority: priority(rule.action), text, action, log };

@@ -71,17 +71,19 @@ fn switch(rows: &mut Rows, net: &Network) {
 /// they are sent to, so without a configured server the router's address is used.
 fn resolvers(net: &Network, v4: bool) -> Vec<String> {
     let configured: Vec<String> = net.resolvers.iter().filter(|ip| ip.is_ipv4() == v4).map(IpAddr::to_string).collect();
-    let own = match v4 {
-        true => net.gateway4.map(|gateway| gateway.addr().to_string()),
-        false => net.gateway6.map(|gateway| gateway.addr().to_string()),
+    let own = if v4 {
+        net.gateway4.map(|gateway| gateway.addr().to_string())
+    } else {
+        net.gateway6.map(|gateway| gateway.addr().to_string())
     };
     if configured.is_empty() { own.into_iter().collect() } else { configured }
 }
 
 fn search(net: &Network) -> Vec<&str> {
-    match net.search.is_empty() {
-        true => Some(net.domain.as_str()).filter(|domain| !domain.is_empty()).into_iter().collect(),
-        false => net.search.iter().map(String::as_str).collect(),
+    if net.search.is_empty() {
+        Some(net.domain.as_str()).filter(|domain| !domain.is_empty()).into_iter().collect()
+    } else {
+        net.search.iter().map(String::as_str).collect()
     }
 }
 

@@ -30,11 +30,12 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
     if own == to {
         return Err(PacketError::Invalid(format!("address: {to} is the interface's own")));
     }
-    let next = next(net, to).ok_or_else(|| match inside(net, to) {
-        true => {
+    let next = next(net, to).ok_or_else(|| {
+        if inside(net, to) {
             PacketError::NoNeighbour(format!("no interface of network {} has {to}, so nobody answers for it", net.name))
+        } else {
+            PacketError::Invalid(format!("address: network {} has no {family} router", net.name))
         }
-        false => PacketError::Invalid(format!("address: network {} has no {family} router", net.name)),
     })?;
     let switch = format!("{}-ls-int", net.prefix());
     Ok(Packet { port: port.to_owned(), switch, mac: from.mac, next, from: own, to, payload })

@@ -153,12 +153,11 @@ pub(super) fn ensure_bridge(tables: &Tables, name: &str, datapath: Datapath) -> 
     let (id, _) = root(tables)?;
     if let Some((bridge, row)) = named(tables.table("Bridge"), name) {
         let now = row.get("datapath_type").and_then(Datum::as_str).unwrap_or_default();
-        return Ok(match now == datapath.as_str() || (now.is_empty() && datapath == Datapath::System) {
-            true => Vec::new(),
-            false => {
-                let wanted = Row::from([("datapath_type".into(), datapath.as_str().into())]);
-                vec![Operation::update("Bridge", bridge, wanted)]
-            }
+        return Ok(if now == datapath.as_str() || (now.is_empty() && datapath == Datapath::System) {
+            Vec::new()
+        } else {
+            let wanted = Row::from([("datapath_type".into(), datapath.as_str().into())]);
+            vec![Operation::update("Bridge", bridge, wanted)]
         });
     }
     if named(tables.table("Port"), name).is_some() {

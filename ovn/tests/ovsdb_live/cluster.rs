@@ -12,9 +12,12 @@ async fn three() -> Vec<Server> {
     let raft: Vec<String> = (0..3).map(|_| format!("tcp:127.0.0.1:{}", port())).collect();
     let mut servers = Vec::new();
     for own in &raft {
-        let make = |db: &str| match own == &raft[0] {
-            true => drop(run("ovsdb-tool", &["create-cluster", db, NB, own])),
-            false => drop(run("ovsdb-tool", &["join-cluster", db, "OVN_Northbound", own, &raft[0]])),
+        let make = |db: &str| {
+            if own == &raft[0] {
+                drop(run("ovsdb-tool", &["create-cluster", db, NB, own]))
+            } else {
+                drop(run("ovsdb-tool", &["join-cluster", db, "OVN_Northbound", own, &raft[0]]))
+            }
         };
         servers.push(Server::with_database(&[], make).started().await);
     }

@@ -207,9 +207,10 @@ pub fn terms(rule: &Rule, direction: Direction) -> Result<Terms, InvalidKey> {
         let all = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         let all = all.map(|part| subject(part).map_err(|why| bad(field, why)));
         let all: Vec<Subject> = all.collect::<Result<_, _>>()?;
-        match all.iter().any(|s| !far && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_))) {
-            true => Err(bad(field, near)),
-            false => Ok(all),
+        if all.iter().any(|s| !far && !matches!(s, Subject::Net(_) | Subject::Range(..) | Subject::Set(_))) {
+            Err(bad(field, near))
+        } else {
+            Ok(all)
         }
     };
     let sources = side("source", &rule.source, direction == Direction::Ingress)?;
@@ -245,9 +246,10 @@ fn subject(part: &str) -> Result<Subject, String> {
     }
     if let Some((Ok(first), Ok(last))) = part.split_once('-').map(|(a, b)| (a.trim().parse(), b.trim().parse())) {
         let (first, last): (IpAddr, IpAddr) = (first, last);
-        return match first.is_ipv4() == last.is_ipv4() && first <= last {
-            true => Ok(Subject::Range(first, last)),
-            false => Err(format!("{part:?} is not a range of addresses")),
+        return if first.is_ipv4() == last.is_ipv4() && first <= last {
+            Ok(Subject::Range(first, last))
+        } else {
+            Err(format!("{part:?} is not a range of addresses"))
         };
     }
     AclName::new(part).map(Subject::Acl).map_err(|_| {

@@ -266,9 +266,10 @@ pub fn validate(properties: &Properties, present: Option<&Properties>, level: u3
         let why = "some members run a release that does not know this value: upgrade them first";
         return Err(bad(keys::disk::IO_BUS.name(), why));
     }
-    match device.since() > level {
-        true => Err(bad("type", "some members run a release that does not know such a device: upgrade them first")),
-        false => Ok(device),
+    if device.since() > level {
+        Err(bad("type", "some members run a release that does not know such a device: upgrade them first"))
+    } else {
+        Ok(device)
     }
 }
 

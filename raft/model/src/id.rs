@@ -229,10 +229,7 @@ fn title(s: &str) -> Result<(), &'static str> {
 
 /// Accepts segments that begin with a letter.
 pub(crate) fn worded(s: &str) -> Result<(), &'static str> {
-    match s.starts_with(|c: char| c.is_ascii_alphabetic()) {
-        true => segment(s),
-        false => Err("must begin with a letter"),
-    }
+    if s.starts_with(|c: char| c.is_ascii_alphabetic()) { segment(s) } else { Err("must begin with a letter") }
 }
 
 /// Accepts DNS domains in lower case that leave room for an instance name in front.
@@ -240,9 +237,10 @@ fn zone(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");
     }
-    match s.split('.').all(dns_label) && !s.contains('_') {
-        true => Ok(()),
-        false => Err("must be a DNS domain in lower case, without a dot at its end"),
+    if s.split('.').all(dns_label) && !s.contains('_') {
+        Ok(())
+    } else {
+        Err("must be a DNS domain in lower case, without a dot at its end")
     }
 }
 
@@ -257,9 +255,10 @@ fn in_zone(s: &str) -> Result<(), &'static str> {
         return Err("must be 1 to 189 characters long");
     }
     let labels = s.strip_prefix("*.").unwrap_or(s);
-    match matches!(s, "@" | "*") || labels.split('.').all(dns_label) {
-        true => Ok(()),
-        false => Err("must be @, or DNS labels in lower case with dots between, the first of which may be *"),
+    if matches!(s, "@" | "*") || labels.split('.').all(dns_label) {
+        Ok(())
+    } else {
+        Err("must be @, or DNS labels in lower case with dots between, the first of which may be *")
     }
 }
 
@@ -379,10 +378,7 @@ impl ProjectName {
 impl InstanceName {
     /// Returns the lowest feature level at which all members accept the name.
     pub(crate) fn since(&self) -> u32 {
-        match self.0.starts_with(|c: char| c.is_ascii_digit()) {
-            true => LEVEL_9,
-            false => 1,
-        }
+        if self.0.starts_with(|c: char| c.is_ascii_digit()) { LEVEL_9 } else { 1 }
     }
 }
 

@@ -195,9 +195,10 @@ impl std::str::FromStr for Compression {
             Some("xz") => Compression::Xz,
             Some(_) | None => return Err("is not one of none, gzip, bzip2, zstd, xz"),
         };
-        match words.all(|word| word.starts_with('-')) {
-            true => Ok(compression),
-            false => Err("may only have options, such as -9, after the name"),
+        if words.all(|word| word.starts_with('-')) {
+            Ok(compression)
+        } else {
+            Err("may only have options, such as -9, after the name")
         }
     }
 }

@@ -42,10 +42,7 @@ impl<N> InProject<N> {
 
 impl<N: fmt::Display> fmt::Display for InProject<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.project.is_default() {
-            true => self.name.fmt(f),
-            false => write!(f, "{}/{}", self.project, self.name),
-        }
+        if self.project.is_default() { self.name.fmt(f) } else { write!(f, "{}/{}", self.project, self.name) }
     }
 }
 
@@ -87,9 +84,10 @@ const OF_PROJECT: &str = "?project=";
 
 impl fmt::Display for AliasKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.project.is_default() {
-            true => self.name.fmt(f),
-            false => write!(f, "{}{OF_PROJECT}{}", self.name, self.project),
+        if self.project.is_default() {
+            self.name.fmt(f)
+        } else {
+            write!(f, "{}{OF_PROJECT}{}", self.name, self.project)
         }
     }
 }

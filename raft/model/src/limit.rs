@@ -151,9 +151,10 @@ pub fn parse_allowance(text: &str) -> Result<Allowance, String> {
     let ms = |t: &str| t.strip_suffix("ms").and_then(|n| n.parse::<u64>().ok()).ok_or_else(bad);
     let (run, each) = (ms(run)?, ms(each)?);
     // The kernel accepts periods from 1 ms to 1 s, and quotas of at least 1 ms.
-    match run >= 1 && (1..=1000).contains(&each) && run <= each * 4096 {
-        true => Ok(Allowance::Quota(run * 1000, each * 1000)),
-        false => Err(bad()),
+    if run >= 1 && (1..=1000).contains(&each) && run <= each * 4096 {
+        Ok(Allowance::Quota(run * 1000, each * 1000))
+    } else {
+        Err(bad())
     }
 }
 

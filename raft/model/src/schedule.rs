@@ -65,9 +65,10 @@ impl Schedule {
     pub fn parse(text: &str) -> Result<Schedule, String> {
         let mut schedule = Schedule { parts: Vec::new(), at_start: false };
         for one in text.split(", ").map(str::trim) {
-            match one.starts_with('@') {
-                true => one.split(',').try_for_each(|alias| schedule.add(alias.trim()))?,
-                false => schedule.parts.push(fields(one)?),
+            if one.starts_with('@') {
+                one.split(',').try_for_each(|alias| schedule.add(alias.trim()))?
+            } else {
+                schedule.parts.push(fields(one)?)
             }
         }
         Ok(schedule)

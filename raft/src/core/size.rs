@@ -92,9 +92,10 @@ impl Core {
             Ok(()) => Refusal::Backlog,
             Err(why) => Refusal::NoSpace(why),
         };
-        match request.decode().is_ok_and(|command| command.frees_space()) {
-            true => self.log.admit_reserved().map_err(Refusal::NoSpace),
-            false => Err(refusal),
+        if request.decode().is_ok_and(|command| command.frees_space()) {
+            self.log.admit_reserved().map_err(Refusal::NoSpace)
+        } else {
+            Err(refusal)
         }
     }
 }

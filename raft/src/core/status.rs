@@ -117,10 +117,8 @@ impl Core {
         let sets = membership.get_joint_config();
         let votes = |id: &u64| !sets.is_empty() && sets.iter().all(|set| set.contains(id));
         let (voters, learners): (Vec<u64>, Vec<u64>) = membership.nodes().map(|(id, _)| *id).partition(votes);
-        let last_contact = match seen.state.is_leader() {
-            true => quorum_age(&seen),
-            false => self.leader_contact().map(|at| at.elapsed()),
-        };
+        let last_contact =
+            if seen.state.is_leader() { quorum_age(&seen) } else { self.leader_contact().map(|at| at.elapsed()) };
         let silent = last_contact.is_none_or(|age| age > options.election_max);
         Standing {
             me: self.identity.node_id,
@@ -139,10 +137,7 @@ impl Core {
 /// On a leader: time since a quorum, itself included, last answered.
 fn quorum_age(seen: &crate::types::Metrics) -> Option<Duration> {
     let alone = seen.membership_config.membership().voter_ids().eq([seen.id]);
-    match alone {
-        true => Some(Duration::ZERO),
-        false => seen.last_quorum_acked.map(|at| at.into_inner().elapsed()),
-    }
+    if alone { Some(Duration::ZERO) } else { seen.last_quorum_acked.map(|at| at.into_inner().elapsed()) }
 }
 
 fn number(n: u64) -> i64 {

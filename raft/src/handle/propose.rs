@@ -197,9 +197,10 @@ fn too_large(size: usize) -> Rejected {
 
 /// Refuses a command that some member would not understand, before it enters the log.
 fn too_new(view: &StateView, level: u32) -> Result<(), Rejected> {
-    match view.initialised() && level > view.feature_level {
-        true => Err(Rejected::FeatureLevel { needs: level, at: view.feature_level }),
-        false => Ok(()),
+    if view.initialised() && level > view.feature_level {
+        Err(Rejected::FeatureLevel { needs: level, at: view.feature_level })
+    } else {
+        Ok(())
     }
 }
 
@@ -222,10 +223,7 @@ fn from_reply(reply: ProposeReply) -> Attempt {
 fn from_status(leader: u64, status: &Status) -> Attempt {
     let text = format!("member {leader}: {}", status.message());
     let refused = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::FailedPrecondition);
-    match refused || never_sent(status) {
-        true => Attempt::NotExecuted(text),
-        false => Attempt::Unknown(text),
-    }
+    if refused || never_sent(status) { Attempt::NotExecuted(text) } else { Attempt::Unknown(text) }
 }
 
 fn never_sent(status: &Status) -> bool {

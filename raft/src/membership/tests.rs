@@ -291,10 +291,13 @@ fn no_accepted_removal_breaks_the_quorum() {
                     sim.state.members.insert(NodeId(new), member(new, "a", Health::Online));
                     sim.running.insert(new);
                 }
-                3..6 => match sim.remove(id) {
-                    true => accepted += 1,
-                    false => refused += 1,
-                },
+                3..6 => {
+                    if sim.remove(id) {
+                        accepted += 1
+                    } else {
+                        refused += 1
+                    }
+                }
                 6 => {
                     // A loss that breaks the quorum is not the fault of a removal.
                     sim.running.remove(&id);

@@ -116,9 +116,10 @@ fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
     for (number, next) in numbers.iter().zip(*first..) {
         let path = segment_path(dir, *number);
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
-        let wrong = match *number == next {
-            true => scan.segment(&path, &bytes, numbers.last() == Some(number))?,
-            false => Some((0, "a segment of the log is missing before this one".into())),
+        let wrong = if *number == next {
+            scan.segment(&path, &bytes, numbers.last() == Some(number))?
+        } else {
+            Some((0, "a segment of the log is missing before this one".into()))
         };
         if let Some((offset, what)) = wrong {
             return scan.damage(dir, (*number, offset), what).map(Some);

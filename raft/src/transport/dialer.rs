@@ -90,9 +90,10 @@ impl Dialer {
         Box::pin(async move {
             let failed = |error: io::Error| Status::unavailable(error.to_string());
             let stream = connecting.await.map_err(failed)?;
-            match stream.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
-                true => Frames::new(stream.into()).map(Some).map_err(failed),
-                false => Ok(None),
+            if stream.get_ref().1.alpn_protocol() == Some(tls::FRAMES) {
+                Frames::new(stream.into()).map(Some).map_err(failed)
+            } else {
+                Ok(None)
             }
         })
     }

@@ -97,9 +97,10 @@ impl Connection {
     pub(super) async fn reply(&mut self) -> Result<Progress, Status> {
         let limit = self.limit();
         let late = |_| Err(Status::deadline_exceeded(format!("no reply within {limit:.0?}")));
-        let reply = match self.unanswered.is_empty() {
-            true => self.frames.receive().await,
-            false => timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(late),
+        let reply = if self.unanswered.is_empty() {
+            self.frames.receive().await
+        } else {
+            timeout_at(self.deadline, self.frames.receive()).await.unwrap_or_else(late)
         };
         self.unanswered.pop_front();
         self.deadline = Instant::now() + self.limit();

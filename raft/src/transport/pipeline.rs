@@ -49,9 +49,10 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     ) -> Result<Self, Status> {
         let (stale, waiting, outbox) = (connection.unanswered(), dialer.waiting(target), Outbox::new(Instant::now()));
         let mut pipeline = Pipeline { dialer, target, connection, requests: Some(requests), outbox, waiting, stale };
-        match pipeline.has_room() {
-            true => pipeline.send(&first)?,
-            false => pipeline.outbox.add(first, Instant::now()),
+        if pipeline.has_room() {
+            pipeline.send(&first)?
+        } else {
+            pipeline.outbox.add(first, Instant::now())
         }
         Ok(pipeline)
     }

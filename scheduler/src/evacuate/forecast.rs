@@ -67,9 +67,10 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
         return Some(foretell(view, instance, way));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
-    let why = match home == node {
-        true => (evacuation.starts && guest == Guest::Down).then(|| STARTS_AGAIN.to_owned()),
-        false => Some(absence(view, home)),
+    let why = if home == node {
+        (evacuation.starts && guest == Guest::Down).then(|| STARTS_AGAIN.to_owned())
+    } else {
+        Some(absence(view, home))
     };
     Some(Forecast { id: instance.id, to: None, guest, why })
 }
@@ -91,9 +92,10 @@ fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Fo
         Action::Not(why) => (None, Some(why)),
     };
     let runs_again = guest == Guest::Stops && instance.phase() == Some(Phase::Frozen);
-    let why = match runs_again {
-        true => Some(why.map_or_else(|| RUNS_AGAIN.to_owned(), |why| format!("{why}; {RUNS_AGAIN}"))),
-        false => why,
+    let why = if runs_again {
+        Some(why.map_or_else(|| RUNS_AGAIN.to_owned(), |why| format!("{why}; {RUNS_AGAIN}")))
+    } else {
+        why
     };
     Forecast { id: instance.id, to, guest, why }
 }

@@ -63,12 +63,11 @@ impl Repository {
     /// Opens a place that holds backups. A directory whose disk is not mounted does not count as an empty one.
     pub async fn open(store: Arc<dyn ObjectStore>, key: Key) -> Result<Self, Error> {
         let repository = Repository { store, key };
-        match repository.is_begun().await? {
-            true => Ok(repository),
-            false => {
-                let why = "nothing of Basalt is there: was it emptied, or is its disk not mounted?";
-                Err(Error::invalid(WHAT, why))
-            }
+        if repository.is_begun().await? {
+            Ok(repository)
+        } else {
+            let why = "nothing of Basalt is there: was it emptied, or is its disk not mounted?";
+            Err(Error::invalid(WHAT, why))
         }
     }
 
@@ -146,9 +145,10 @@ impl Repository {
     pub async fn manifest(&self, series: VolumeId, saved: &Saved) -> Result<Manifest, Error> {
         let name = saved.object(series);
         let manifest = Manifest::decode(&self.read(&name).await?)?;
-        match manifest.saved == *saved {
-            true => Ok(manifest),
-            false => Err(Error::invalid(WHAT, format!("{name} is the manifest of another backup"))),
+        if manifest.saved == *saved {
+            Ok(manifest)
+        } else {
+            Err(Error::invalid(WHAT, format!("{name} is the manifest of another backup")))
         }
     }
 

@@ -154,9 +154,10 @@ impl Copies {
     }
 
     fn age(&self, note: &Note, now: Moment) -> Duration {
-        let micros = match note.boot.is_some() && note.boot == self.boot {
-            true => u64::try_from(now.uptime.saturating_sub(note.moment.uptime)).unwrap_or(0),
-            false => now.at.0.saturating_sub(note.moment.at.0),
+        let micros = if note.boot.is_some() && note.boot == self.boot {
+            u64::try_from(now.uptime.saturating_sub(note.moment.uptime)).unwrap_or(0)
+        } else {
+            now.at.0.saturating_sub(note.moment.at.0)
         };
         Duration::from_micros(micros)
     }

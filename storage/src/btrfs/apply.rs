@@ -86,10 +86,7 @@ impl Changes {
         let is = |stamp: &&str| {
             path.components().filter(|part| *part != Component::CurDir).eq(Path::new(stamp).components())
         };
-        match self.is_volume && transfer::STAMPS.iter().any(is) {
-            true => Err(bad("contains a stamp")),
-            false => Ok(path),
-        }
+        if self.is_volume && transfer::STAMPS.iter().any(is) { Err(bad("contains a stamp")) } else { Ok(path) }
     }
 
     /// The regular file at this path.
@@ -143,9 +140,10 @@ pub fn xattr(node: &Node, command: Command<'_>) -> io::Result<()> {
     if !transfer::is_sent_xattr(name.as_encoded_bytes()) {
         return Ok(());
     }
-    let done = match command.kind == Kind::RemoveXattr {
-        true => node.remove_xattr(name),
-        false => node.set_xattr(name, command.value(Attribute::XattrValue)?),
+    let done = if command.kind == Kind::RemoveXattr {
+        node.remove_xattr(name)
+    } else {
+        node.set_xattr(name, command.value(Attribute::XattrValue)?)
     };
     match done.as_ref().err().and_then(Errno::from_io_error) {
         // The file system has none, or did not take this one.

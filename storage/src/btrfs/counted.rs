@@ -38,10 +38,7 @@ impl Pool {
 
     /// Limits the bytes in a subvolume, or removes the limit.
     pub(super) fn set_limit(&self, id: u64, bytes: Option<u64>) -> io::Result<()> {
-        match bytes.is_none() && self.limit(id)?.is_none() {
-            true => Ok(()),
-            false => call::set_limit(&self.directory, id, bytes),
-        }
+        if bytes.is_none() && self.limit(id)?.is_none() { Ok(()) } else { call::set_limit(&self.directory, id, bytes) }
     }
 
     fn quota_item(&self, kind: u32, id: u64) -> io::Result<Option<Vec<u8>>> {

@@ -56,12 +56,13 @@ pub(crate) async fn update(
     config: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let setup = Setup::read(host, name, config)?;
-    match setup.is_mounted()? {
-        true => setup.remount().await.map_err(|error| match error {
+    if setup.is_mounted()? {
+        setup.remount().await.map_err(|error| match error {
             Error::Host { .. } => Error::invalid(keys::pool::BTRFS_MOUNT_OPTIONS.name(), basalt_runtime::chain(&error)),
             other => other,
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -120,10 +120,7 @@ impl Pool {
     /// Allows changes in a subvolume.
     pub(super) fn unlock(&self, id: u64) -> io::Result<()> {
         let subvolume = self.top(id)?;
-        match call::subvolume(&subvolume)?.read_only {
-            true => call::set_read_only(subvolume, false),
-            false => Ok(()),
-        }
+        if call::subvolume(&subvolume)?.read_only { call::set_read_only(subvolume, false) } else { Ok(()) }
     }
 
     /// Removes a subvolume with all that are in it.

@@ -220,9 +220,10 @@ impl Inner {
             }
         };
         stamp.write(&staged.volume()).map_err(failed)?;
-        let synced = match staged.written {
-            true => filesystem::sync(&staged.directory.path),
-            false => self.abilities.trees.sync_copies(&staged.directory.path),
+        let synced = if staged.written {
+            filesystem::sync(&staged.directory.path)
+        } else {
+            self.abilities.trees.sync_copies(&staged.directory.path)
         };
         synced.map_err(failed)?;
         // Only what is on disk is counted, and the content may leave no room for another file.

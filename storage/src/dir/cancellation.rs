@@ -23,9 +23,10 @@ impl Cancellation {
     /// Makes a short final change, unless the step was cancelled.
     pub(super) fn commit<T>(&self, act: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         let cancelled = self.cancelled.lock().unwrap_or_else(PoisonError::into_inner);
-        match *cancelled {
-            true => Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() }),
-            false => act(),
+        if *cancelled {
+            Err(Error::Busy { what: "volume".into(), why: "the operation was cancelled".into() })
+        } else {
+            act()
         }
     }
 }

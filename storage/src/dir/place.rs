@@ -50,10 +50,7 @@ impl Inner {
 
     /// Moves a complete volume into place. If there is another one, that is in the directory `new` afterwards.
     pub(super) fn put(&self, new: &Path, id: VolumeId) -> Result<(), Error> {
-        match self.exists(id)? {
-            true => self.exchange(new, id),
-            false => self.rename(new, &self.volume(id)),
-        }
+        if self.exists(id)? { self.exchange(new, id) } else { self.rename(new, &self.volume(id)) }
     }
 
     /// Exchanges the directory of a volume with another one.

@@ -140,10 +140,7 @@ pub(super) fn owner(snapshots: &str) -> Option<VolumeId> {
 impl VolumeStamp {
     /// Name of the directory with the volume's snapshots.
     pub(super) fn snapshots(&self) -> String {
-        match self.replaced {
-            true => format!("{}.{}", self.volume, self.epoch),
-            false => self.volume.to_string(),
-        }
+        if self.replaced { format!("{}.{}", self.volume, self.epoch) } else { self.volume.to_string() }
     }
 
     /// Name of the directory in which the last refresh has brought its snapshots.

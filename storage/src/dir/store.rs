@@ -195,13 +195,14 @@ impl Inner {
     }
 
     fn check_pool(&self) -> Result<(), Error> {
-        match PoolStamp::path(&self.base).try_exists().map_err(|error| self.failed("look for pool", error))? {
-            true => Ok(()),
-            false => Err(Error::Host {
+        if PoolStamp::path(&self.base).try_exists().map_err(|error| self.failed("look for pool", error))? {
+            Ok(())
+        } else {
+            Err(Error::Host {
                 place: self.place(),
                 step: format!("the pool in {} is gone", self.base.display()),
                 source: "its disk is not mounted any more: mount it again, or restart basaltd".into(),
-            }),
+            })
         }
     }
 

@@ -105,20 +105,19 @@ impl<W: Write> Archive<W> {
         write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
         let stored = layout.stored();
-        match layout.has_holes() {
-            false => self.head(entry, Vec::new(), &entry.path, stored)?,
-            true => {
-                let map = layout.map();
-                let records = [
-                    ("GNU.sparse.major", b"1".to_vec()),
-                    ("GNU.sparse.minor", b"0".to_vec()),
-                    ("GNU.sparse.name", entry.path.clone()),
-                    ("GNU.sparse.realsize", layout.size.to_string().into_bytes()),
-                ];
-                let records = records.into_iter().map(|(key, value)| (key.as_bytes().to_vec(), value)).collect();
-                self.head(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored)?;
-                self.out.write_all(&map)?;
-            }
+        if layout.has_holes() {
+            let map = layout.map();
+            let records = [
+                ("GNU.sparse.major", b"1".to_vec()),
+                ("GNU.sparse.minor", b"0".to_vec()),
+                ("GNU.sparse.name", entry.path.clone()),
+                ("GNU.sparse.realsize", layout.size.to_string().into_bytes()),
+            ];
+            let records = records.into_iter().map(|(key, value)| (key.as_bytes().to_vec(), value)).collect();
+            self.head(entry, records, b"GNUSparseFile.0/file", map.len() as u64 + stored)?;
+            self.out.write_all(&map)?;
+        } else {
+            self.head(entry, Vec::new(), &entry.path, stored)?
         }
         write(&mut self.out)?;
         self.pad(stored)

@@ -221,10 +221,7 @@ impl Import {
         };
         let alike = found.rootfs.is_some() == self.rootfs.is_some()
             && size(found.metadata).await? == size(self.metadata.0.clone()).await?;
-        match alike {
-            true => Ok(()),
-            false => Err(Error::invalid("image", "exists already, split into other files")),
-        }
+        if alike { Ok(()) } else { Err(Error::invalid("image", "exists already, split into other files")) }
     }
 
     async fn install(&self, fp: &Fingerprint) -> Result<(), Error> {

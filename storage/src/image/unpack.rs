@@ -138,11 +138,10 @@ fn check_architecture(tree: &Tree, place: &str) -> Result<(), Error> {
         "powerpc64" => "ppc64le",
         other => other,
     };
-    match found == host {
-        true => Ok(()),
-        false => {
-            Err(Error::unsupported("image", format!("it is for {found}, and virtual machines run on {host} here")))
-        }
+    if found == host {
+        Ok(())
+    } else {
+        Err(Error::unsupported("image", format!("it is for {found}, and virtual machines run on {host} here")))
     }
 }
 

@@ -105,10 +105,7 @@ fn check_head(head: &[u8; HEAD]) -> io::Result<()> {
     if magic != MAGIC {
         return Err(bad("is not a volume's stream"));
     }
-    match version == VERSION.to_le_bytes() {
-        true => Ok(()),
-        false => Err(bad("has a version that is not supported here")),
-    }
+    if version == VERSION.to_le_bytes() { Ok(()) } else { Err(bad("has a version that is not supported here")) }
 }
 
 /// Length of the payload that follows on this header.
@@ -340,9 +337,10 @@ impl Reader {
 }
 
 fn map_eof(error: io::Error) -> io::Error {
-    match error.kind() == io::ErrorKind::UnexpectedEof && error.raw_os_error().is_none() {
-        true => bad("is cut off"),
-        false => error,
+    if error.kind() == io::ErrorKind::UnexpectedEof && error.raw_os_error().is_none() {
+        bad("is cut off")
+    } else {
+        error
     }
 }
 

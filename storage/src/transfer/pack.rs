@@ -116,12 +116,13 @@ impl Packer<'_> {
     fn content(&mut self, file: &File, size: u64, dense: bool) -> io::Result<()> {
         let mut at = 0;
         while at < size {
-            let (start, end) = match dense {
-                true => (0, size),
-                false => match next_data(file, at, size)? {
+            let (start, end) = if dense {
+                (0, size)
+            } else {
+                match next_data(file, at, size)? {
                     Some(run) => run,
                     None => break,
-                },
+                }
             };
             if dense {
                 Run { offset: start, length: end - start }.write(self.out)?;

@@ -183,9 +183,10 @@ impl Record {
             b'H' => {
                 let name = name(input)?;
                 let existing = read_text(input, PATH)?;
-                match existing.split(|byte| *byte == b'/').all(is_name) {
-                    true => Record::HardLink { name, existing },
-                    false => return Err(bad("contains a hard link out of its tree")),
+                if existing.split(|byte| *byte == b'/').all(is_name) {
+                    Record::HardLink { name, existing }
+                } else {
+                    return Err(bad("contains a hard link out of its tree"));
                 }
             }
             b'K' => Record::Keep(name(input)?),

@@ -118,9 +118,10 @@ impl ZfsBuild {
     pub(super) async fn is_free(&self, id: SnapshotId) -> Result<(), Error> {
         let name = names::user_snapshot(&self.dataset.name, id);
         let taken = if self.base.is_some() { self.store.user_snapshots(self.to.id).await? } else { Vec::new() };
-        match taken.iter().any(|taken| taken.id == id) || self.store.zfs.exists(&name).await? {
-            true => Err(Error::invalid(format!("snapshot {id}"), "exists already")),
-            false => Ok(()),
+        if taken.iter().any(|taken| taken.id == id) || self.store.zfs.exists(&name).await? {
+            Err(Error::invalid(format!("snapshot {id}"), "exists already"))
+        } else {
+            Ok(())
         }
     }
 
@@ -187,9 +188,10 @@ impl Build for ZfsBuild {
         spawn_blocking("begin state", begin).await??;
         if let Some(size) = size.filter(|_| self.makes_zvol) {
             // One that has no size yet is a file, which grows.
-            match self.store.has_zvol(&self.dataset).await? {
-                true => self.store.set_zvol_size(&self.dataset, size).await?,
-                false => self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?,
+            if self.store.has_zvol(&self.dataset).await? {
+                self.store.set_zvol_size(&self.dataset, size).await?
+            } else {
+                self.store.move_to_zvol(&self.dataset, None, self.to.block_size).await?
             }
         }
         let attached = self.store.attach(&self.dataset).await?;

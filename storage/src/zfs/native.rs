@@ -120,12 +120,13 @@ impl ZfsStore {
             Some(base) => Some(self.find_snapshot(id, base).await?),
             None => None,
         };
-        match base.as_ref().is_some_and(|base| base.has_zvol != point.has_zvol) {
-            true => Err(Error::unsupported(
+        if base.as_ref().is_some_and(|base| base.has_zvol != point.has_zvol) {
+            Err(Error::unsupported(
                 "changes",
                 "the disk was a file in one of the snapshots, and is a zvol in the other",
-            )),
-            false => Ok(Changes { base, point }),
+            ))
+        } else {
+            Ok(Changes { base, point })
         }
     }
 
@@ -179,9 +180,10 @@ impl ZfsStore {
         let explained = explained.map_err(|error| refused(error.stderr().trim().to_owned()))?;
         let found = self.zfs.get(snapshot, &["guid"]).await?;
         let wanted = found.and_then(|found| found.bytes("guid"));
-        match wanted.is_some() && wanted == target(&(explained.text() + &explained.stderr_tail)) {
-            true => Ok(()),
-            false => Err(refused("belongs to another snapshot".to_owned())),
+        if wanted.is_some() && wanted == target(&(explained.text() + &explained.stderr_tail)) {
+            Ok(())
+        } else {
+            Err(refused("belongs to another snapshot".to_owned()))
         }
     }
 }

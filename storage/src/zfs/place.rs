@@ -105,9 +105,10 @@ impl ZfsStore {
     /// Removes an incomplete volume after an error. That error is returned; leftovers are removed by the next call for
     /// the volume, or when the pool is opened.
     pub(super) async fn clean_up(&self, id: VolumeId, made: &Dataset) {
-        let removed = match *made == self.names.volume(id) {
-            true => self.remove_datasets(id).await.map(|_| ()),
-            false => self.abandon(made).await,
+        let removed = if *made == self.names.volume(id) {
+            self.remove_datasets(id).await.map(|_| ())
+        } else {
+            self.abandon(made).await
         };
         if let Err(error) = removed {
             tracing::warn!(volume = %id, %error, "cannot remove an incomplete volume");

@@ -80,9 +80,10 @@ impl Quotas {
 impl ZfsStore {
     /// Reserves space for a mounted new volume, if that is wanted.
     pub(super) async fn reserve(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
-        match volume.accounting.reserves {
-            true => self.account(dataset, Quotas::default(), (volume.size, volume.accounting)).await,
-            false => Ok(()),
+        if volume.accounting.reserves {
+            self.account(dataset, Quotas::default(), (volume.size, volume.accounting)).await
+        } else {
+            Ok(())
         }
     }
 
@@ -168,9 +169,10 @@ impl ZfsStore {
                 }
                 self.zfs.run("release space", argv::set(old, (name, "none"))).await?;
                 let Some(successor) = successor else { continue };
-                let (new, value) = match names::is_disk(old) {
-                    true => (names::disk(&successor.name), "auto".to_owned()),
-                    false => (successor.name.clone(), bytes.to_string()),
+                let (new, value) = if names::is_disk(old) {
+                    (names::disk(&successor.name), "auto".to_owned())
+                } else {
+                    (successor.name.clone(), bytes.to_string())
                 };
                 self.zfs.run("reserve space", argv::set(&new, (name, &value))).await?;
             }

@@ -50,10 +50,7 @@ impl Zfs {
     }
 
     pub(super) fn failed(&self, step: &str, error: ExecError) -> Error {
-        match error.stderr().contains("no such pool") {
-            true => self.gone(),
-            false => Error::exec(&self.place, step, error),
-        }
+        if error.stderr().contains("no such pool") { self.gone() } else { Error::exec(&self.place, step, error) }
     }
 
     /// The error of a pool that is not there any more.
@@ -69,10 +66,7 @@ impl Zfs {
     pub(super) async fn check_pool(&self) -> Result<(), Error> {
         let zpool = self.names.root.split('/').next().unwrap_or_default();
         let is_imported = self.flavour == Flavour::Kernel && Path::new(ZPOOLS).join(zpool).exists();
-        match is_imported || self.exists(&self.names.root).await? {
-            true => Ok(()),
-            false => Err(self.gone()),
-        }
+        if is_imported || self.exists(&self.names.root).await? { Ok(()) } else { Err(self.gone()) }
     }
 
     /// Classifies the failure of a clone. Of one whose limit is below the snapshot's content, ZFS only says that there is

@@ -82,11 +82,12 @@ impl Snapshots for ZfsStore {
         self.zfs.unmount(&dataset).await?;
         // A volume and its disk cannot be rolled back at once.
         let rolls_back = taken.newest && !taken.has_zvol;
-        let back = match rolls_back {
-            true => self.zfs.rollback("roll back", &taken.name()).await.inspect_err(|error| {
+        let back = if rolls_back {
+            self.zfs.rollback("roll back", &taken.name()).await.inspect_err(|error| {
                 tracing::warn!(volume = %id, %error, "rollback failed, restoring through a clone");
-            }),
-            false => self.restore_by_clone(id, &taken).await,
+            })
+        } else {
+            self.restore_by_clone(id, &taken).await
         };
         // A clone restores the snapshot too, whatever the rollback has done.
         if back.is_err() && rolls_back {
@@ -113,10 +114,7 @@ impl Snapshots for ZfsStore {
             Err(error) if !is_missing(&error) => return Err(self.zfs.failed("remove snapshot", error)),
             Ok(()) | Err(_) => {}
         }
-        match taken.dataset == self.names.volume(id).name {
-            true => Ok(()),
-            false => self.sweep().await,
-        }
+        if taken.dataset == self.names.volume(id).name { Ok(()) } else { self.sweep().await }
     }
 
     async fn usage(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {

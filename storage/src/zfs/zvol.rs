@@ -75,10 +75,7 @@ impl ZfsStore {
 
     /// Adds the disk to a view of a mounted volume.
     pub(super) async fn view_disk(&self, view: TreeView, dataset: &Dataset) -> Result<TreeView, Error> {
-        match self.has_zvol(dataset).await? {
-            true => Ok(view.with_device(self.device(dataset).await?)),
-            false => Ok(view),
-        }
+        if self.has_zvol(dataset).await? { Ok(view.with_device(self.device(dataset).await?)) } else { Ok(view) }
     }
 
     /// Clones the disk of a snapshot for the clone of its volume, if it is a zvol.
@@ -121,13 +118,12 @@ impl ZfsStore {
             found => found.map_err(|error| self.io("look for disk", error))?.len(),
         };
         let size = size.unwrap_or(length);
-        match self.zfs.exists(&names::disk(&dataset.name)).await? {
-            true => self.empty_zvol(dataset, size).await?,
-            false => {
-                let block = self.block_size(Content::Block, block);
-                let command = argv::create_disk(&names::disk(&dataset.name), disk::rounded(size), block);
-                self.zfs.run("create disk", command).await?;
-            }
+        if self.zfs.exists(&names::disk(&dataset.name)).await? {
+            self.empty_zvol(dataset, size).await?
+        } else {
+            let block = self.block_size(Content::Block, block);
+            let command = argv::create_disk(&names::disk(&dataset.name), disk::rounded(size), block);
+            self.zfs.run("create disk", command).await?;
         }
         let (device, directory) = (self.device(dataset).await?, dataset.mount.clone());
         let copy = move || -> io::Result<()> {

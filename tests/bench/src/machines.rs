@@ -35,9 +35,10 @@ pub fn measure(report: &mut Report) -> Result<()> {
 pub(super) fn remark_on_accelerator(report: &mut Report, node: &Node) {
     let lines =
         census::guests(node).into_values().map(|guest| std::fs::read_to_string(format!("/proc/{}/cmdline", guest.pid)));
-    report.remark(match lines.flatten().any(|line| line.contains("accel=kvm")) {
-        true => "VMs ran with KVM.",
-        false => "VMs were emulated (TCG), as the host has no usable KVM.",
+    report.remark(if lines.flatten().any(|line| line.contains("accel=kvm")) {
+        "VMs ran with KVM."
+    } else {
+        "VMs were emulated (TCG), as the host has no usable KVM."
     });
 }
 

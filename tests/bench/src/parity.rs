@@ -32,10 +32,7 @@ pub fn metrics(ours: &str, theirs: &str) -> Verdict {
 }
 
 fn verdict(missing: BTreeSet<String>) -> Verdict {
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(missing.into_iter().collect::<Vec<_>>().join(", ")),
-    }
+    if missing.is_empty() { Ok(()) } else { Err(missing.into_iter().collect::<Vec<_>>().join(", ")) }
 }
 
 /// Objects whose keys are names chosen by users, not fields.

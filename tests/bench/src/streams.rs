@@ -27,9 +27,10 @@ pub fn measure(report: &mut Report) -> Result<()> {
     for (kind, name) in [(Kind::Btrfs, "btrfs"), (Kind::Dir, "dir")] {
         host::try_run(&["modprobe", name]);
         let known = std::fs::read_to_string("/proc/filesystems").context("the kernel's file systems")?;
-        match kind == Kind::Dir || known.contains(name) {
-            true => between(report, kind, name).with_context(|| format!("streams on {name}"))?,
-            false => report.skip(&format!("copy to a member, {name}"), "the kernel has no such file system"),
+        if kind == Kind::Dir || known.contains(name) {
+            between(report, kind, name).with_context(|| format!("streams on {name}"))?
+        } else {
+            report.skip(&format!("copy to a member, {name}"), "the kernel has no such file system")
         }
     }
     Ok(())

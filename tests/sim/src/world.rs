@@ -118,10 +118,7 @@ impl World {
 
     /// A random element.
     pub(super) fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
-        match from.is_empty() {
-            true => None,
-            false => Some(from[self.rng.random_range(0..from.len())].clone()),
-        }
+        if from.is_empty() { None } else { Some(from[self.rng.random_range(0..from.len())].clone()) }
     }
 
     pub(super) fn node(&mut self, id: NodeId) -> &mut Node {

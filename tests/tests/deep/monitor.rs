@@ -76,9 +76,10 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
             drop(near);
             assert_eq!([sent.is_err(), received.join().unwrap().is_err()], [is_aborted; 2]);
         });
-        match is_aborted {
-            true => assert_eq!(source.ask::<Status>(&Request::Status, None).unwrap().stage, Stage::Running),
-            false => goes_on(&source, &target).unwrap(),
+        if is_aborted {
+            assert_eq!(source.ask::<Status>(&Request::Status, None).unwrap().stage, Stage::Running)
+        } else {
+            goes_on(&source, &target).unwrap()
         }
     }
 }

@@ -140,9 +140,10 @@ impl Endpoint {
             let socket = UdpSocket::bind((any, 0)).unwrap();
             socket.set_read_timeout(Some(PACKET_TIMEOUT)).unwrap();
             // Otherwise the kernel hides errors that may be temporary.
-            match to.is_ipv4() {
-                true => setsockopt(&socket, sockopt::Ipv4RecvErr, &true).unwrap(),
-                false => setsockopt(&socket, sockopt::Ipv6RecvErr, &true).unwrap(),
+            if to.is_ipv4() {
+                setsockopt(&socket, sockopt::Ipv4RecvErr, &true).unwrap()
+            } else {
+                setsockopt(&socket, sockopt::Ipv6RecvErr, &true).unwrap()
             }
             let mut text = [0; 100];
             let received = socket.connect(to).and_then(|()| socket.send(b"who?")).and_then(|_| socket.recv(&mut text));

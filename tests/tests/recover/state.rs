@@ -14,9 +14,10 @@ use super::{POOLS, TIMEOUT, create, empty, recorded};
 fn basaltd(node: &Node, more: &[&str]) -> Result<String, String> {
     let line = node.command_line();
     let done = node.inside(Path::new(&line[0])).args(&line[1..]).args(more).output().unwrap();
-    match done.status.success() {
-        true => Ok(String::from_utf8(done.stdout).unwrap()),
-        false => Err(String::from_utf8(done.stderr).unwrap()),
+    if done.status.success() {
+        Ok(String::from_utf8(done.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(done.stderr).unwrap())
     }
 }
 

@@ -74,9 +74,10 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     args.empty |= args.iso.is_some();
     args.vm |= args.iso.is_some() || args.windows;
     let client = context.client()?.at(args.target.as_deref());
-    let (source, image) = match args.empty {
-        true => (Source { kind: "none".to_owned(), ..Source::default() }, None),
-        false => find(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await?,
+    let (source, image) = if args.empty {
+        (Source { kind: "none".to_owned(), ..Source::default() }, None)
+    } else {
+        find(context, &client, args.image.as_deref().unwrap_or_default(), args.vm).await?
     };
     let system = image.filter(|_| args.vm).and_then(|mut image| image.properties.remove("os"));
     let (iso, target, is_windows) = (args.iso.take(), args.target.take(), args.windows);
@@ -84,9 +85,10 @@ pub(crate) async fn create(context: &Context, mut args: Create, start: bool) -> 
     // Users who name the system themselves also choose its hardware.
     let implied = system.filter(|os| os.to_lowercase().contains("windows") && !wanted.config.contains_key(SYSTEM));
     let windows = implied.or_else(|| is_windows.then(|| "Windows".to_owned()));
-    let notes = match iso.is_some() || windows.is_some() {
-        true => Box::pin(vm::equip(context, &mut wanted, &Extras { iso, windows, target })).await?,
-        false => vm::Notes::default(),
+    let notes = if iso.is_some() || windows.is_some() {
+        Box::pin(vm::equip(context, &mut wanted, &Extras { iso, windows, target })).await?
+    } else {
+        vm::Notes::default()
     };
     let created = Box::pin(async {
         let operation = client.create_instance(&wanted).await?;
@@ -126,9 +128,10 @@ async fn request(client: &Client, args: Create, source: Source, start: bool) -> 
     if let Some(pool) = &args.storage {
         set("root", &[("type", "disk"), ("path", "/"), ("pool", pool)]);
     }
-    let profiles = match args.no_profiles {
-        true => Some(Vec::new()),
-        false => Some(args.profiles).filter(|names| !names.is_empty()).or(given.profiles),
+    let profiles = if args.no_profiles {
+        Some(Vec::new())
+    } else {
+        Some(args.profiles).filter(|names| !names.is_empty()).or(given.profiles)
     };
     inherit_devices(client, profiles.as_deref(), &mut devices).await?;
     Ok(Post {

@@ -97,9 +97,10 @@ async fn download(client: &Client, of: Path, backup: &str, file: Option<&FilePat
     };
     let (bar, feed) = progress::transfer("Exporting");
     let save = async {
-        match file == Some(FilePath::new(STANDARD)) {
-            true => client.stream_backup(of, backup, tokio::io::stdout(), feed).await.map(|()| None),
-            false => client.download_backup(of, backup, place, feed).await.map(Some),
+        if file == Some(FilePath::new(STANDARD)) {
+            client.stream_backup(of, backup, tokio::io::stdout(), feed).await.map(|()| None)
+        } else {
+            client.download_backup(of, backup, place, feed).await.map(Some)
         }
     };
     // A download that is dropped leaves no file.

@@ -39,9 +39,10 @@ pub(crate) async fn upload(
     file: &FilePath,
     (name, pool): (Option<&str>, Option<&str>),
 ) -> Result<String> {
-    let file = match file == FilePath::new(STANDARD) {
-        true => Source::Reader(Box::new(tokio::io::stdin())),
-        false => Source::File(file.to_owned()),
+    let file = if file == FilePath::new(STANDARD) {
+        Source::Reader(Box::new(tokio::io::stdin()))
+    } else {
+        Source::File(file.to_owned())
     };
     let (bar, feed) = progress::transfer("Importing");
     // The server unpacks the file as it arrives.

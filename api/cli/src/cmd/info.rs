@@ -56,9 +56,10 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
         output::print(&format!("\nWarning: {why}\n"))?;
     }
     for warning in warnings(&client, &instance).await {
-        let title = match warning.status == RESOLVED {
-            true => format!("Before it left {}", warning.location),
-            false => "Warning".to_owned(),
+        let title = if warning.status == RESOLVED {
+            format!("Before it left {}", warning.location)
+        } else {
+            "Warning".to_owned()
         };
         output::print(&format!("\n{title}: {}\n", warning.last_message))?;
     }

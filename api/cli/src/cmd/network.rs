@@ -179,12 +179,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
 }
 
 async fn list(client: &Client, all_projects: bool, output: Output) -> Result<()> {
-    let networks: Vec<Network> = match all_projects {
-        true => {
-            let all = Path::of("networks").with("recursion", "1").with("all-projects", "true");
-            client.in_project(None).get(all).await?
-        }
-        false => client.list::<Network>().await?,
+    let networks: Vec<Network> = if all_projects {
+        let all = Path::of("networks").with("recursion", "1").with("all-projects", "true");
+        client.in_project(None).get(all).await?
+    } else {
+        client.list::<Network>().await?
     };
     output.list(&networks, || {
         let headings = ["PROJECT", "NAME", "TYPE", "MANAGED", "IPV4", "IPV6", "DESCRIPTION", "USED BY", "STATE"];

@@ -34,9 +34,10 @@ pub(crate) struct Pairs {
 impl Key {
     /// Prints the value that an object, or its configuration, has.
     pub(crate) fn print<T: Serialize>(&self, object: &T, config: &Map) -> Result<()> {
-        match self.property {
-            true => print(object, &self.key),
-            false => output::line(config.get(&self.key).map_or("", String::as_str)),
+        if self.property {
+            print(object, &self.key)
+        } else {
+            output::line(config.get(&self.key).map_or("", String::as_str))
         }
     }
 

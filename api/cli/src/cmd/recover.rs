@@ -33,9 +33,10 @@ pub(crate) struct Recover {
 pub(crate) async fn recover(context: &Context, args: Recover) -> Result<()> {
     let client = context.conf.local();
     let asks = !args.yes && terminal::is_interactive();
-    let pools = match args.pools.is_empty() && asks {
-        true => ask_pools()?,
-        false => args.pools.iter().map(|text| pool(text)).collect::<Result<_>>()?,
+    let pools = if args.pools.is_empty() && asks {
+        ask_pools()?
+    } else {
+        args.pools.iter().map(|text| pool(text)).collect::<Result<_>>()?
     };
     let mut wanted = Post { pools, start: args.start, partial: args.partial };
     if !context.is_quiet() {

@@ -190,9 +190,10 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     if let Some((instance, snapshot)) = args.name.split_once('/') {
         return rename_snapshot(&client, instance, snapshot, args.new_name.as_deref()).await;
     }
-    let devices = match destination.devices.is_empty() {
-        true => None,
-        false => Some(destination.devices(&client.at(None).instance(&args.name).await?.value)?),
+    let devices = if destination.devices.is_empty() {
+        None
+    } else {
+        Some(destination.devices(&client.at(None).instance(&args.name).await?.value)?)
     };
     let wanted = Rename {
         name: args.new_name.clone().unwrap_or_else(|| args.name.clone()),

@@ -92,9 +92,10 @@ pub(crate) async fn start(context: &Context, args: Start) -> Result<()> {
 
 async fn start_one(context: &Context, client: Client, name: String, stateless: bool) -> Result<()> {
     let found = client.instance(&name).await.map_err(|e| of(&name, e))?.value;
-    let wanted = match found.status_code == FROZEN {
-        true => put(Action::Unfreeze),
-        false => StatePut { stateful: found.stateful && !stateless, ..put(Action::Start) },
+    let wanted = if found.status_code == FROZEN {
+        put(Action::Unfreeze)
+    } else {
+        StatePut { stateful: found.stateful && !stateless, ..put(Action::Start) }
     };
     change(context, &client, &name, wanted, "Starting").await
 }
@@ -246,10 +247,7 @@ fn of(name: &str, error: basalt_client::Error) -> anyhow::Error {
 /// Names the instance in the error that it does not exist. The API's text has no name: scripts look for that of LXD and
 /// Incus.
 pub(super) fn named(name: &str) -> impl FnOnce(basalt_client::Error) -> anyhow::Error {
-    move |error| match error.is_not_found() {
-        true => of(name, error),
-        false => error.into(),
-    }
+    move |error| if error.is_not_found() { of(name, error) } else { error.into() }
 }
 
 /// Prints all failures but the first, which is returned and printed by the caller.

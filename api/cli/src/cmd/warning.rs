@@ -61,10 +61,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(())
         }
         Command::Delete { uuids, all: every } => {
-            let uuids = match every {
-                true => all(&client).await?.into_iter().map(|warning| warning.uuid).collect(),
-                false => uuids,
-            };
+            let uuids =
+                if every { all(&client).await?.into_iter().map(|warning| warning.uuid).collect() } else { uuids };
             for uuid in uuids {
                 client.apply(Method::DELETE, path(&uuid), None::<&()>).await?;
                 context.say(format!("Deleted {uuid}"))?;

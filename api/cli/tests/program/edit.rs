@@ -137,10 +137,8 @@ fn a_small_change_is_made_again_if_another_was_first() {
     let run = |words: &[&str], overtaken: usize| {
         running.server.requests.lock().unwrap().clear();
         *running.server.overtaken.lock().unwrap() = overtaken;
-        let done = match words.contains(&"edit") {
-            true => running.run_with(words, b"description: new\n"),
-            false => running.run(words),
-        };
+        let done =
+            if words.contains(&"edit") { running.run_with(words, b"description: new\n") } else { running.run(words) };
         let puts = running.requests().into_iter().filter(|(method, ..)| method == "PUT").count();
         (done.status.code(), puts, text(&done.stderr))
     };

@@ -90,12 +90,11 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
         device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
-            let allowed = match state.feature_level < LEVEL_9 {
-                true => {
-                    Err("some members run a release that gives no directories to virtual machines: upgrade them first"
-                        .into())
-                }
-                false => check_vm_directories(state, project),
+            let allowed = if state.feature_level < LEVEL_9 {
+                Err("some members run a release that gives no directories to virtual machines: upgrade them first"
+                    .into())
+            } else {
+                check_vm_directories(state, project)
             };
             allowed.map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
         }

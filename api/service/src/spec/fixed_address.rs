@@ -42,9 +42,10 @@ pub(super) fn warnings(
 
 /// Whether the network's DHCP server has such addresses for interfaces.
 fn gives(network: &Network, ip: IpAddr) -> bool {
-    let served = match ip.is_ipv4() {
-        true => bridge::IPV4_DHCP.of(&network.config),
-        false => bridge::IPV6_DHCP.of(&network.config) && bridge::IPV6_DHCP_STATEFUL.of(&network.config),
+    let served = if ip.is_ipv4() {
+        bridge::IPV4_DHCP.of(&network.config)
+    } else {
+        bridge::IPV6_DHCP.of(&network.config) && bridge::IPV6_DHCP_STATEFUL.of(&network.config)
     };
     served && network.subnets().any(|subnet| subnet.contains(&ip))
 }

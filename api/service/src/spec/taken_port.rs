@@ -66,9 +66,10 @@ pub fn losers(
             };
             let found = ranges(&listen).into_iter().find_map(|own| Some((own, lost(&own)?)));
             let Some((own, ip)) = found else { continue };
-            let who = match sees(&instance.project) {
-                true => format!("device {name} of instance {}", instance.name),
-                false => "a proxy of another project".to_owned(),
+            let who = if sees(&instance.project) {
+                format!("device {name} of instance {}", instance.name)
+            } else {
+                "a proxy of another project".to_owned()
             };
             let at = shown(own);
             told.push(format!(

@@ -49,11 +49,8 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
 /// # Errors
 /// The home is offline.
 pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
-    until(tasks, |view| match view.backups.contains_key(&(of, id)) {
-        false => Some(Ok(())),
-        true => lost_home(view, of).map(Err),
-    })
-    .await
+    until(tasks, |view| if view.backups.contains_key(&(of, id)) { lost_home(view, of).map(Err) } else { Some(Ok(())) })
+        .await
 }
 
 /// Waits until an instance whose content comes from outside exists. `delivery` brings the content. Deletes the instance

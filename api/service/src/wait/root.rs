@@ -103,9 +103,10 @@ pub async fn refreshed(tasks: &TaskContext, id: InstanceId, source: &CopyOf, han
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        match instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
-            true => put_off(view, instance).map(Err),
-            false => Some(outcome(instance)),
+        if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.source.as_ref() == Some(source)) {
+            put_off(view, instance).map(Err)
+        } else {
+            Some(outcome(instance))
         }
     });
     following(tasks, (handle, PROGRESS), id.into(), refreshed).await
@@ -127,9 +128,10 @@ pub async fn received(
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        match instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.request == request) {
-            true => put_off(view, instance).map(Err),
-            false => Some(outcome(instance)),
+        if instance.pending.refresh.as_ref().is_some_and(|refresh| refresh.request == request) {
+            put_off(view, instance).map(Err)
+        } else {
+            Some(outcome(instance))
         }
     });
     let ended = ended.await;

@@ -143,12 +143,11 @@ async fn restore(call: Call, Segment((name, backup)): Segment<(String, String)>,
     let wire::RestorePost { name, pool } = read_json(request.into_body()).await?;
     let file = call.api.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
     let is_instance = file.index().config.container.is_some();
-    let (restore, warnings) = match is_instance {
-        true => import::checked(&call, import::Wanted { project, target, name, pool }, file)?,
-        false => {
-            let pool = import::pool(&call.view, &project, &pool, file.index())?;
-            volume::import::checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?
-        }
+    let (restore, warnings) = if is_instance {
+        import::checked(&call, import::Wanted { project, target, name, pool }, file)?
+    } else {
+        let pool = import::pool(&call.view, &project, &pool, file.index())?;
+        volume::import::checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?
     };
     reply::warned(reply::operation(&restore.start(call, None).await?), warnings)
 }

@@ -108,10 +108,7 @@ async fn attempt(
 ) -> Result<(), Error> {
     let file = call.api.ports.backup_targets.open(&backup_target.name, id, true).await?;
     let is_instance = file.index().config.container.is_some();
-    match is_instance {
-        true => try_instance(call, file, pool, handle).await,
-        false => try_volume(call, file, pool, handle).await,
-    }
+    if is_instance { try_instance(call, file, pool, handle).await } else { try_volume(call, file, pool, handle).await }
 }
 
 fn throwaway_name() -> String {
@@ -164,9 +161,10 @@ async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
     let request = ask(call, id, Intent::Running).await?;
     wait::settled(&call.api.tasks, id, request, Phase::Running).await?;
     tokio::time::sleep(TRIAL).await;
-    match call.api.view().instances.get(&id).is_some_and(Instance::runs) {
-        true => Ok(()),
-        false => Err(Error::Refused("it was restored, but stopped again right after its start".into())),
+    if call.api.view().instances.get(&id).is_some_and(Instance::runs) {
+        Ok(())
+    } else {
+        Err(Error::Refused("it was restored, but stopped again right after its start".into()))
     }
 }
 

@@ -62,9 +62,10 @@ pub(super) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
     };
     reachable(&member)?;
-    let forecast = match returns {
-        true => basalt_scheduler::forecast_return(&call.view, member.id),
-        false => basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode),
+    let forecast = if returns {
+        basalt_scheduler::forecast_return(&call.view, member.id)
+    } else {
+        basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode)
     };
     let live = call.api.ports.telemetry.live().await;
     let plan = |told: Forecast| {

@@ -83,9 +83,10 @@ pub(super) fn check_removal(view: &StateView, member: &Member) -> Result<(), Err
 }
 
 fn check_level(view: &StateView) -> Result<(), Error> {
-    match view.feature_level < LEVEL_9 {
-        true => Err(Error::Refused("members can be fenced once all of them are upgraded".into())),
-        false => Ok(()),
+    if view.feature_level < LEVEL_9 {
+        Err(Error::Refused("members can be fenced once all of them are upgraded".into()))
+    } else {
+        Ok(())
     }
 }
 

@@ -64,9 +64,10 @@ async fn post(call: Call, request: extract::Request) -> Reply {
                 Err(why) => failed.push(why.to_string()),
             }
         }
-        match failed.is_empty() {
-            true => Ok(Map::from_iter([("moved".to_owned(), json!(moved))])),
-            false => Err(Error::Refused(format!("moved {moved} of {} instances: {}", steps.len(), failed.join("; ")))),
+        if failed.is_empty() {
+            Ok(Map::from_iter([("moved".to_owned(), json!(moved))]))
+        } else {
+            Err(Error::Refused(format!("moved {moved} of {} instances: {}", steps.len(), failed.join("; "))))
         }
     });
     reply::operation(&operation)

@@ -208,16 +208,10 @@ async fn split(mut form: Multipart, upload: &mut dyn ImageUpload, hash: &mut Opt
             if let Some(hash) = hash {
                 hash.update(&chunk);
             }
-            match rootfs {
-                true => upload.rootfs(chunk).await?,
-                false => upload.metadata(chunk).await?,
-            }
+            if rootfs { upload.rootfs(chunk).await? } else { upload.metadata(chunk).await? }
         }
     }
-    match parts.contains("metadata") {
-        true => Ok(()),
-        false => Err(Error::invalid("body", "has no part named metadata")),
-    }
+    if parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
 }
 
 /// Checks the received files and adds the image to the cluster.

@@ -229,9 +229,10 @@ pub(in crate::routes) fn target(call: &Call, project: &ProjectName) -> Result<Ta
         Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
         Target::Group(group) => restriction::groups(project).is_none_or(|groups| groups.contains(group)),
     };
-    match open {
-        true => Ok(wanted),
-        false => Err(Error::Forbidden(format!("Project {:?} does not allow this target", project.name.as_str()))),
+    if open {
+        Ok(wanted)
+    } else {
+        Err(Error::Forbidden(format!("Project {:?} does not allow this target", project.name.as_str())))
     }
 }
 
@@ -241,9 +242,10 @@ fn named_target(call: &Call) -> Result<Target, Error> {
         Some((_, Some(group))) if call.view.means_everybody(group) => Ok(Target::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
-            match call.view.groups.contains_key(&name) {
-                true => Ok(Target::Group(name)),
-                false => Err(Error::NotFound(format!("Cluster group {group:?}"))),
+            if call.view.groups.contains_key(&name) {
+                Ok(Target::Group(name))
+            } else {
+                Err(Error::NotFound(format!("Cluster group {group:?}")))
             }
         }
         Some((member, None)) => {

@@ -17,21 +17,23 @@ use crate::reply::{self, Reply};
 
 /// Refuses to delete an instance that is protected by its own configuration or by a profile.
 pub(in crate::routes) fn may_be_deleted(call: &Call, instance: &Instance) -> Result<(), Error> {
-    match call.view.protected(instance) {
-        true => Err(Error::Refused(format!("instance {} is protected from deletion", instance.name))),
-        false => Ok(()),
+    if call.view.protected(instance) {
+        Err(Error::Refused(format!("instance {} is protected from deletion", instance.name)))
+    } else {
+        Ok(())
     }
 }
 
 /// Refuses to replace the content of such an instance, which would lose it just the same.
 pub(super) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Error> {
-    match call.view.protected(instance) {
-        true => Err(Error::Refused(format!(
+    if call.view.protected(instance) {
+        Err(Error::Refused(format!(
             "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
              first",
             instance.name
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -77,12 +79,11 @@ fn deleting(call: &Call, instance: Instance) -> Operation {
 fn put_off(call: &Call, instance: &Instance) -> Operation {
     let (view, name) = (call.api.view(), &instance.name);
     let member = render::member(&view, instance.placement.home().map(|(home, _)| home));
-    let warning = match view.instances.contains_key(&instance.id) {
-        true => format!("{name} is deleted when member {member} is back online, and keeps its name until then"),
-        false => {
-            happened(call, instance);
-            format!("the disk of {name} is deleted when member {member} is back online")
-        }
+    let warning = if view.instances.contains_key(&instance.id) {
+        format!("{name} is deleted when member {member} is back online, and keeps its name until then")
+    } else {
+        happened(call, instance);
+        format!("the disk of {name} is deleted when member {member} is back online")
     };
     let result = Map::from_iter([("warning".to_owned(), json!(warning))]);
     call.api.start_operation(call.instance_operation("Deleting instance", instance), |_| async { Ok(result) })

@@ -78,9 +78,10 @@ async fn exec(mut call: Call, Segment(name): Segment<String>, request: Request) 
     }
     call.happened("instance-exec", format!("/1.0/instances/{}", instance.name), Some(&instance.project));
     let wanted = exec_request(&call, &instance, &body);
-    match body.wait_for_websocket {
-        true => with_sockets(&call, &instance, &body, wanted),
-        false => without_sockets(&call, &instance, &body, wanted),
+    if body.wait_for_websocket {
+        with_sockets(&call, &instance, &body, wanted)
+    } else {
+        without_sockets(&call, &instance, &body, wanted)
     }
 }
 

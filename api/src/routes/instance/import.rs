@@ -83,9 +83,10 @@ pub(in crate::routes) fn checked(
         is_renamed || translate::is_here(view, &found.config)
     });
     let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
-    warnings.extend(told(match is_second {
-        true => shared_volumes::detach_all(view, &mut instance, &mut snapshots),
-        false => shared_volumes::detach_taken(view, &mut instance),
+    warnings.extend(told(if is_second {
+        shared_volumes::detach_all(view, &mut instance, &mut snapshots)
+    } else {
+        shared_volumes::detach_taken(view, &mut instance)
     }));
     warnings.extend(shared_volumes::warnings(view, &instance));
     warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));

@@ -70,8 +70,9 @@ async fn delete_recording(mut call: Call, Segment((name, file)): Segment<(String
         Ok(here) => here,
         Err(answer) => return Ok(answer),
     };
-    match call.api.recordings.remove(instance.id, &file) {
-        true => reply::empty(),
-        false => Err(Error::NotFound("Recording".into())),
+    if call.api.recordings.remove(instance.id, &file) {
+        reply::empty()
+    } else {
+        Err(Error::NotFound("Recording".into()))
     }
 }

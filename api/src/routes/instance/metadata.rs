@@ -138,9 +138,10 @@ fn check(metadata: &ImageMetadata) -> Result<(), Error> {
 /// Returns the template name in the request.
 fn template(call: &Call) -> Result<String, Error> {
     let name = call.query("path").ok_or_else(|| Error::invalid("path", "is missing"))?;
-    match is_template_name(name) {
-        true => Ok(name.to_owned()),
-        false => Err(Error::invalid("path", format!("{name:?} is not the name of a template"))),
+    if is_template_name(name) {
+        Ok(name.to_owned())
+    } else {
+        Err(Error::invalid("path", format!("{name:?} is not the name of a template")))
     }
 }
 

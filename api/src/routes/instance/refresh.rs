@@ -40,9 +40,10 @@ pub(super) async fn refresh(call: Call, target: Instance, body: Post) -> Reply {
     readable(&call, &source, &target, point.is_none())?;
     let alone = point.is_some() || body.source.instance_only || body.source.container_only;
     if call.view.feature_level >= LEVEL_9 {
-        let (snapshots, obsolete) = match alone {
-            true => Default::default(),
-            false => differences(&call, (&source, &target), body.source.refresh_exclude_older),
+        let (snapshots, obsolete) = if alone {
+            Default::default()
+        } else {
+            differences(&call, (&source, &target), body.source.refresh_exclude_older)
         };
         return in_place(call, target, CopyOf { source: source.id, point, snapshots }, obsolete).await;
     }

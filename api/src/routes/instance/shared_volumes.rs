@@ -72,9 +72,12 @@ fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Vol
 /// Names the other instances that have a volume, if there are any. The caller may not be allowed to see other projects.
 fn users(view: &StateView, instance: &Instance, volume: &Volume) -> Option<String> {
     let others = view.instances_with(volume).filter(|user| user.id != instance.id);
-    let name = |user: &Instance| match user.project == instance.project {
-        true => user.name.to_string(),
-        false => "an instance of another project".to_owned(),
+    let name = |user: &Instance| {
+        if user.project == instance.project {
+            user.name.to_string()
+        } else {
+            "an instance of another project".to_owned()
+        }
     };
     let names: BTreeSet<String> = others.map(name).collect();
     let more = (names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED));

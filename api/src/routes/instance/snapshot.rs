@@ -114,13 +114,12 @@ async fn create(call: Call, Segment(name): Segment<String>, Json(body): Json<Sna
     let at = clock::now();
     let expires_at = expiry(&call, &instance, &body, at)?;
     let id = SnapshotId(uuid::Uuid::now_v7());
-    let name = match body.name.is_empty() {
-        false => {
-            let name = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-            propose(&call, &instance, (id, &name), (at, expires_at), body.stateful).await?;
-            name
-        }
-        true => named(&call, &instance, id, (at, expires_at), body.stateful).await?,
+    let name = if body.name.is_empty() {
+        named(&call, &instance, id, (at, expires_at), body.stateful).await?
+    } else {
+        let name = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+        propose(&call, &instance, (id, &name), (at, expires_at), body.stateful).await?;
+        name
     };
     let new = operation_of(&call, "Snapshotting instance", &instance, &name);
     let (url, api) = (url(&instance, &name), call.api.clone());
@@ -140,9 +139,10 @@ async fn propose(
     stateful: bool,
 ) -> Result<(), Error> {
     let (instance, name) = (instance.id, name.clone());
-    let create = match stateful {
-        true => SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at },
-        false => SnapshotCommand::Create { instance, id, name, at, expires_at },
+    let create = if stateful {
+        SnapshotCommand::CreateWithMemory { instance, id, name, at, expires_at }
+    } else {
+        SnapshotCommand::Create { instance, id, name, at, expires_at }
     };
     call.propose(Command::Snapshot(create)).await.map(|_| ())
 }

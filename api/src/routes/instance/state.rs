@@ -193,10 +193,7 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
     let operation = api.start_operation(new, |_| async move {
         let each = chosen.into_iter().map(|(instance, requested)| change(&call, instance, requested));
         let failed: Vec<String> = futures_util::future::join_all(each).await.into_iter().flatten().collect();
-        match failed.is_empty() {
-            true => Ok(Map::new()),
-            false => Err(Error::Refused(failed.join("; "))),
-        }
+        if failed.is_empty() { Ok(Map::new()) } else { Err(Error::Refused(failed.join("; "))) }
     });
     reply::operation(&operation)
 }

@@ -118,9 +118,10 @@ pub(super) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> 
 /// Names a key that the client wants to change.
 pub(super) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
     // Nobody writes the key that is only shown: the whole configuration was read, and may be older than the instance.
-    match given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
-        true => Ok(()),
-        false => Ok(spec::keep_volatile(present, given, is_free)?),
+    if given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
+        Ok(())
+    } else {
+        Ok(spec::keep_volatile(present, given, is_free)?)
     }
 }
 

@@ -90,9 +90,10 @@ async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Re
         NetworkKind::Bridge => network.name.as_str(),
         NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).unwrap_or_default(),
     };
-    match host_interfaces().iter().any(|name| name == interface) {
-        true => reply::sync(of_interface(interface)),
-        false => Err(Error::NotFound("Network interface".into())),
+    if host_interfaces().iter().any(|name| name == interface) {
+        reply::sync(of_interface(interface))
+    } else {
+        Err(Error::NotFound("Network interface".into()))
     }
 }
 

@@ -84,19 +84,19 @@ fn payload(call: &Call) -> Result<Payload, Error> {
 fn names(call: &Call) -> BTreeMap<String, String> {
     let all = port::all(&call.view).into_iter().map(|port| {
         let instance = port.instance;
-        let label = match call.who.sees(&instance.project) {
-            false => "an interface of another project".into(),
-            true => {
-                let named = match instance.project == ProjectName::default_project() {
-                    true => instance.name.to_string(),
-                    false => format!("{}/{}", instance.project, instance.name),
-                };
-                let at = render::location(&call.view, instance);
-                match at.as_str() {
-                    "" | "none" => format!("{} of {named}", port.device),
-                    at => format!("{} of {named} on {at}", port.device),
-                }
+        let label = if call.who.sees(&instance.project) {
+            let named = if instance.project == ProjectName::default_project() {
+                instance.name.to_string()
+            } else {
+                format!("{}/{}", instance.project, instance.name)
+            };
+            let at = render::location(&call.view, instance);
+            match at.as_str() {
+                "" | "none" => format!("{} of {named}", port.device),
+                at => format!("{} of {named} on {at}", port.device),
             }
+        } else {
+            "an interface of another project".into()
         };
         (port.name(), label)
     });

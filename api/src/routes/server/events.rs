@@ -121,10 +121,7 @@ fn interest(call: &Call) -> Result<Interest, Error> {
     let kinds =
         kinds.into_iter().filter(|k| call.who.full() || !matches!(k, Kind::Logging | Kind::NetworkAcl)).collect();
     let all = call.flag("all-projects") && call.who.full();
-    let projects = match all {
-        true => None,
-        false => Some(call.projects()?.into_iter().collect()),
-    };
+    let projects = if all { None } else { Some(call.projects()?.into_iter().collect()) };
     Ok(Interest { kinds, projects, full: call.who.full() })
 }
 

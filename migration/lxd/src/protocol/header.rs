@@ -308,9 +308,10 @@ impl Header {
     /// # Errors
     /// The other side wants something that was not offered.
     pub fn check(&self, offer: &Header, form: Form) -> io::Result<()> {
-        match self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
-            true => Ok(()),
-            false => Err(bad("asks for what was not offered")),
+        if self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
+            Ok(())
+        } else {
+            Err(bad("asks for what was not offered"))
         }
     }
 }

@@ -59,10 +59,7 @@ pub(super) struct IncomingVolume<'a> {
 
 impl<'a> IncomingVolume<'a> {
     pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
-        let taken = match target.refresh {
-            true => target.store.snapshots.guids(target.to.id).await?,
-            false => Vec::new(),
-        };
+        let taken = if target.refresh { target.store.snapshots.guids(target.to.id).await? } else { Vec::new() };
         let replaces = replaced(target).await?;
         // After a crash, an earlier run may have done it all.
         let is_missing = |(_, new): &&(SnapshotId, SnapshotId)| !taken.iter().any(|(taken, _)| taken == new);
@@ -157,10 +154,7 @@ impl<'a> IncomingVolume<'a> {
     async fn request(&mut self, is_resumed: bool) -> Result<Request, Error> {
         let native = self.target.store.native.as_ref().filter(|_| self.takes_native && !is_resumed);
         let formats: Vec<String> = native.map(|native| native.format().to_owned()).into_iter().collect();
-        let last = match formats.is_empty() {
-            true => SnapshotId(Uuid::new_v4()),
-            false => self.temporary().await?,
-        };
+        let last = if formats.is_empty() { SnapshotId(Uuid::new_v4()) } else { self.temporary().await? };
         let FetchOptions { source, epoch, target_epoch, selection, rate } = self.options;
         // A volume that is copied once more while its guest runs differs little from the last copy, and more from snapshots.
         let is_again = self.target.refresh && *source == self.target.to.id;

@@ -307,9 +307,10 @@ impl VolumeSender {
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
         }
-        match self.runs(source.id).await? {
-            true => Err(StepError::Refused(format!("instance {} is running", source.name))),
-            false => Ok(()),
+        if self.runs(source.id).await? {
+            Err(StepError::Refused(format!("instance {} is running", source.name)))
+        } else {
+            Ok(())
         }
     }
 

@@ -64,12 +64,13 @@ fn source(device: &str, source: &str, within: Option<&[String]>) -> Result<PathB
     let real = real.map_err(|error| StepError::Host(format!("device {device}: {source}: {error}")))?;
     let inside =
         |directory: &String| std::fs::canonicalize(directory).is_ok_and(|directory| real.starts_with(directory));
-    match directories.iter().any(inside) {
-        true => Ok(real),
-        false => Err(StepError::Refused(format!(
+    if directories.iter().any(inside) {
+        Ok(real)
+    } else {
+        Err(StepError::Refused(format!(
             "device {device}: {source}: is outside the directories that the project may use \
              (restricted.devices.disk.paths)"
-        ))),
+        )))
     }
 }
 

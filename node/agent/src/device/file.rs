@@ -41,9 +41,10 @@ fn number(source: &str, kind: FileKind) -> io::Result<(u32, u32)> {
         FileKind::Character => (found.file_type().is_char_device(), "character"),
         FileKind::Block => (found.file_type().is_block_device(), "block"),
     };
-    match is_kind {
-        true => Ok((major(found.rdev()), minor(found.rdev()))),
-        false => Err(io::Error::other(format!("is not a {word} device"))),
+    if is_kind {
+        Ok((major(found.rdev()), minor(found.rdev())))
+    } else {
+        Err(io::Error::other(format!("is not a {word} device")))
     }
 }
 

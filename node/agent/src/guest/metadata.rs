@@ -93,9 +93,10 @@ impl NodeMetadata {
         let metadata = self.note(id, METADATA).await?.unwrap_or_default();
         let work = move |tree: &Tree| {
             let directory = Path::new(RENDERED);
-            match tree.exists(directory)? {
-                true => tree.read_dir(directory)?.iter().try_for_each(|old| tree.remove(directory.join(&old.name)))?,
-                false => tree.mkdir(directory, 0o700)?,
+            if tree.exists(directory)? {
+                tree.read_dir(directory)?.iter().try_for_each(|old| tree.remove(directory.join(&old.name)))?
+            } else {
+                tree.mkdir(directory, 0o700)?
             }
             tree.replace(directory.join(METADATA), &metadata, 0o600)?;
             files.iter().try_for_each(|(name, content)| tree.replace(directory.join(name), content, 0o600))
@@ -108,16 +109,18 @@ fn read(tree: &Tree, path: &Path, most: u64) -> io::Result<Vec<u8>> {
     use std::io::Read as _;
     let mut content = Vec::new();
     let count = tree.open_file(path)?.take(most + 1).read_to_end(&mut content)?;
-    match count as u64 <= most {
-        true => Ok(content),
-        false => Err(io::Error::other(format!("{} is larger than {most} bytes", path.display()))),
+    if count as u64 <= most {
+        Ok(content)
+    } else {
+        Err(io::Error::other(format!("{} is larger than {most} bytes", path.display())))
     }
 }
 
 fn template(name: &str) -> Result<PathBuf, PortError> {
-    match is_template_name(name) {
-        true => Ok(Path::new(TEMPLATES).join(name)),
-        false => Err(PortError::Invalid(format!("{name:?} is not the name of a template"))),
+    if is_template_name(name) {
+        Ok(Path::new(TEMPLATES).join(name))
+    } else {
+        Err(PortError::Invalid(format!("{name:?} is not the name of a template")))
     }
 }
 
@@ -142,10 +145,8 @@ impl ImageParts for NodeMetadata {
     }
 
     async fn templates(&self, id: InstanceId) -> Result<Vec<String>, PortError> {
-        let names = self.act(id, |tree| match tree.exists(TEMPLATES)? {
-            false => Ok(Vec::new()),
-            true => tree.read_dir(TEMPLATES),
-        });
+        let names =
+            self.act(id, |tree| if tree.exists(TEMPLATES)? { tree.read_dir(TEMPLATES) } else { Ok(Vec::new()) });
         let entries = names.await?;
         let mut names: Vec<String> = entries.iter().filter_map(|e| Some(e.name.to_str()?.to_owned())).collect();
         names.retain(|name| is_template_name(name));

@@ -129,9 +129,10 @@ async fn settle_failure(
                 // each attempt.
                 report.at = after_last(wanted);
             }
-            Command::Instance(match step == HostStep::EnsureVolume && has_former_root(ctx, wanted.id).await {
-                true => InstanceCommand::AbortRebuild { id: wanted.id, report },
-                false => InstanceCommand::Report { id: wanted.id, report },
+            Command::Instance(if step == HostStep::EnsureVolume && has_former_root(ctx, wanted.id).await {
+                InstanceCommand::AbortRebuild { id: wanted.id, report }
+            } else {
+                InstanceCommand::Report { id: wanted.id, report }
             })
         }
     };

@@ -164,10 +164,7 @@ impl Agent {
             }
         };
         let begun = Instant::now();
-        let (disk_used, disk_total) = match with_disk {
-            true => self.disk(&view, instance).await,
-            false => (0, 0),
-        };
+        let (disk_used, disk_total) = if with_disk { self.disk(&view, instance).await } else { (0, 0) };
         let disk_took = with_disk.then(|| begun.elapsed());
         let inside = inside(&**driver, id, &view).await;
         let measured = inside.measured;

@@ -110,10 +110,7 @@ pub(super) async fn check(
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
     let taken = store(ctx, view, instance)?.snapshots.list(instance.id.into()).await?;
-    match taken.contains(&snapshot) {
-        true => Ok(()),
-        false => Err("the snapshot is missing from the storage pool".into()),
-    }
+    if taken.contains(&snapshot) { Ok(()) } else { Err("the snapshot is missing from the storage pool".into()) }
 }
 
 /// Checks with a quorum that the content of the volume is still to be replaced. After a crash, this view may show a request
@@ -122,10 +119,7 @@ pub(super) async fn confirm(ctx: &Context, instance: &Instance) -> Result<(), St
     let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let refresh = |instance: &Instance| instance.pending.refresh.as_ref().map(|refresh| refresh.request);
     let work = |instance: &Instance| (instance.placement.home(), instance.pending_restore(), refresh(instance));
-    match fresh.instances.get(&instance.id).map(work) == Some(work(instance)) {
-        true => Ok(()),
-        false => Err(StepError::Overtaken),
-    }
+    if fresh.instances.get(&instance.id).map(work) == Some(work(instance)) { Ok(()) } else { Err(StepError::Overtaken) }
 }
 
 pub(super) async fn restore(

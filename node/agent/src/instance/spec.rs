@@ -220,9 +220,10 @@ pub(super) async fn tell_machine_type(
     let version = vm.hardware_version.as_deref();
     let Some(kept) = engine.machine_type(&vm.state, version).await? else { return Ok(()) };
     let kept = keys::vm_definition(&kept, version);
-    match instance.spec.config.get(KEY) == Some(&kept) {
-        true => Ok(()),
-        false => record(ctx, wanted, BTreeMap::from([(KEY.to_owned(), Some(kept))])).await,
+    if instance.spec.config.get(KEY) == Some(&kept) {
+        Ok(())
+    } else {
+        record(ctx, wanted, BTreeMap::from([(KEY.to_owned(), Some(kept))])).await
     }
 }
 

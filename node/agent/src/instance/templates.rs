@@ -192,12 +192,11 @@ struct Bounded(Vec<u8>);
 
 impl Write for Bounded {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.0.len() + bytes.len() <= MAX_TEMPLATE {
-            true => {
-                self.0.extend_from_slice(bytes);
-                Ok(bytes.len())
-            }
-            false => Err(io::Error::other(format!("makes more than {MAX_TEMPLATE} bytes"))),
+        if self.0.len() + bytes.len() <= MAX_TEMPLATE {
+            self.0.extend_from_slice(bytes);
+            Ok(bytes.len())
+        } else {
+            Err(io::Error::other(format!("makes more than {MAX_TEMPLATE} bytes")))
         }
     }
 

@@ -185,9 +185,10 @@ impl Networks {
         if held.applied && same {
             return Ok(());
         }
-        match rules.is_empty() {
-            true => held.rules.remove(&instance.id),
-            false => held.rules.insert(instance.id, rules),
+        if rules.is_empty() {
+            held.rules.remove(&instance.id)
+        } else {
+            held.rules.insert(instance.id, rules)
         };
         self.put_applied(&mut held).await
     }
@@ -209,9 +210,10 @@ impl Networks {
                 return Err(format!("network {}: {error}", network.name));
             }
         }
-        match now.is_empty() {
-            true => lock().remove(&instance.id),
-            false => lock().insert(instance.id, now),
+        if now.is_empty() {
+            lock().remove(&instance.id)
+        } else {
+            lock().insert(instance.id, now)
         };
         Ok(())
     }

@@ -80,9 +80,10 @@ impl Translations {
         let checked = basalt_runtime::spawn_blocking("ports of proxies", move || check_programs(new)).await;
         checked.map_err(|panicked| StepError::Host(panicked.to_string()))??;
         let mut after = rules.clone();
-        match wanted.is_empty() {
-            true => after.remove(&instance.id),
-            false => after.insert(instance.id, wanted),
+        if wanted.is_empty() {
+            after.remove(&instance.id)
+        } else {
+            after.insert(instance.id, wanted)
         };
         self.put_applied(&after).await?;
         *rules = after;

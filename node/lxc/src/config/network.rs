@@ -127,9 +127,10 @@ fn routes(host: &str, routed: &Routed) -> Vec<(String, String)> {
 /// Refuses names with characters that are special to a shell.
 fn check_shell_safe(nic: &Nic, names: &[&str]) -> Result<(), Error> {
     let plain = |name: &&str| name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
-    match names.iter().all(plain) {
-        true => Ok(()),
-        false => Err(Error::Unsupported(format!("device {}: interface name {names:?}", nic.device))),
+    if names.iter().all(plain) {
+        Ok(())
+    } else {
+        Err(Error::Unsupported(format!("device {}: interface name {names:?}", nic.device)))
     }
 }
 

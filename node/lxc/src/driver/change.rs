@@ -183,8 +183,9 @@ fn read_spoiled(directory: &Directory, init: Process) -> Vec<Spoiled> {
 }
 
 fn write_spoiled(directory: &Directory, init: Process, spoiled: &[Spoiled]) -> io::Result<()> {
-    match spoiled.is_empty() {
-        true => ignore_missing(std::fs::remove_file(directory.file(SPOILED))),
-        false => directory.write_if_changed(SPOILED, &serde_json::to_string(&(init, spoiled))?),
+    if spoiled.is_empty() {
+        ignore_missing(std::fs::remove_file(directory.file(SPOILED)))
+    } else {
+        directory.write_if_changed(SPOILED, &serde_json::to_string(&(init, spoiled))?)
     }
 }

@@ -41,9 +41,10 @@ impl LxcDriver {
     pub(super) async fn discover(&self, stamp: &Stamp, wait: bool) -> Result<Discovered, Error> {
         let seen = self.discover_once(stamp, wait).await?;
         // The guest may have begun to reboot after its record was read.
-        match wait && !seen.is_running() && self.is_starting(stamp.id)? {
-            true => self.discover_once(stamp, wait).await,
-            false => Ok(seen),
+        if wait && !seen.is_running() && self.is_starting(stamp.id)? {
+            self.discover_once(stamp, wait).await
+        } else {
+            Ok(seen)
         }
     }
 

@@ -244,9 +244,10 @@ impl Follower<'_> {
             return false;
         }
         let listens_here = matches!(&new.device, Device::Proxy(proxy) if !proxy.listens_inside());
-        let why = match is_replacement && !listens_here {
-            true => format!("{why}; until its next start, the instance keeps what it had"),
-            false => why,
+        let why = if is_replacement && !listens_here {
+            format!("{why}; until its next start, the instance keeps what it had")
+        } else {
+            why
         };
         if is_replacement {
             self.spoiled.push(Spoiled { lines: new.lines.clone(), why: why.clone() });

@@ -30,12 +30,11 @@ impl LxcDriver {
             DirBuilder::new().recursive(true).create(&directory)?;
             // Whatever the umask is: the container's root is another user here.
             set_permissions(&directory, Permissions::from_mode(0o755))?;
-            match guest.has_api {
-                true => self.sockets.open(guest.id, own.path(), &socket, root),
-                false => {
-                    self.sockets.close(guest.id);
-                    ignore_missing(std::fs::remove_file(&socket))
-                }
+            if guest.has_api {
+                self.sockets.open(guest.id, own.path(), &socket, root)
+            } else {
+                self.sockets.close(guest.id);
+                ignore_missing(std::fs::remove_file(&socket))
             }
         };
         offer().map_err(step(guest.id, "make the socket of the guest API"))

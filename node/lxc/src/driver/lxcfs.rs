@@ -45,16 +45,15 @@ impl LxcDriver {
                 Err(error) => failed(&file, error),
             }
         }
-        let noted = match lxcfs::runs(source) {
-            true => {
-                for file in &files {
-                    if let Err(error) = mount::attach(init, disk(file), directory.path().to_owned()).await {
-                        failed(file, error);
-                    }
+        let noted = if lxcfs::runs(source) {
+            for file in &files {
+                if let Err(error) = mount::attach(init, disk(file), directory.path().to_owned()).await {
+                    failed(file, error);
                 }
-                ignore_missing(std::fs::remove_file(directory.file(LACKING)))
             }
-            false => note_lacking(&directory, init, &files),
+            ignore_missing(std::fs::remove_file(directory.file(LACKING)))
+        } else {
+            note_lacking(&directory, init, &files)
         };
         if let Err(error) = noted {
             failed(LACKING, error);

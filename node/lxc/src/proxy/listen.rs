@@ -100,9 +100,10 @@ fn in_directory<T>(path: &str, guest: Option<&Guest>, work: impl FnOnce() -> io:
 /// Removes a socket on which nobody listens any more: its process was killed. With a `guest`, this thread is in it.
 fn remove_unused(path: &str, guest: Option<&Guest>) -> io::Result<()> {
     let is_socket = Path::new(path).symlink_metadata().is_ok_and(|found| found.file_type().is_socket());
-    match is_socket && refuses(path)? {
-        true => ignore_missing(in_directory(path, guest, || std::fs::remove_file(path))),
-        false => Ok(()),
+    if is_socket && refuses(path)? {
+        ignore_missing(in_directory(path, guest, || std::fs::remove_file(path)))
+    } else {
+        Ok(())
     }
 }
 

@@ -92,9 +92,6 @@ impl Host {
     /// Removes the control groups of a guest, with whatever is still in them. Its taps end with its monitor.
     pub(super) async fn clean_up(&self, id: InstanceId) -> Result<(), Error> {
         let group = self.group(id);
-        match group.exists() {
-            true => group.remove().await.map_err(step(id, "remove the cgroups")),
-            false => Ok(()),
-        }
+        if group.exists() { group.remove().await.map_err(step(id, "remove the cgroups")) } else { Ok(()) }
     }
 }

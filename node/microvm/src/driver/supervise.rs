@@ -126,8 +126,9 @@ async fn update_share(host: &Host, id: InstanceId, agent_began: bool) -> Result<
     let record = host.record(id)?;
     let share = record.state.join("config");
     blocking(move || mark_templates_written(&share, agent_began).map_err(io::Error::other)).await?;
-    match record.hardware.disks.iter().any(|disk| disk.path == cd::image(&record.state)) {
-        true => cd::write(&*host.runner, &record.state).await,
-        false => Ok(()),
+    if record.hardware.disks.iter().any(|disk| disk.path == cd::image(&record.state)) {
+        cd::write(&*host.runner, &record.state).await
+    } else {
+        Ok(())
     }
 }

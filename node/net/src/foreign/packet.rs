@@ -164,10 +164,7 @@ impl Field<'_> {
         let values = values.get("set").unwrap_or(values);
         if let Some(all) = values.as_array() {
             let fits: Vec<Option<bool>> = all.iter().map(|value| self.fits(value)).collect();
-            return match fits.contains(&Some(true)) {
-                true => Some(true),
-                false => (!fits.contains(&None)).then_some(false),
-            };
+            return if fits.contains(&Some(true)) { Some(true) } else { (!fits.contains(&None)).then_some(false) };
         }
         match self {
             Field::Absent => Some(false),
@@ -192,10 +189,7 @@ impl Field<'_> {
                         IpNet::new(prefix["addr"].as_str()?.parse().ok()?, length).ok()?
                     }
                 };
-                match own.contains(&net) && *own != net {
-                    true => None,
-                    false => Some(net.contains(own)),
-                }
+                if own.contains(&net) && *own != net { None } else { Some(net.contains(own)) }
             }
         }
     }

@@ -61,9 +61,8 @@ impl Ruleset {
     /// Returns the tables that drop a packet for certain.
     pub(super) fn dropping(&self, packet: &Packet<'_>) -> impl Iterator<Item = &str> {
         let (hook, ipv4) = (if packet.to.is_some() { "forward" } else { "input" }, packet.ipv4);
-        let sees = move |table: &str| match ipv4 {
-            true => !table.starts_with("ip6"),
-            false => table.starts_with("ip6") || table.starts_with("inet"),
+        let sees = move |table: &str| {
+            if ipv4 { !table.starts_with("ip6") } else { table.starts_with("ip6") || table.starts_with("inet") }
         };
         let concerned = self.bases.iter().filter(move |base| base.hook == hook && sees(&base.table));
         concerned.filter(move |base| self.drops(base, packet)).map(|base| base.table.as_str())

@@ -20,14 +20,16 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
     let (mut ports, mut done) = (Vec::new(), Ok(()));
     for (port, text) in spec.external.iter().zip(&wanted) {
         let known = port.vlan.is_none() || before.lines().any(|line| line == text);
-        match known || find(&port.name).await?.is_none() {
-            true => ports.push((port, text.as_str())),
-            false => done = done.and(Err(refuse(spec, port, "exists already: give only its name"))),
+        if known || find(&port.name).await?.is_none() {
+            ports.push((port, text.as_str()))
+        } else {
+            done = done.and(Err(refuse(spec, port, "exists already: give only its name")))
         }
     }
-    match ports.is_empty() {
-        true => state.forget(ATTACHED)?,
-        false => state.write(ATTACHED, &ports.iter().map(|(_, text)| *text).collect::<Vec<_>>().join("\n"))?,
+    if ports.is_empty() {
+        state.forget(ATTACHED)?
+    } else {
+        state.write(ATTACHED, &ports.iter().map(|(_, text)| *text).collect::<Vec<_>>().join("\n"))?
     }
     for (port, _) in ports {
         done = done.and(attach(bridge, spec, port).await);

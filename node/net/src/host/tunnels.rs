@@ -30,16 +30,18 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
     let (mut ports, mut done) = (Vec::new(), Ok(()));
     // The hosts of a cluster have the same specification: those without the address are other ends, or uninvolved.
     for (name, tunnel) in spec.tunnels.iter().filter(|(_, tunnel)| tunnel.local.is_none_or(has)) {
-        match is_free(name) {
-            true => ports.push((name, tunnel)),
-            false => done = done.and(Err(refuse(spec, name, "cannot be made: another interface has its name"))),
+        if is_free(name) {
+            ports.push((name, tunnel))
+        } else {
+            done = done.and(Err(refuse(spec, name, "cannot be made: another interface has its name")))
         }
     }
     let names: Vec<&str> = ports.iter().map(|(name, _)| name.as_str()).collect();
     release(state, &names).await?;
-    match names.is_empty() {
-        true => state.forget(MADE)?,
-        false => state.write(MADE, &names.join("\n"))?,
+    if names.is_empty() {
+        state.forget(MADE)?
+    } else {
+        state.write(MADE, &names.join("\n"))?
     }
     for port in ports {
         done = done.and(make(bridge, spec, port, &links).await);

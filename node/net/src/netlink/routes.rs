@@ -30,9 +30,10 @@ pub(crate) async fn routes(index: u32) -> io::Result<Vec<IpNet>> {
 
 /// The link that packets to everywhere else leave by.
 pub(crate) async fn default_link(v4: bool) -> io::Result<Option<u32>> {
-    let family = match v4 {
-        true => RouteMessageBuilder::<Ipv4Addr>::new().build(),
-        false => RouteMessageBuilder::<Ipv6Addr>::new().build(),
+    let family = if v4 {
+        RouteMessageBuilder::<Ipv4Addr>::new().build()
+    } else {
+        RouteMessageBuilder::<Ipv6Addr>::new().build()
     };
     let messages: Vec<RouteMessage> =
         with(async |handle| handle.route().get(family).execute().try_collect().await).await?;

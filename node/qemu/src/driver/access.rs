@@ -27,9 +27,10 @@ impl Host {
             return Err(Error::NoAgent { id });
         }
         let (record, directory) = (self.vm_record(id)?, self.directory(id));
-        let transport = match vsock::has_program(directory.path()) {
-            true => Transport::Program(vsock::guest(directory.path())),
-            false => Transport::Kernel(record.vsock_id),
+        let transport = if vsock::has_program(directory.path()) {
+            Transport::Program(vsock::guest(directory.path()))
+        } else {
+            Transport::Kernel(record.vsock_id)
         };
         let keys = Keys::of(id, &record.state)?;
         Agent::new(id, transport, &keys).map_err(|error| error.into_driver_error(id))

@@ -163,9 +163,10 @@ async fn agent_writes(host: &Host, id: InstanceId, begun: Instant, limit: Durati
 /// Connects to the agent's port, unless the guest is paused.
 async fn probe(host: &Host, id: InstanceId, time_limit: Duration) -> Option<Port> {
     let _call = host.calls.begin(id).await;
-    match runs(host, id).await {
-        true => Some(probe_port(&vsock::guest(host.directory(id).path()), time_limit).await),
-        false => None,
+    if runs(host, id).await {
+        Some(probe_port(&vsock::guest(host.directory(id).path()), time_limit).await)
+    } else {
+        None
     }
 }
 

@@ -168,12 +168,13 @@ impl QemuDriver {
         let is_it =
             |drive: &Drive| drive.name == disk.device && drive.path == disk.source && drive.readonly == disk.readonly;
         // One that an earlier release has started is restarted for its move.
-        match devices.is_none() || other_drives(devices.as_ref()).any(is_it) {
-            true => Ok(()),
-            false => Err(Error::Unsupported(format!(
+        if devices.is_none() || other_drives(devices.as_ref()).any(is_it) {
+            Ok(())
+        } else {
+            Err(Error::Unsupported(format!(
                 "device {} was added or changed, and the VM does not have it like that: restart it first",
                 disk.device
-            ))),
+            )))
         }
     }
 

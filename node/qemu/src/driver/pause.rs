@@ -43,13 +43,12 @@ impl Calls {
 impl QemuDriver {
     pub(super) async fn pause_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
-        let _no_calls = match vsock::has_program(self.directory(id).path()) {
-            true => {
-                let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.of(id).write_owned()).await;
-                tokio::time::sleep(SETTLE).await;
-                held.ok()
-            }
-            false => None,
+        let _no_calls = if vsock::has_program(self.directory(id).path()) {
+            let held = tokio::time::timeout(CALLS_TIMEOUT, self.host.calls.of(id).write_owned()).await;
+            tokio::time::sleep(SETTLE).await;
+            held.ok()
+        } else {
+            None
         };
         let paused = async { self.qmp(id).await?.run(&Stop {}).await };
         paused.await.map(drop).map_err(qmp_error(id, "pause"))

@@ -72,10 +72,8 @@ impl QemuDriver {
         let tpm = guest.vm()?.tpm.as_ref();
         errors.extend(record.devices.as_ref().and_then(|devices| devices.tpm_waits(tpm)).map(failed));
         let directories = self.leave_directories(guest, &record, (&wanted, &unknown)).await;
-        let groups = match directories.is_empty() {
-            true => Vec::new(),
-            false => self.group(id).create().map_err(step(id, CHANGE))?,
-        };
+        let groups =
+            if directories.is_empty() { Vec::new() } else { self.group(id).create().map_err(step(id, CHANGE))? };
         let (runner, directory, owner) = (&*self.host.runner, self.directory(id), hardware::owner(guest, &wanted));
         let changed = match record.devices.clone() {
             Some(devices) => {
@@ -138,9 +136,10 @@ fn check_unlisted(directory: &Directory, wanted: &[Device]) -> Result<(), BoxErr
         }
         Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => true,
     };
-    match has_all(&String::from_utf8_lossy(&command), wanted) && wanted.iter().all(follows) {
-        true => Ok(()),
-        false => Err("an earlier release has started the machine: its devices change at its next start".into()),
+    if has_all(&String::from_utf8_lossy(&command), wanted) && wanted.iter().all(follows) {
+        Ok(())
+    } else {
+        Err("an earlier release has started the machine: its devices change at its next start".into())
     }
 }
 

@@ -80,9 +80,10 @@ impl QemuDriver {
         let (Some(wanted), Some(here)) = (&recorded.processor, self.processor().await) else {
             return Ok(String::new());
         };
-        let names = match wanted.hides_flags(&here) {
-            true => probe::flags(&*self.host.runner, program).await.map_err(no_answer)?,
-            false => Default::default(),
+        let names = if wanted.hides_flags(&here) {
+            probe::flags(&*self.host.runner, program).await.map_err(no_answer)?
+        } else {
+            Default::default()
         };
         Ok(wanted.options(&here, &names))
     }
@@ -96,13 +97,14 @@ impl QemuDriver {
         let found = probe::boards(&*self.host.runner, program).await.map_err(no_answer)?;
         let is_known = found.contains(board);
         *self.boards() = found;
-        match is_known {
-            true => Ok(()),
-            false => Err(Error::Host(format!(
+        if is_known {
+            Ok(())
+        } else {
+            Err(Error::Host(format!(
                 "this member's QEMU lacks the machine type {board}, with which the VM was first started: install a \
                  release of QEMU that has it, run the VM on another member, or set {HARDWARE_VERSION} to another \
                  value, which gives it new hardware"
-            ))),
+            )))
         }
     }
 

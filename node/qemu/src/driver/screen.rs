@@ -74,10 +74,7 @@ impl GuestScreen for QemuDriver {
             ScreenProtocol::Spice => SCREEN_SOCKET,
             ScreenProtocol::Vnc => VNC_SOCKET,
         });
-        match socket.exists() {
-            true => Ok(socket),
-            false => Err(Error::Unsupported(self.without_screen(protocol).await)),
-        }
+        if socket.exists() { Ok(socket) } else { Err(Error::Unsupported(self.without_screen(protocol).await)) }
     }
 
     async fn screenshot(&self, id: InstanceId) -> Result<Vec<u8>, Error> {

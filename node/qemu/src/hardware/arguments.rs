@@ -35,9 +35,10 @@ impl Arguments {
 
 /// The host's side of memory. What the host does not merge is shared with the programs beside QEMU that serve devices.
 pub(super) fn memory_backend(id: &str, size: u64, setup: &Setup<'_>) -> Value {
-    let mut backend = match setup.devices.merges_memory {
-        true => json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": true }),
-        false => json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true }),
+    let mut backend = if setup.devices.merges_memory {
+        json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": true })
+    } else {
+        json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true })
     };
     if !setup.nodes.is_empty() {
         backend["host-nodes"] = setup.nodes.into();

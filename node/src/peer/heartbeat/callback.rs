@@ -33,9 +33,10 @@ pub(super) async fn run(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>, heart
 }
 
 async fn call(member: &Member, myself: bool, view: &StateView, peers: &PeerClient, heartbeats: &Heartbeats) {
-    let (cluster, api) = match myself {
-        true => (true, true),
-        false => tokio::join!(cluster_port_answers(member, peers), api_answers(member, view)),
+    let (cluster, api) = if myself {
+        (true, true)
+    } else {
+        tokio::join!(cluster_port_answers(member, peers), api_answers(member, view))
     };
     heartbeats.called(member.id, Port::Cluster, cluster);
     heartbeats.called(member.id, Port::Api, api);

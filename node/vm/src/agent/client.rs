@@ -123,10 +123,7 @@ impl Client {
         let body =
             Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(|e| Error::failed(path, e))?;
         let answer: Answer<T> = serde_json::from_slice(&body.to_bytes()).map_err(|e| Error::failed(path, e))?;
-        match answer.error.is_empty() {
-            true => Ok(answer.metadata),
-            false => Err(Error::Refused(answer.error)),
-        }
+        if answer.error.is_empty() { Ok(answer.metadata) } else { Err(Error::Refused(answer.error)) }
     }
 
     /// Upgrades a connection to another protocol.

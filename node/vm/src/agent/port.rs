@@ -65,9 +65,10 @@ pub(super) async fn connect_through_socket(socket: &Path) -> io::Result<UnixStre
     while line.last() != Some(&b'\n') && line.len() < MAX_LINE {
         line.push(stream.read_u8().await?);
     }
-    match line.starts_with(b"OK ") {
-        true => Ok(stream),
-        false => Err(io::Error::other(String::from_utf8_lossy(&line).into_owned())),
+    if line.starts_with(b"OK ") {
+        Ok(stream)
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&line).into_owned()))
     }
 }
 

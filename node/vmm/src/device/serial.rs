@@ -190,17 +190,16 @@ impl Serial {
         let events = if waiting.is_empty() { 0 } else { POLLOUT };
         let mut port = lock(&self.port);
         let mut input = vec![0; if self.halts.load(SeqCst) { 0 } else { port.fifo_capacity() }];
-        let (wait, has_left) = match input.is_empty() {
-            true => (
+        let (wait, has_left) = if input.is_empty() {
+            (
                 ((client.as_raw_fd(), events), Some(10 * PAUSE)),
                 sys::poll(&[(client.as_raw_fd(), 0)], Some(Duration::ZERO)),
-            ),
-            false => {
-                let read = client.read(&mut input);
-                let _ = port.enqueue_raw_bytes(&input[..*read.as_ref().unwrap_or(&0)]);
-                let has_left = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
-                (((client.as_raw_fd(), events | POLLIN), None), has_left)
-            }
+            )
+        } else {
+            let read = client.read(&mut input);
+            let _ = port.enqueue_raw_bytes(&input[..*read.as_ref().unwrap_or(&0)]);
+            let has_left = read.map_or_else(|error| error.kind() != ErrorKind::WouldBlock, |count| count == 0);
+            (((client.as_raw_fd(), events | POLLIN), None), has_left)
         };
         if has_left {
             outlets.client = None;

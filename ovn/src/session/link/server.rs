@@ -47,9 +47,6 @@ impl Link {
                 None => drop(rows.remove(&row)),
             }
         }
-        match self.serving {
-            true => self.check_server(),
-            false => Ok(()),
-        }
+        if self.serving { self.check_server() } else { Ok(()) }
     }
 }

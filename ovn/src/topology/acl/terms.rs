@@ -119,9 +119,12 @@ impl End<'_> {
 
 fn protocol(protocol: &Protocol) -> String {
     let ports = |word: &str, end: &str, ranges: &[(u16, u16)]| {
-        let one = |(first, last): &(u16, u16)| match first == last {
-            true => format!("{word}.{end} == {first}"),
-            false => format!("({word}.{end} >= {first} && {word}.{end} <= {last})"),
+        let one = |(first, last): &(u16, u16)| {
+            if first == last {
+                format!("{word}.{end} == {first}")
+            } else {
+                format!("({word}.{end} >= {first} && {word}.{end} <= {last})")
+            }
         };
         any(ranges.iter().map(one).collect())
     };

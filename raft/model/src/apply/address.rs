@@ -199,10 +199,7 @@ fn fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Outc
     }
     let lost = (port.fixed.0.is_some() && ipv4.is_none() && network.subnet4().is_some())
         || (port.fixed.1.is_some() && ipv6.is_none() && network.subnet6().is_some());
-    match lost {
-        true => Err(Rejected::Stale(format!("device {} has fixed addresses", port.device))),
-        false => Ok(()),
-    }
+    if lost { Err(Rejected::Stale(format!("device {} has fixed addresses", port.device))) } else { Ok(()) }
 }
 
 /// Assigns the addresses that the network controller chose for a router.

@@ -66,9 +66,10 @@ fn holds_name(backup: &Backup) -> bool {
 }
 
 fn free_name(state: &ClusterState, volume: VolumeId, name: &BackupName) -> Outcome {
-    match state.backups_of(volume).any(|backup| holds_name(backup) && backup.name == *name) {
-        true => Err(exists("backup", name)),
-        false => Ok(()),
+    if state.backups_of(volume).any(|backup| holds_name(backup) && backup.name == *name) {
+        Err(exists("backup", name))
+    } else {
+        Ok(())
     }
 }
 
@@ -77,10 +78,7 @@ fn create(state: &mut ClusterState, command: &BackupCommand) -> Outcome {
     let (volume, id) = (*volume, *id);
     if let Some(same) = state.backups.get(&(volume, id)) {
         // The proposer retries because the first reply was lost.
-        return match same.created_at == *at {
-            true => Ok(()),
-            false => Err(exists("backup id", id)),
-        };
+        return if same.created_at == *at { Ok(()) } else { Err(exists("backup id", id)) };
     }
     if state.snapshot_tombstones.contains_key(&id) {
         return Err(Rejected::Stale(format!("backup {id} was created before, and is deleted")));

@@ -18,9 +18,10 @@ use crate::{ClusterState, Epoch, Generation, Rejected, VolumeId};
 fn is_known(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected> {
     if let Some(same) = state.instances.get(&instance.id) {
         // The instance may have been renamed since, so only fields that never change show that it is the same.
-        return match same.project == instance.project && same.created_at == instance.created_at {
-            true => Ok(true),
-            false => Err(exists("instance id", instance.id)),
+        return if same.project == instance.project && same.created_at == instance.created_at {
+            Ok(true)
+        } else {
+            Err(exists("instance id", instance.id))
         };
     }
     // Only an import can bring back what went with its member.
@@ -32,9 +33,10 @@ fn is_known(state: &ClusterState, instance: &Instance) -> Result<bool, Rejected>
     if !state.projects.contains_key(&instance.project) {
         return Err(not_found("project", &instance.project));
     }
-    match state.instance_names.contains_key(&(instance.project.clone(), instance.name.clone())) {
-        true => Err(exists("instance", &instance.name)),
-        false => Ok(false),
+    if state.instance_names.contains_key(&(instance.project.clone(), instance.name.clone())) {
+        Err(exists("instance", &instance.name))
+    } else {
+        Ok(false)
     }
 }
 
@@ -130,11 +132,13 @@ fn add(state: &mut ClusterState, instance: Instance, coming: Vec<Snapshot>) -> O
 pub(super) fn coming(state: &ClusterState, instance: &Instance) -> Result<Vec<Snapshot>, Rejected> {
     match &instance.spec.origin {
         Origin::Empty | Origin::External => Ok(Vec::new()),
-        Origin::Image(fingerprint) => match state.images.contains_key(&state.image_key(&instance.project, fingerprint))
-        {
-            true => Ok(Vec::new()),
-            false => Err(not_found("image", fingerprint)),
-        },
+        Origin::Image(fingerprint) => {
+            if state.images.contains_key(&state.image_key(&instance.project, fingerprint)) {
+                Ok(Vec::new())
+            } else {
+                Err(not_found("image", fingerprint))
+            }
+        }
         Origin::Copy(copy) => super::copy::check(state, instance, copy),
     }
 }

@@ -11,10 +11,13 @@ impl Change for IdentityCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
         match self {
             IdentityCommand::AddToken(token) => add_token(state, token),
-            IdentityCommand::RevokeToken(id) => match state.tokens.remove(id) {
-                true => Ok(()),
-                false => Err(not_found("token", id)),
-            },
+            IdentityCommand::RevokeToken(id) => {
+                if state.tokens.remove(id) {
+                    Ok(())
+                } else {
+                    Err(not_found("token", id))
+                }
+            }
             IdentityCommand::RedeemTrust { token, secret_hash, certificate, at } => {
                 let held = redeemable(state, *token, secret_hash, *at)?;
                 let Grant::Trust { name, kind, restricted, projects } = held.grant.clone() else {
@@ -42,10 +45,13 @@ impl Change for IdentityCommand {
                 state.certificates.insert(certificate.fingerprint.clone(), certificate.clone());
                 Ok(())
             }
-            IdentityCommand::RemoveCertificate(fingerprint) => match state.certificates.remove(fingerprint) {
-                true => Ok(()),
-                false => Err(not_found("certificate", fingerprint)),
-            },
+            IdentityCommand::RemoveCertificate(fingerprint) => {
+                if state.certificates.remove(fingerprint) {
+                    Ok(())
+                } else {
+                    Err(not_found("certificate", fingerprint))
+                }
+            }
             IdentityCommand::DropExpired { at } => {
                 state.tokens.retain(|_, token| !token.expired(*at));
                 Ok(())
@@ -118,10 +124,7 @@ pub(super) fn redeemable<'a>(
         .get(&id)
         .filter(|t| t.secret_hash == *secret_hash)
         .ok_or_else(|| Rejected::Token("it is unknown, was used already, or belongs to another cluster".into()))?;
-    match token.expired(at) {
-        true => Err(Rejected::Token("it has expired".into())),
-        false => Ok(token),
-    }
+    if token.expired(at) { Err(Rejected::Token("it has expired".into())) } else { Ok(token) }
 }
 
 #[cfg(test)]

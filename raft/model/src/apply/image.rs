@@ -43,10 +43,13 @@ impl Change for ImageCommand {
                 Ok(())
             }
             ImageCommand::SetAlias { alias, replace } => set_alias(state, alias, *replace),
-            ImageCommand::RemoveAlias(id) => match state.aliases.remove(id) {
-                true => Ok(()),
-                false => Err(not_found("image alias", &id.name)),
-            },
+            ImageCommand::RemoveAlias(id) => {
+                if state.aliases.remove(id) {
+                    Ok(())
+                } else {
+                    Err(not_found("image alias", &id.name))
+                }
+            }
             ImageCommand::RenameAlias { name, to } => rename_alias(state, name, to),
             ImageCommand::Edit { image: id, edit } => {
                 let image = image(state, id)?;
@@ -59,9 +62,10 @@ impl Change for ImageCommand {
             }
             ImageCommand::Expire { image: id, unused_since } => {
                 let image = image(state, id)?;
-                match image.cached && image.wanted_at() <= *unused_since {
-                    true => remove(state, id),
-                    false => Err(Rejected::Busy("the image is wanted again".into())),
+                if image.cached && image.wanted_at() <= *unused_since {
+                    remove(state, id)
+                } else {
+                    Err(Rejected::Busy("the image is wanted again".into()))
                 }
             }
         }
@@ -198,10 +202,7 @@ pub(super) fn held_elsewhere(state: &ClusterState, node: NodeId) -> Outcome {
 }
 
 fn known_member(state: &ClusterState, node: NodeId) -> Outcome {
-    match state.members.contains_key(&node) {
-        true => Ok(()),
-        false => Err(not_found("member", node)),
-    }
+    if state.members.contains_key(&node) { Ok(()) } else { Err(not_found("member", node)) }
 }
 
 fn add(state: &mut ClusterState, image: &Image) -> Outcome {

@@ -118,10 +118,7 @@ fn member(state: &mut ClusterState, id: NodeId) -> Result<&mut Member, Rejected>
 }
 
 fn free_name(state: &ClusterState, name: &MemberName) -> Outcome {
-    match state.members.values().any(|m| m.name == *name) {
-        true => Err(exists("member", name)),
-        false => Ok(()),
-    }
+    if state.members.values().any(|m| m.name == *name) { Err(exists("member", name)) } else { Ok(()) }
 }
 
 fn known_groups(state: &ClusterState, groups: &BTreeSet<GroupName>) -> Outcome {
@@ -213,9 +210,10 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     let images: Vec<_> = state.images.values().filter(|i| i.holders.contains(&id)).cloned().collect();
     for mut image in images {
         image.holders.remove(&id);
-        match image.holders.is_empty() {
-            true => super::image::forget(state, &image.id()),
-            false => state.images.insert(image.id(), image),
+        if image.holders.is_empty() {
+            super::image::forget(state, &image.id())
+        } else {
+            state.images.insert(image.id(), image)
         }
     }
     let pools: Vec<_> = state.pools.values().cloned().collect();
@@ -296,10 +294,7 @@ fn remove_group(state: &mut ClusterState, name: &GroupName) -> Outcome {
 fn set_membership(state: &mut ClusterState, group: &GroupName, belongs: impl Fn(&Member) -> bool) {
     let members: Vec<_> = state.members.values().cloned().collect();
     for mut member in members {
-        let changed = match belongs(&member) {
-            true => member.groups.insert(group.clone()),
-            false => member.groups.remove(group),
-        };
+        let changed = if belongs(&member) { member.groups.insert(group.clone()) } else { member.groups.remove(group) };
         if changed {
             state.members.insert(member.id, member);
         }

@@ -140,11 +140,10 @@ fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
     if let Some(holder) = instance.or_else(|| profiled(state, name)) {
         return Err(Rejected::Busy(format!("{} cannot be changed: the project has {holder}", profile::FEATURE)));
     }
-    match state.profile_project(name) == *name {
-        true => add_default_profile(state, name),
-        false => {
-            state.profiles.remove(&(name.clone(), ProfileName::default_profile()));
-        }
+    if state.profile_project(name) == *name {
+        add_default_profile(state, name)
+    } else {
+        state.profiles.remove(&(name.clone(), ProfileName::default_profile()));
     }
     Ok(())
 }
@@ -188,10 +187,7 @@ fn empty(state: &ClusterState, name: &ProjectName) -> Outcome {
         Section::Profiles => held.name != ProfileName::default_profile().as_str(),
         Section::Images => false,
     };
-    match state.held_by(name).iter().any(stays) {
-        true => Err(Rejected::Busy(NOT_EMPTY.into())),
-        false => Ok(()),
-    }
+    if state.held_by(name).iter().any(stays) { Err(Rejected::Busy(NOT_EMPTY.into())) } else { Ok(()) }
 }
 
 fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Outcome {

@@ -138,9 +138,10 @@ fn find(state: &mut ClusterState, instance: InstanceId, id: SnapshotId) -> Resul
 }
 
 fn free_name(state: &ClusterState, instance: InstanceId, name: &SnapshotName) -> Outcome {
-    match state.snapshots_of(instance).any(|s| s.holds_name() && s.name == *name) {
-        true => Err(exists("snapshot", name)),
-        false => Ok(()),
+    if state.snapshots_of(instance).any(|s| s.holds_name() && s.name == *name) {
+        Err(exists("snapshot", name))
+    } else {
+        Ok(())
     }
 }
 
@@ -152,10 +153,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     };
     if let Some(same) = state.snapshots.get(&(*instance, *id)) {
         // The proposer retries because the first reply was lost.
-        return match same.created_at == *at {
-            true => Ok(()),
-            false => Err(exists("snapshot id", id)),
-        };
+        return if same.created_at == *at { Ok(()) } else { Err(exists("snapshot id", id)) };
     }
     if state.snapshot_tombstones.contains_key(id) {
         return Err(Rejected::Stale(format!("snapshot {id} was created before, and is deleted")));

@@ -72,9 +72,10 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
 
 /// Checks that `spec` keeps the kind and the origin of the instance, which an update cannot change.
 pub(super) fn same_nature(found: &Instance, spec: &Spec) -> Outcome {
-    match found.spec.kind == spec.kind && found.spec.origin == spec.origin {
-        true => Ok(()),
-        false => Err(invalid("type", "an instance's type and origin cannot change")),
+    if found.spec.kind == spec.kind && found.spec.origin == spec.origin {
+        Ok(())
+    } else {
+        Err(invalid("type", "an instance's type and origin cannot change"))
     }
 }
 

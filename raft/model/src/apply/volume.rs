@@ -133,9 +133,10 @@ pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<Volume, Re
 fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot]) -> Outcome {
     if let Some(same) = state.volumes.get(&volume.id) {
         // The proposer retries because the first reply was lost. Only what never changes shows that it is the same.
-        return match (same.home, same.created_at) == (volume.home, volume.created_at) {
-            true => Ok(()),
-            false => Err(exists("storage volume id", volume.id)),
+        return if (same.home, same.created_at) == (volume.home, volume.created_at) {
+            Ok(())
+        } else {
+            Err(exists("storage volume id", volume.id))
         };
     }
     let returns = volume.origin == Origin::Recovered && state.lost_volumes.contains_key(&volume.id);
@@ -180,9 +181,10 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
 }
 
 fn free_name(state: &ClusterState, volume: &Volume) -> Outcome {
-    match state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.home, volume) {
-        true => Err(exists("storage volume", &volume.name)),
-        false => Ok(()),
+    if state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.home, volume) {
+        Err(exists("storage volume", &volume.name))
+    } else {
+        Ok(())
     }
 }
 
@@ -242,10 +244,7 @@ fn rename(state: &mut ClusterState, id: VolumeId, name: &VolumeName) -> Outcome 
 
 fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     let Some(volume) = state.volumes.get(&id) else {
-        return match state.volume_tombstones.contains_key(&id) {
-            true => Ok(()),
-            false => Err(not_found("storage volume", id)),
-        };
+        return if state.volume_tombstones.contains_key(&id) { Ok(()) } else { Err(not_found("storage volume", id)) };
     };
     if volume.stage == Stage::Deleting {
         return Ok(());

@@ -25,10 +25,13 @@ impl Change for WarningCommand {
                 }
                 Status::Resolved => Err(invalid("status", "only the end of its cause resolves a warning")),
             },
-            WarningCommand::Remove(id) => match state.warnings.remove(id) {
-                true => Ok(()),
-                false => Err(not_found("warning", id)),
-            },
+            WarningCommand::Remove(id) => {
+                if state.warnings.remove(id) {
+                    Ok(())
+                } else {
+                    Err(not_found("warning", id))
+                }
+            }
         }
     }
 

@@ -51,8 +51,9 @@ pub(crate) fn check(state: &ClusterState, project: &ProjectName) -> Outcome {
     if !state.projects.contains_key(project) {
         return Err(not_found("project", project));
     }
-    match state.image_project(project) == *project {
-        true => Ok(()),
-        false => Err(invalid("project", format!("{project} has no images of its own: {FEATURE} is not set"))),
+    if state.image_project(project) == *project {
+        Ok(())
+    } else {
+        Err(invalid("project", format!("{project} has no images of its own: {FEATURE} is not set")))
     }
 }

@@ -27,9 +27,10 @@ impl Instance {
 
     /// Says which work is replacing the content, if any.
     pub(crate) fn content_work(&self) -> Option<&'static str> {
-        match self.pending.refresh.is_some() {
-            true => Some("is being refreshed"),
-            false => self.pending_restore().map(|_| "is being restored"),
+        if self.pending.refresh.is_some() {
+            Some("is being refreshed")
+        } else {
+            self.pending_restore().map(|_| "is being restored")
         }
     }
 }

@@ -254,25 +254,34 @@ impl Check {
     pub fn accepts(self, value: &str) -> Result<(), String> {
         match self {
             Check::Text => Ok(()),
-            Check::Line | Check::Variable | Check::Sysctl => match value.contains(['\n', '\r', '\0']) {
-                true => Err("must be a single line".into()),
-                false => Ok(()),
-            },
+            Check::Line | Check::Variable | Check::Sysctl => {
+                if value.contains(['\n', '\r', '\0']) {
+                    Err("must be a single line".into())
+                } else {
+                    Ok(())
+                }
+            }
             Check::Lxc => lxc::check(value),
             Check::Container(format) => format.accepts(value),
             Check::Vm(format) => format.accepts(value),
-            Check::Bool => match is_true(value) || is_false(value) {
-                true => Ok(()),
-                false => Err(format!("{value:?} is neither true nor false")),
-            },
+            Check::Bool => {
+                if is_true(value) || is_false(value) {
+                    Ok(())
+                } else {
+                    Err(format!("{value:?} is neither true nor false"))
+                }
+            }
             Check::Number(min, max) => match value.parse::<i128>() {
                 Ok(number) if number >= i128::from(min) && number <= i128::from(max) => Ok(()),
                 Ok(_) | Err(_) => Err(format!("{value:?} is not a whole number between {min} and {max}")),
             },
-            Check::OneOf(words) => match words.contains(&value) {
-                true => Ok(()),
-                false => Err(format!("{value:?} is not one of {}", words.join(", "))),
-            },
+            Check::OneOf(words) => {
+                if words.contains(&value) {
+                    Ok(())
+                } else {
+                    Err(format!("{value:?} is not one of {}", words.join(", ")))
+                }
+            }
             Check::Cpu => limit::parse_cpu(value).map(|_| ()),
             Check::Allowance => limit::parse_allowance(value).map(|_| ()),
             Check::Memory => limit::parse_memory(value).map(|_| ()),
@@ -286,10 +295,13 @@ impl Check {
             Check::Gateway4 => gateway::<Ipv4Net>(value, "192.0.2.1/24"),
             Check::Gateway6 => gateway::<Ipv6Net>(value, "2001:db8::1/64"),
             Check::Address => value.parse::<IpAddr>().map(|_| ()).map_err(|_| format!("{value:?} is not an address")),
-            Check::NextHop => match matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() {
-                true => Ok(()),
-                false => Err(format!("{value:?} is neither auto, nor none, nor an address")),
-            },
+            Check::NextHop => {
+                if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() {
+                    Ok(())
+                } else {
+                    Err(format!("{value:?} is neither auto, nor none, nor an address"))
+                }
+            }
             Check::Addresses => addresses(value),
             Check::Mac => value.parse::<Mac>().map(|_| ()).map_err(|e| e.to_string()),
             Check::Networks => parse_networks(value).map(|_| ()),
@@ -340,16 +352,18 @@ fn rlimit(value: &str) -> Result<(), String> {
 
 fn mode(value: &str) -> Result<(), String> {
     let digits = value.bytes().all(|b| (b'0'..=b'7').contains(&b));
-    match digits && u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) {
-        true => Ok(()),
-        false => Err(format!("{value:?} is not a mode such as 0660")),
+    if digits && u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is not a mode such as 0660"))
     }
 }
 
 fn paths(value: &str) -> Result<(), String> {
     let plain = |path: &str| path.starts_with('/') && path.split('/').all(|part| part != "..");
-    match value.split(',').map(str::trim).all(plain) {
-        true => Ok(()),
-        false => Err(format!("{value:?} is not a list of absolute paths such as /srv/a,/srv/b")),
+    if value.split(',').map(str::trim).all(plain) {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is not a list of absolute paths such as /srv/a,/srv/b"))
     }
 }

@@ -48,9 +48,10 @@ fn within<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
 /// Gives the reason for the refusal.
 pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
-    match within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
-        true => Ok(()),
-        false => Err(format!("{ip} is not in ipv4.ovn.ranges of network {}", uplink.name)),
+    if within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
+        Ok(())
+    } else {
+        Err(format!("{ip} is not in ipv4.ovn.ranges of network {}", uplink.name))
     }
 }
 
@@ -61,9 +62,10 @@ pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
 pub fn router6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
     let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
     let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
-    match usable6(subnet, ip) && (ranges.is_empty() || within(&ranges, ip)) {
-        true => Ok(()),
-        false => Err(format!("{ip} is not in ipv6.ovn.ranges of network {}", uplink.name)),
+    if usable6(subnet, ip) && (ranges.is_empty() || within(&ranges, ip)) {
+        Ok(())
+    } else {
+        Err(format!("{ip} is not in ipv6.ovn.ranges of network {}", uplink.name))
     }
 }
 

@@ -50,9 +50,10 @@ pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<()
         for port in port::of(state, instance) {
             if port.logical.external_routes.iter().any(|net| net.contains(&ip)) {
                 let (device, instance) = (&port.device, &instance.name);
-                return Err(match network.project.is_default() || port.network.project == network.project {
-                    true => format!("{ip} is routed to device {device} of instance {instance}"),
-                    false => format!("{ip} is routed to an instance of another project"),
+                return Err(if network.project.is_default() || port.network.project == network.project {
+                    format!("{ip} is routed to device {device} of instance {instance}")
+                } else {
+                    format!("{ip} is routed to an instance of another project")
                 });
             }
         }

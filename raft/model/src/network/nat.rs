@@ -34,9 +34,10 @@ pub fn target(
         return Ok(Some(found));
     }
     let key = if ip.is_ipv4() { nic::IPV4_ADDRESS.name() } else { nic::IPV6_ADDRESS.name() };
-    let why = match ip.is_unspecified() {
-        true => format!("no interface of the instance on a bridge has a fixed address: set its {key}"),
-        false => format!("{ip} is not the fixed address of an interface on a bridge: set its {key}"),
+    let why = if ip.is_unspecified() {
+        format!("no interface of the instance on a bridge has a fixed address: set its {key}")
+    } else {
+        format!("{ip} is not the fixed address of an interface on a bridge: set its {key}")
     };
     Err(InvalidKey { key: proxy::CONNECT.name().into(), why })
 }

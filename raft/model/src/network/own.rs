@@ -58,9 +58,10 @@ impl ClusterState {
         if !self.projects.contains_key(project) {
             return Err(not_found("project", project));
         }
-        match self.network_project(project) == *project {
-            true => Ok(()),
-            false => Err(invalid("project", format!("{project} has no {what} of its own: {FEATURE} is not set"))),
+        if self.network_project(project) == *project {
+            Ok(())
+        } else {
+            Err(invalid("project", format!("{project} has no {what} of its own: {FEATURE} is not set")))
         }
     }
 }

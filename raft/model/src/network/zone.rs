@@ -144,9 +144,10 @@ pub fn check(zone: &Zone, level: u32) -> Result<(), InvalidKey> {
 }
 
 fn fits(zone: &Zone, name: &str) -> Result<(), String> {
-    match name.len() <= LONGEST && name.split('.').all(|label| label.len() <= 63) {
-        true => Ok(()),
-        false => Err(format!("{name:?} is too long for the DNS; the zone is {}", zone.name)),
+    if name.len() <= LONGEST && name.split('.').all(|label| label.len() <= 63) {
+        Ok(())
+    } else {
+        Err(format!("{name:?} is too long for the DNS; the zone is {}", zone.name))
     }
 }
 

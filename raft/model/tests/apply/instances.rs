@@ -123,9 +123,10 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
                 spec: if e % 4 == 0 { spec(c, d) } else { chosen.map_or(spec(c, d), |i| i.spec.clone()) },
             });
             let (to, expect) = ((b % 3 != 0).then(|| node(b / 3)), (a % 8 == 0).then_some(Generation(1)));
-            match chosen.is_some_and(Instance::runs) {
-                true => InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: c > b },
-                false => InstanceCommand::Move { id, to, plan, expect },
+            if chosen.is_some_and(Instance::runs) {
+                InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: c > b }
+            } else {
+                InstanceCommand::Move { id, to, plan, expect }
             }
         }
         58 if b % 2 == 0 => InstanceCommand::AssignMove { id, target_epoch, node: node(c) },

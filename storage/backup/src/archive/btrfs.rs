@@ -136,13 +136,12 @@ impl<'a> Player<'a> {
         }
         let mut parts = path.components().map(|part| part.as_os_str());
         let top = parts.next()?;
-        match self.known.iter().any(|known| top == *known) {
-            true => Some(path.to_owned()),
-            false => {
-                let mut aside = OsStr::new(ASIDE).to_owned();
-                aside.push(top);
-                Some(std::iter::once(aside.as_os_str()).chain(parts).collect())
-            }
+        if self.known.iter().any(|known| top == *known) {
+            Some(path.to_owned())
+        } else {
+            let mut aside = OsStr::new(ASIDE).to_owned();
+            aside.push(top);
+            Some(std::iter::once(aside.as_os_str()).chain(parts).collect())
         }
     }
 

@@ -117,12 +117,11 @@ impl Layout {
             return Ok(Place::Stream(state));
         }
         let is_nested = (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && known(&stream[..at]).is_some());
-        match is_nested {
-            true => {
-                Err("is a part of a volume that only its own file system can put together: export it again without \
+        if is_nested {
+            Err("is a part of a volume that only its own file system can put together: export it again without \
                          --optimized-storage")
-            }
-            false => Ok(Place::Other),
+        } else {
+            Ok(Place::Other)
         }
     }
 
@@ -201,10 +200,7 @@ fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
     if parts.iter().any(|part| part.len() > 255 || part.contains(&0)) {
         return Err("has an invalid name");
     }
-    match parts.len() > DEPTH {
-        true => Err("is nested too deeply"),
-        false => Ok(parts),
-    }
+    if parts.len() > DEPTH { Err("is nested too deeply") } else { Ok(parts) }
 }
 
 #[cfg(test)]

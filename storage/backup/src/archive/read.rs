@@ -241,12 +241,11 @@ impl Read for Bounded {
         let got = self.inner.read(buffer)?;
         self.unpacked = self.unpacked.saturating_add(got as u64);
         let most = self.received.load(Ordering::Relaxed).saturating_mul(RATIO).saturating_add(ROOM);
-        match self.unpacked <= most {
-            true => Ok(got),
-            false => {
-                let why = "it unpacks to far more bytes than a file of its size should";
-                Err(io::Error::new(io::ErrorKind::InvalidData, why))
-            }
+        if self.unpacked <= most {
+            Ok(got)
+        } else {
+            let why = "it unpacks to far more bytes than a file of its size should";
+            Err(io::Error::new(io::ErrorKind::InvalidData, why))
         }
     }
 }

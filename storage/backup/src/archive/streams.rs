@@ -70,9 +70,10 @@ impl Streams {
                 let before = io::copy(&mut (&mut feed).take(length.saturating_sub(HEAD as u64)), out)?;
                 out.write_all(&config)?;
                 let after = io::copy(&mut feed, out)?;
-                match before + after == length {
-                    true => Ok(()),
-                    false => Err(io::Error::other("the second stream of a snapshot differs from the first")),
+                if before + after == length {
+                    Ok(())
+                } else {
+                    Err(io::Error::other("the second stream of a snapshot differs from the first"))
                 }
             })?;
             Ok(archive)

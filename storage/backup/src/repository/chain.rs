@@ -62,9 +62,12 @@ pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
     let mut next = Some(guid);
     while let Some(guid) = next {
         let found = all.iter().find(|saved| saved.guid == guid && !chain.contains(saved));
-        let found = found.ok_or_else(|| match chain.is_empty() {
-            true => Error::not_found(format!("backup {guid}")),
-            false => Error::invalid(WHAT, format!("backup {guid} is missing, on which others build")),
+        let found = found.ok_or_else(|| {
+            if chain.is_empty() {
+                Error::not_found(format!("backup {guid}"))
+            } else {
+                Error::invalid(WHAT, format!("backup {guid} is missing, on which others build"))
+            }
         })?;
         next = found.base;
         chain.push(*found);

@@ -70,12 +70,8 @@ impl Repository {
     ) -> Result<(), Error> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
         for number in 0..=parts.count {
-            let next = async {
-                match number < parts.count {
-                    true => self.read(&name(stream, number)).await,
-                    false => Ok(Vec::new()),
-                }
-            };
+            let next =
+                async { if number < parts.count { self.read(&name(stream, number)).await } else { Ok(Vec::new()) } };
             let (next, written) = tokio::join!(next, out.write_all(&ready));
             if written.is_err() {
                 return Ok(());
@@ -83,9 +79,10 @@ impl Repository {
             ready = next?;
             bytes += ready.len() as u64;
         }
-        match bytes == parts.bytes {
-            true => Ok(()),
-            false => Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes in place of {}", parts.bytes))),
+        if bytes == parts.bytes {
+            Ok(())
+        } else {
+            Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes in place of {}", parts.bytes)))
         }
     }
 }

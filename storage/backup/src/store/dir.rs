@@ -92,9 +92,10 @@ impl ObjectStore for Directory {
         self.work("read backup", name, |tree, name| {
             let mut object = Vec::new();
             tree.open_file(name)?.take(LARGEST as u64 + 1).read_to_end(&mut object)?;
-            match object.len() > LARGEST {
-                true => Err(io::Error::new(ErrorKind::InvalidData, "an object is too large")),
-                false => Ok(Bytes::from(object)),
+            if object.len() > LARGEST {
+                Err(io::Error::new(ErrorKind::InvalidData, "an object is too large"))
+            } else {
+                Ok(Bytes::from(object))
             }
         })
         .await

@@ -144,10 +144,7 @@ impl BucketStore {
         let request = request.body(Body::from(body)).map_err(|error| failed(Error::refused(&url, error)))?;
         let (status, answer) = self.stores.fetcher.once(&access, &url, request).await.map_err(failed)?;
         let text = read(answer).await.map_err(|error| Failure { error: self.lost(chain(&error)), passes: true })?;
-        match status.is_success() {
-            true => Ok(text),
-            false => Err(self.refused(status, &String::from_utf8_lossy(&text))),
-        }
+        if status.is_success() { Ok(text) } else { Err(self.refused(status, &String::from_utf8_lossy(&text))) }
     }
 
     fn lost(&self, why: impl Into<String>) -> StorageError {

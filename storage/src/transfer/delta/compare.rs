@@ -38,10 +38,8 @@ pub(super) fn changes(known: Known, now: &State, blocks: mpsc::Sender<io::Result
         Known::Nothing | Known::Tree(_) => Kept::NOTHING,
     };
     let mut comparison = Comparison { packer, known, kept, same: 0, directories: Vec::new() };
-    Tree::open(view.volume())?.walk(&mut |path, node, visit| match is_apart(path) {
-        true => Ok(()),
-        false => comparison.visit(path, node, visit),
-    })?;
+    Tree::open(view.volume())?
+        .walk(&mut |path, node, visit| if is_apart(path) { Ok(()) } else { comparison.visit(path, node, visit) })?;
     comparison.disk(view)?;
     let entries = comparison.end()?;
     Record::End { entries }.write(&mut out)?;

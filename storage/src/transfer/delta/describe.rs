@@ -51,9 +51,8 @@ pub(super) fn describe(state: &State, (kept, settled): (Kept, Option<i64>), mut 
     let ids = Unshift::of(view.shifted());
     let packer = Packer { out: &mut out, ids, linked: HashMap::new(), entries: 0, whole: !state.live };
     let mut describer = Describer { packer, kept, settled };
-    Tree::open(view.volume())?.walk(&mut |path, node, visit| match path.as_os_str().is_empty() || is_apart(path) {
-        true => Ok(()),
-        false => describer.entry(path, node, visit),
+    Tree::open(view.volume())?.walk(&mut |path, node, visit| {
+        if path.as_os_str().is_empty() || is_apart(path) { Ok(()) } else { describer.entry(path, node, visit) }
     })?;
     describer.disk(view)?;
     Record::Last.write(&mut out)?;

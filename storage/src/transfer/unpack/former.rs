@@ -44,9 +44,10 @@ impl Unpacker<'_> {
         if node.attributes().kind != NodeKind::File {
             return self.stream_context(Err(bad("changes an entry that is no file")));
         }
-        let opened = match node.attributes().links > 1 {
-            true => self.replace_by_copy(name, &node),
-            false => clear_xattrs(&node).and_then(|()| node.reopen(false, true, false)),
+        let opened = if node.attributes().links > 1 {
+            self.replace_by_copy(name, &node)
+        } else {
+            clear_xattrs(&node).and_then(|()| node.reopen(false, true, false))
         };
         self.entry_context(name, opened)
     }
@@ -57,9 +58,10 @@ impl Unpacker<'_> {
             return self.stream_context(Err(bad("keeps an entry that is not there")));
         }
         let node = self.entry_context(name, self.current().node(OsStr::from_bytes(name)))?;
-        match node.attributes().kind == NodeKind::Dir {
-            true => self.stream_context(Err(bad("keeps a whole directory"))),
-            false => Ok(node),
+        if node.attributes().kind == NodeKind::Dir {
+            self.stream_context(Err(bad("keeps a whole directory")))
+        } else {
+            Ok(node)
         }
     }
 

@@ -55,9 +55,10 @@ impl PoolSetup {
         let Some(directory) = found.local(STATE_DIR).filter(|directory| **directory != self.owner.state_dir) else {
             return Ok(());
         };
-        match state_id::is_in_use(Path::new(directory)).map_err(|error| self.io("look for its basaltd", error))? {
-            true => Err(Error::Busy { what: self.zfs.place.clone(), why: format!("basaltd in {directory} uses it") }),
-            false => Ok(()),
+        if state_id::is_in_use(Path::new(directory)).map_err(|error| self.io("look for its basaltd", error))? {
+            Err(Error::Busy { what: self.zfs.place.clone(), why: format!("basaltd in {directory} uses it") })
+        } else {
+            Ok(())
         }
     }
 }

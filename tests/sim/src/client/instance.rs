@@ -27,11 +27,10 @@ pub(super) fn create(world: &mut World, at: NodeId) {
     let id = InstanceId(uuid::Uuid::from_u128(u128::from(world.rng.random::<u64>())));
     let config = config(world);
     let origin = origin(world, at);
-    let target = match world.chance(15) {
-        true => {
-            Target::Member(MemberName::new(format!("node{}", world.rng.random_range(1..=4))).expect("a valid name"))
-        }
-        false => Target::Any,
+    let target = if world.chance(15) {
+        Target::Member(MemberName::new(format!("node{}", world.rng.random_range(1..=4))).expect("a valid name"))
+    } else {
+        Target::Any
     };
     let mut instance = testing::instance(name(world).as_str());
     instance.id = id;
@@ -109,10 +108,7 @@ fn origin(world: &mut World, at: NodeId) -> Origin {
         world.nodes[&at].replica.state.instances.values().filter(|i| i.made()).map(|i| i.id).collect();
     let source = world.pick(&made).filter(|_| world.chance(25));
     let Some(source) = source else {
-        return match world.chance(30) {
-            true => Origin::Image(fingerprint(world.rng.random_range(0..8))),
-            false => Origin::Empty,
-        };
+        return if world.chance(30) { Origin::Image(fingerprint(world.rng.random_range(0..8))) } else { Origin::Empty };
     };
     let ready: Vec<SnapshotId> =
         world.nodes[&at].replica.state.snapshots_of(source).filter(|s| s.is_ready()).map(|s| s.id).collect();

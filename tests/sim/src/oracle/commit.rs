@@ -158,10 +158,7 @@ fn check_move(
         return Err(format!("{id} arrived with content {} instead of {}", new.content, old.content));
     }
     let running = world.nodes[&moving.from].host.guests.get(&id).is_some_and(|g| g.state != State::Stopped);
-    match running {
-        true => Err(format!("{id} was moved while its guest was running")),
-        false => Ok(()),
-    }
+    if running { Err(format!("{id} was moved while its guest was running")) } else { Ok(()) }
 }
 
 /// Whether the instance should exist, on a machine that is not lost: late reports about others prove nothing.
@@ -243,9 +240,10 @@ fn check_acknowledged(world: &World, state: &ClusterState) -> Result<(), String>
         let Some(instance) = state.instances.get(id) else {
             // The operator has removed the machine that held it, with everything on it.
             let lost = |(i, node, _): &&(InstanceId, NodeId, Epoch)| i == id && !state.members.contains_key(node);
-            match world.homes.iter().any(|home| lost(&home)) {
-                true => continue,
-                false => return Err(format!("instance {id} was acknowledged, but is missing")),
+            if world.homes.iter().any(|home| lost(&home)) {
+                continue;
+            } else {
+                return Err(format!("instance {id} was acknowledged, but is missing"));
             }
         };
         let marker = instance.spec.config.get("user.marker").and_then(|m| m.parse().ok()).unwrap_or(0);

@@ -26,9 +26,10 @@ pub(crate) fn may_restore(world: &World, at: NodeId, id: InstanceId, snapshot: S
     }
     let pending = world.log.head().instances.get(&id).is_none_or(|i| i.pending_restore().is_some());
     let (now, then) = (host.volumes.get(&id).map(|v| v.content), world.snapshot_contents.get(&snapshot).copied());
-    match pending || now == then {
-        true => Ok(()),
-        false => Err(format!("{at} restores {id} again, and loses what its guest has written since")),
+    if pending || now == then {
+        Ok(())
+    } else {
+        Err(format!("{at} restores {id} again, and loses what its guest has written since"))
     }
 }
 
@@ -42,9 +43,10 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
         return Err(format!("{at} starts {id}, whose home is {:?}", instance.placement));
     }
     let stopped = instance.run.intent == Intent::Stopped && instance.settled();
-    match stopped && target.autostart != Some(true) {
-        true => Err(format!("{at} starts {}, which the user has stopped", instance.name)),
-        false => Ok(()),
+    if stopped && target.autostart != Some(true) {
+        Err(format!("{at} starts {}, which the user has stopped", instance.name))
+    } else {
+        Ok(())
     }
 }
 
@@ -55,16 +57,18 @@ pub(crate) fn may_stop(world: &World, at: NodeId, target: &Desired) -> Result<()
     let Some(guest) = world.nodes[&at].host.guests.get(&target.id).filter(running) else { return Ok(()) };
     let (from, to) = (guest.start + 1, target.run.start);
     let asked = world.restarts.range((target.id, from)..=(target.id, to.max(from))).next().is_some();
-    match target.run.intent == Intent::Running && !asked && target.autostart != Some(true) {
-        true => Err(format!("{at} replaces the running guest of {}, without a request", target.id)),
-        false => Ok(()),
+    if target.run.intent == Intent::Running && !asked && target.autostart != Some(true) {
+        Err(format!("{at} replaces the running guest of {}, without a request", target.id))
+    } else {
+        Ok(())
     }
 }
 
 /// Before a volume is created.
 pub(crate) fn may_make_volume(world: &World, at: NodeId, id: InstanceId) -> Result<(), String> {
-    match world.has_run.contains(&id) && !world.nodes[&at].host.volumes.contains_key(&id) {
-        true => Err(format!("{at} creates the volume of {id} again, which would silently lose its data")),
-        false => Ok(()),
+    if world.has_run.contains(&id) && !world.nodes[&at].host.volumes.contains_key(&id) {
+        Err(format!("{at} creates the volume of {id} again, which would silently lose its data"))
+    } else {
+        Ok(())
     }
 }

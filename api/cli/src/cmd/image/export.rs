@@ -11,10 +11,7 @@ use crate::{progress, terminal};
 /// gets the ending `.root`, as with Incus.
 pub(super) async fn export(client: &Client, fingerprint: &str, target: &Path) -> Result<Vec<PathBuf>> {
     let name = target.file_name().and_then(|name| name.to_str());
-    let name = match target.is_dir() {
-        true => None,
-        false => Some(name.context("the name of the file is not valid UTF-8")?),
-    };
+    let name = if target.is_dir() { None } else { Some(name.context("the name of the file is not valid UTF-8")?) };
     let place = |proposed: &str, part: Option<usize>| match name {
         Some(name) => named(target, name, proposed, part),
         None => target.join(proposed),

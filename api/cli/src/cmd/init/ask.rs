@@ -23,9 +23,12 @@ pub(crate) async fn plan(client: &Client) -> Result<Plan> {
     let mut resources = Resources::default();
     let driver = plan::best_driver(client).await?;
     let question = format!("Storage driver ({})", plan::DRIVERS.join(", "));
-    let driver = checked(&question, Some(&driver), |answer| match plan::DRIVERS.contains(&answer) {
-        true => Ok(answer.to_owned()),
-        false => Err(format!("there is no driver {answer:?}")),
+    let driver = checked(&question, Some(&driver), |answer| {
+        if plan::DRIVERS.contains(&answer) {
+            Ok(answer.to_owned())
+        } else {
+            Err(format!("there is no driver {answer:?}"))
+        }
     })?;
     let mut pool = plan::default_pool(&driver);
     pool.name = ask("Name of the storage pool", Some(POOL))?;

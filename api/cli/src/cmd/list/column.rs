@@ -138,9 +138,10 @@ fn size(value: i64) -> String {
 
 fn memory_share(full: &Full) -> String {
     let memory = &full.state.memory;
-    match memory.usage > 0 && memory.total > 0 {
-        true => format!("{:.1}%", memory.usage as f64 * 100.0 / memory.total as f64),
-        false => String::new(),
+    if memory.usage > 0 && memory.total > 0 {
+        format!("{:.1}%", memory.usage as f64 * 100.0 / memory.total as f64)
+    } else {
+        String::new()
     }
 }
 

@@ -73,12 +73,11 @@ fn report(name: &str, found: &Diagnosis) -> String {
         }
     }
     let switches = found.hosts.len();
-    text.push_str(&match found.healthy {
-        true => format!("{name} is healthy: state, northbound, southbound and {switches} switches agree\n"),
-        false => {
-            let wrong = found.findings.iter().filter(|finding| finding.severity == "error").count();
-            format!("{name} is not healthy: errors: {wrong}\n")
-        }
+    text.push_str(&if found.healthy {
+        format!("{name} is healthy: state, northbound, southbound and {switches} switches agree\n")
+    } else {
+        let wrong = found.findings.iter().filter(|finding| finding.severity == "error").count();
+        format!("{name} is not healthy: errors: {wrong}\n")
     });
     text
 }

@@ -61,9 +61,10 @@ fn path(state: &State, ovn: &Ovn, way: &Way) -> String {
     let addresses: Vec<String> = outside.chain(inside).collect();
     let _ = writeln!(text, "  -> router {} ({})", ovn.logical_router, addresses.join(", "));
     let _ = writeln!(text, "  -> switch {}", ovn.logical_switch);
-    match way.ports.is_empty() {
-        true => text.push_str("     no instance is connected\n"),
-        false => text.extend(ports(way).boxed().lines().map(|line| format!("     {line}\n"))),
+    if way.ports.is_empty() {
+        text.push_str("     no instance is connected\n")
+    } else {
+        text.extend(ports(way).boxed().lines().map(|line| format!("     {line}\n")))
     }
     text
 }

@@ -102,9 +102,10 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
 
 async fn list(client: &Client, all_projects: bool, output: Output) -> Result<()> {
     let all = Path::of("network-zones").with("recursion", "1");
-    let zones: Vec<Zone> = match all_projects {
-        true => client.in_project(None).get(all.with("all-projects", "true")).await?,
-        false => client.get(all).await?,
+    let zones: Vec<Zone> = if all_projects {
+        client.in_project(None).get(all.with("all-projects", "true")).await?
+    } else {
+        client.get(all).await?
     };
     output.list(&zones, || {
         let mut table = Table::new(["PROJECT", "NAME", "DESCRIPTION", "USED BY"]);

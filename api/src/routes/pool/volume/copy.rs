@@ -127,10 +127,8 @@ async fn refresh(call: Call, target: Volume, (source, point): (Volume, Option<Sn
     if let Some(lost) = wait::volume::lost_home(&call.view, &target) {
         return Err(lost.into());
     }
-    let mut snapshots = match point.is_none() && !wanted.volume_only {
-        true => copied(&call.view, &source, target.id),
-        false => Vec::new(),
-    };
+    let mut snapshots =
+        if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
     let renamed = {
         let held = call.view.snapshots_of_volume(target.id).filter(|snapshot| snapshot.holds_name());
         lacking(&mut snapshots, &held.collect::<Vec<_>>(), wanted.refresh_exclude_older)

@@ -82,9 +82,10 @@ pub(super) async fn at_home(
         call.confirm().await?;
     }
     let volume = custom(call, place)?;
-    match volume.home == call.me() || !call.view.online(volume.home) {
-        true => Ok(Ok((volume, request))),
-        false => call.forward(volume.home, request).await.map(Err),
+    if volume.home == call.me() || !call.view.online(volume.home) {
+        Ok(Ok((volume, request)))
+    } else {
+        call.forward(volume.home, request).await.map(Err)
     }
 }
 
@@ -94,10 +95,7 @@ pub(super) async fn at_home(
 /// Its home is offline.
 pub(super) fn here(call: &Call, volume: &Volume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
-    match volume.home == call.me() {
-        true => Ok(()),
-        false => Err(lost_home(&call.view, volume).map_or_else(away, Error::from)),
-    }
+    if volume.home == call.me() { Ok(()) } else { Err(lost_home(&call.view, volume).map_or_else(away, Error::from)) }
 }
 
 /// Returns the instance whose root volume the path names.

@@ -35,9 +35,10 @@ pub(super) fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
 /// # Errors
 /// The project may not use it.
 pub(super) fn permitted(call: &Call, home: NodeId) -> Result<(), Error> {
-    match call.who.full() || is_open(call, home) {
-        true => Ok(()),
-        false => Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member"))),
+    if call.who.full() || is_open(call, home) {
+        Ok(())
+    } else {
+        Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")))
     }
 }
 

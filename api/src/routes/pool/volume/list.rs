@@ -220,9 +220,10 @@ async fn images_here(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volum
 
 /// Returns the images on another member; none if it does not answer.
 async fn images_on(call: &Call, pool: &Pool, member: &Member) -> Vec<wire::Volume> {
-    let projects = match call.flag("all-projects") {
-        true => "all-projects=true".to_owned(),
-        false => format!("project={}", call.query("project").unwrap_or_default()),
+    let projects = if call.flag("all-projects") {
+        "all-projects=true".to_owned()
+    } else {
+        format!("project={}", call.query("project").unwrap_or_default())
     };
     let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={}&{projects}", pool.name, member.name);
     let answered = call.ask(member.id, &path).await.and_then(|bytes| {

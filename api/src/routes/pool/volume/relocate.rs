@@ -59,9 +59,10 @@ fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
     }
     let home = call.other_target()?.unwrap_or_else(|| call.me());
     home::permitted(call, home)?;
-    match call.view.online(home) {
-        true => Ok(Some(home)),
-        false => Err(Error::Unavailable("the member in target= is offline".into())),
+    if call.view.online(home) {
+        Ok(Some(home))
+    } else {
+        Err(Error::Unavailable("the member in target= is offline".into()))
     }
 }
 

@@ -174,13 +174,12 @@ async fn create(call: Call, Segment(place): Segment<Place>, Json(body): Json<wir
         stage: snapshot::Stage::Pending,
         size: 0,
     };
-    let taken = match body.name.is_empty() {
-        false => {
-            let taken = wanted(SnapshotName::new(body.name.as_str()).map_err(|e| Error::invalid("name", e))?);
-            propose(&call, &taken).await?;
-            taken
-        }
-        true => named(&call, &volume, at, wanted).await?,
+    let taken = if body.name.is_empty() {
+        named(&call, &volume, at, wanted).await?
+    } else {
+        let taken = wanted(SnapshotName::new(body.name.as_str()).map_err(|e| Error::invalid("name", e))?);
+        propose(&call, &taken).await?;
+        taken
     };
     let new = operation_of(&call, "Creating storage volume snapshot", &volume, &taken.name);
     let api = call.api.clone();

@@ -13,8 +13,9 @@ pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
     };
     let is_readable = offer.format.as_ref().is_none_or(|format| request.formats.contains(format));
     let is_complete = offer.states == request.snapshots.len() as u64 + 1;
-    match offer.source == request.source && is_known && is_readable && is_complete {
-        true => Ok(()),
-        false => Err(bad("holds another volume than the one that was asked for").into()),
+    if offer.source == request.source && is_known && is_readable && is_complete {
+        Ok(())
+    } else {
+        Err(bad("holds another volume than the one that was asked for").into())
     }
 }

@@ -195,10 +195,7 @@ impl Root {
     /// systems.
     pub(super) fn owned(&self, node: &Node) -> io::Result<()> {
         let found = node.attributes();
-        match self.owners.know(found.uid, found.gid) {
-            true => self.holds_files(node),
-            false => Err(Errno::PERM.into()),
-        }
+        if self.owners.know(found.uid, found.gid) { self.holds_files(node) } else { Err(Errno::PERM.into()) }
     }
 
     fn may(&self, node: &Node, what: Use) -> io::Result<()> {
@@ -213,17 +210,15 @@ impl Root {
             Use::Read => 0o4,
             Use::Write => 0o2,
         };
-        match self.owners.know(found.uid, found.gid) || found.mode & others != 0 {
-            true => Ok(()),
-            false => Err(Errno::ACCESS.into()),
+        if self.owners.know(found.uid, found.gid) || found.mode & others != 0 {
+            Ok(())
+        } else {
+            Err(Errno::ACCESS.into())
         }
     }
 
     fn holds_files(&self, node: &Node) -> io::Result<()> {
-        match !self.live || FILE_SYSTEMS.contains(&node.filesystem()?) {
-            true => Ok(()),
-            false => Err(Errno::ACCESS.into()),
-        }
+        if !self.live || FILE_SYSTEMS.contains(&node.filesystem()?) { Ok(()) } else { Err(Errno::ACCESS.into()) }
     }
 }
 

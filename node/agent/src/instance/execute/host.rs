@@ -320,9 +320,10 @@ fn not_resized(view: &StateView, instance: &Instance, error: basalt_storage::Err
 /// Grows a virtual machine's disk to the current size of its root device. A smaller size is refused: it would cut off
 /// files.
 async fn grow(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
-    match instance.spec.kind == Kind::Container || layout::root(view, instance)?.size.is_none() {
-        true => Ok(()),
-        false => resize(ctx, view, instance).await,
+    if instance.spec.kind == Kind::Container || layout::root(view, instance)?.size.is_none() {
+        Ok(())
+    } else {
+        resize(ctx, view, instance).await
     }
 }
 

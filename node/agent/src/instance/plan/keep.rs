@@ -20,10 +20,7 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
     match (held.phase, actual.state()) {
         (Phase::Running | Phase::Frozen, State::Stopped) => return ended(desired, actual),
         (Phase::Stopped, State::Stopped) => {
-            return match starts_after_boot(desired, held, actual) {
-                true => start(),
-                false => Vec::new(),
-            };
+            return if starts_after_boot(desired, held, actual) { start() } else { Vec::new() };
         }
         (Phase::Failed, State::Stopped) => return Vec::new(),
         (Phase::Running, State::Running) => {
@@ -68,10 +65,8 @@ pub(in crate::instance) fn ended_before_boot(guest: &GuestStatus) -> bool {
 /// Plans for a guest that has ended without a request to stop.
 fn ended(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let wanted = desired.run.intent == Intent::Running;
-    let again = match actual.ended_with_host() {
-        true => desired.autostart.unwrap_or(wanted),
-        false => wanted && desired.autorestart,
-    };
+    let again =
+        if actual.ended_with_host() { desired.autostart.unwrap_or(wanted) } else { wanted && desired.autorestart };
     let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
     match (again, failure) {
         (true, _) => start(),

@@ -46,13 +46,12 @@ pub(super) fn identify(view: &StateView, config: &Config, drawn: &mut Drawn<'_>)
     let new = || Uuid::new_v4().to_string();
     let has_changed = instance.spec.config.get(SEED).is_some_and(|before| *before != seed);
     drawn.set(SEED, seed);
-    match has_changed {
-        true => {
-            let id = new();
-            drawn.set(ID, id.clone());
-            id
-        }
-        false => drawn.draw(ID, new),
+    if has_changed {
+        let id = new();
+        drawn.set(ID, id.clone());
+        id
+    } else {
+        drawn.draw(ID, new)
     }
 }
 

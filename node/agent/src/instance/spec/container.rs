@@ -150,12 +150,13 @@ async fn own_files(
 /// Whether the next start may give the files other owners on disk. Also asked while the guest runs: a restart must not stop
 /// one that could not start again.
 fn may_change_owners(config: &Config) -> Result<(), StepError> {
-    match keys::SECURITY_PROTECTION_SHIFT.of(config) {
-        true => Err(StepError::Refused(format!(
+    if keys::SECURITY_PROTECTION_SHIFT.of(config) {
+        Err(StepError::Refused(format!(
             "{}: its files would get other owners on disk",
             keys::SECURITY_PROTECTION_SHIFT
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -32,9 +32,10 @@ impl Networks {
             links.iter().any(|link| link.name == bridge.as_str() && link.kind.as_deref() == Some("bridge"))
         };
         for Unplugged { port, bridge, vlans } in lost.into_iter().filter(|lost| exists(&lost.bridge)) {
-            let done = match vlans.is_default() {
-                true => self.host.ensure_port(&bridge, &port, None).await,
-                false => self.host.attach_with_vlans(&bridge, &port, &vlans).await,
+            let done = if vlans.is_default() {
+                self.host.ensure_port(&bridge, &port, None).await
+            } else {
+                self.host.attach_with_vlans(&bridge, &port, &vlans).await
             };
             match done {
                 Ok(()) => tracing::warn!(%bridge, interface = %port, "connected a guest to its bridge again"),

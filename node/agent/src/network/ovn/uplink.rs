@@ -74,10 +74,7 @@ impl Overlay {
                 failed.extend(self.take_away(bridge, &facts.mappings).await.err());
             }
         }
-        match failed.is_empty() {
-            true => Ok(()),
-            false => Err(failed.join("; ")),
-        }
+        if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
     }
 
     async fn links(&self) -> Result<Vec<Link>, String> {

@@ -60,9 +60,10 @@ impl<'a> Group<'a> {
 
     /// Path of the control file that a setting is for.
     pub fn file_of(&self, setting: &Setting) -> Option<PathBuf> {
-        match setting.is_weight() {
-            true => Some(self.layout.mount(setting.controller)?.join(&self.path).join(setting.file)),
-            false => self.file(setting.controller, setting.file),
+        if setting.is_weight() {
+            Some(self.layout.mount(setting.controller)?.join(&self.path).join(setting.file))
+        } else {
+            self.file(setting.controller, setting.file)
         }
     }
 

@@ -43,9 +43,10 @@ impl Setting {
     /// Tells why the kernel refuses the value.
     pub(super) fn refusal(&self, error: &io::Error) -> String {
         // With version 2, the kernel ends processes of the guest instead.
-        match error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
-            true => format!("{}: the instance uses more than that at the moment", MEMORY.key),
-            false => format!("{} = {}: {error}", self.file, self.value),
+        if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
+            format!("{}: the instance uses more than that at the moment", MEMORY.key)
+        } else {
+            format!("{} = {}: {error}", self.file, self.value)
         }
     }
 
@@ -64,9 +65,10 @@ pub struct NoController {
 }
 
 fn remedy(controller: &str) -> String {
-    match controller == DISKS.controller {
-        true => "use only version 2 of cgroups (boot it with systemd.unified_cgroup_hierarchy=1)".into(),
-        false => format!("boot it with cgroup_enable={controller}, or mount it"),
+    if controller == DISKS.controller {
+        "use only version 2 of cgroups (boot it with systemd.unified_cgroup_hierarchy=1)".into()
+    } else {
+        format!("boot it with cgroup_enable={controller}, or mount it")
     }
 }
 

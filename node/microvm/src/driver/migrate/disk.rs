@@ -137,9 +137,12 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
             line.read_exact(&mut bytes).await?;
         }
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let write = move || match is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
-            true => Ok(()),
-            false => file.write_all_at(&bytes, offset),
+        let write = move || {
+            if is_zero && fallocate(&*file, punch, offset, length.into()).is_ok() {
+                Ok(())
+            } else {
+                file.write_all_at(&bytes, offset)
+            }
         };
         blocking(write).await?;
     }

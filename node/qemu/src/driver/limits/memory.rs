@@ -124,14 +124,11 @@ impl QemuDriver {
 }
 
 fn stuck(found: u64, wanted: Shares) -> &'static str {
-    match found > wanted.sum() {
-        true => {
-            "the guest does not give memory back: it may need it, or have no balloon driver. The limit applies in full \
+    if found > wanted.sum() {
+        "the guest does not give memory back: it may need it, or have no balloon driver. The limit applies in full \
              at its next start"
-        }
-        false => {
-            "the guest does not take all of it: it may lack the driver virtio_mem. It has all of it at its next start"
-        }
+    } else {
+        "the guest does not take all of it: it may lack the driver virtio_mem. It has all of it at its next start"
     }
 }
 

@@ -86,9 +86,12 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
         let mut device = slot.props.clone();
         device["driver"] = slot.driver.clone().into();
         device["id"] = format!("processor{n}").into();
-        qmp.run(&DeviceAdd { device }).await.map_err(|error| match error.is_barred_by_firmware() {
-            true => BoxError::from("an emulated VM with secure boot gets no more while it runs"),
-            false => BoxError::from(error),
+        qmp.run(&DeviceAdd { device }).await.map_err(|error| {
+            if error.is_barred_by_firmware() {
+                BoxError::from("an emulated VM with secure boot gets no more while it runs")
+            } else {
+                BoxError::from(error)
+            }
         })?;
     }
     let surplus: Vec<&String> = surplus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();

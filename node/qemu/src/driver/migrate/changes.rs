@@ -58,9 +58,10 @@ impl Changes {
 
     /// The `prefix` takes the place of that of the first node, whose name may be as long as QEMU allows.
     fn named(&self, of_root: &str, prefix: &str) -> String {
-        match self.device == ROOT {
-            true => of_root.to_owned(),
-            false => guest_name(&self.device).replacen(&guest_name(""), prefix, 1),
+        if self.device == ROOT {
+            of_root.to_owned()
+        } else {
+            guest_name(&self.device).replacen(&guest_name(""), prefix, 1)
         }
     }
 

@@ -8,11 +8,12 @@ use crate::vsock::INSTALL;
 /// Explains for what reason QEMU does not let go of a VM.
 pub(super) fn explained(why: String) -> String {
     // It advises to change an option, such as 'hv-passthrough', that only Windows has.
-    match why.contains("'hv-") {
-        true => format!(
+    if why.contains("'hv-") {
+        format!(
             "it was started with the interfaces of Hyper-V: set {MIGRATION_STATEFUL}=true, then stop it and start it again"
-        ),
-        false => why,
+        )
+    } else {
+        why
     }
 }
 

@@ -114,9 +114,10 @@ impl QemuDriver {
     /// Deletes the saved memory of a VM that is about to run: it would not match its disk any more.
     pub(in crate::driver) async fn forget_memory(&self, id: InstanceId) -> Result<(), Error> {
         let Ok(record) = self.host.vm_record(id) else { return Ok(()) };
-        match memory::exists(&record.state).map_err(step(id, FORGET))? {
-            true => remove(record.state).await.map_err(step(id, FORGET)),
-            false => Ok(()),
+        if memory::exists(&record.state).map_err(step(id, FORGET))? {
+            remove(record.state).await.map_err(step(id, FORGET))
+        } else {
+            Ok(())
         }
     }
 

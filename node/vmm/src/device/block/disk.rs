@@ -173,9 +173,10 @@ impl Disk {
     /// Flushes for the guest.
     pub(super) fn sync(&self) -> io::Result<()> {
         let flushed = self.flush();
-        match self.has_lost_writes.swap(false, SeqCst) {
-            true => Err(io::Error::other("writes were lost")),
-            false => flushed.map_err(io::Error::other),
+        if self.has_lost_writes.swap(false, SeqCst) {
+            Err(io::Error::other("writes were lost"))
+        } else {
+            flushed.map_err(io::Error::other)
         }
     }
 

@@ -51,9 +51,10 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (h
 /// count on the devices that it had when the move began.
 pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
     let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
-    match before.carried_by(user.id).is_empty() || disks(before) == disks(after) {
-        true => Ok(()),
-        false => Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name))),
+    if before.carried_by(user.id).is_empty() || disks(before) == disks(after) {
+        Ok(())
+    } else {
+        Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name)))
     }
 }
 

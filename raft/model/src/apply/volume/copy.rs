@@ -32,10 +32,7 @@ pub(super) fn check(state: &ClusterState, volume: &Volume, copy: &CopyOf, snapsh
     if planned != coming || planned.len() != copy.snapshots.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
-    match copy.moves {
-        true => takes_all(state, copy).and_then(|()| not_a_source(state, source.id, None)),
-        false => Ok(()),
-    }
+    if copy.moves { takes_all(state, copy).and_then(|()| not_a_source(state, source.id, None)) } else { Ok(()) }
 }
 
 /// Refuses a move that would leave anything behind, because the source is deleted after it. The proposer may have looked

@@ -16,10 +16,7 @@ pub(super) fn add(state: &mut ClusterState, wanted: &VolumeSnapshot) -> Outcome 
     let key = (wanted.volume, wanted.id);
     if let Some(same) = state.volume_snapshots.get(&key) {
         // The proposer retries because the first reply was lost.
-        return match same.created_at == wanted.created_at {
-            true => Ok(()),
-            false => Err(exists("snapshot id", wanted.id)),
-        };
+        return if same.created_at == wanted.created_at { Ok(()) } else { Err(exists("snapshot id", wanted.id)) };
     }
     let volume = available(state, wanted.volume)?;
     fresh(state, wanted)?;
@@ -41,9 +38,10 @@ fn fresh(state: &ClusterState, wanted: &VolumeSnapshot) -> Outcome {
 }
 
 fn free_name(state: &ClusterState, volume: VolumeId, name: &SnapshotName) -> Outcome {
-    match state.snapshots_of_volume(volume).any(|s| s.holds_name() && s.name == *name) {
-        true => Err(exists("snapshot", name)),
-        false => Ok(()),
+    if state.snapshots_of_volume(volume).any(|s| s.holds_name() && s.name == *name) {
+        Err(exists("snapshot", name))
+    } else {
+        Ok(())
     }
 }
 

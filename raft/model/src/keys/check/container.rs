@@ -63,9 +63,10 @@ impl Format {
 fn modules(text: &str) -> Result<Vec<String>, String> {
     let name = |text: &str| {
         let plain = text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
-        match plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-            true => Ok(text.to_owned()),
-            false => Err(format!("{text:?} is not the name of a module of the kernel")),
+        if plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+            Ok(text.to_owned())
+        } else {
+            Err(format!("{text:?} is not the name of a module of the kernel"))
         }
     };
     text.split(',').map(str::trim).map(name).collect()

@@ -18,9 +18,10 @@ impl Check {
         // A leader of an earlier release takes no snapshots at all by a schedule that it cannot read.
         let is_new = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
-        match is_new {
-            true => Err("some members run a release that does not know this value: upgrade them first".into()),
-            false => Ok(()),
+        if is_new {
+            Err("some members run a release that does not know this value: upgrade them first".into())
+        } else {
+            Ok(())
         }
     }
 }

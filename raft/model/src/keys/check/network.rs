@@ -6,9 +6,10 @@ use std::str::FromStr;
 use crate::keys::parse::parse_networks;
 
 pub(super) fn subnet<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
-    match matches!(value, "auto" | "none") || value.parse::<T>().is_ok() {
-        true => Ok(()),
-        false => Err(format!("{value:?} is not an address with a prefix length such as {example}, auto or none")),
+    if matches!(value, "auto" | "none") || value.parse::<T>().is_ok() {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is not an address with a prefix length such as {example}, auto or none"))
     }
 }
 
@@ -25,9 +26,10 @@ pub(super) fn ranges4(value: &str) -> Result<(), String> {
 }
 
 pub(super) fn gateway<T: FromStr>(value: &str, example: &str) -> Result<(), String> {
-    match value == "none" || value.parse::<T>().is_ok() {
-        true => Ok(()),
-        false => Err(format!("{value:?} is not an address with a prefix length such as {example}, or none")),
+    if value == "none" || value.parse::<T>().is_ok() {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is not an address with a prefix length such as {example}, or none"))
     }
 }
 
@@ -62,8 +64,9 @@ pub(super) fn remotes(value: &str) -> Result<(), String> {
 
 pub(super) fn domain(value: &str) -> Result<(), String> {
     let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    match value.len() < 254 && value.split('.').all(label) {
-        true => Ok(()),
-        false => Err(format!("{value:?} is not a DNS domain")),
+    if value.len() < 254 && value.split('.').all(label) {
+        Ok(())
+    } else {
+        Err(format!("{value:?} is not a DNS domain"))
     }
 }

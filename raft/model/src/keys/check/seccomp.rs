@@ -99,9 +99,10 @@ fn check_action(text: &str) -> Result<(), String> {
         "errno" if number.parse::<u16>().is_ok() => Some(after_number),
         _ => None,
     };
-    match conditions.is_some_and(are_conditions) {
-        true => Ok(()),
-        false => Err(format!("{text:?} is not an action: errno NUMBER, kill, trap, allow or notify")),
+    if conditions.is_some_and(are_conditions) {
+        Ok(())
+    } else {
+        Err(format!("{text:?} is not an action: errno NUMBER, kill, trap, allow or notify"))
     }
 }
 

@@ -18,9 +18,10 @@ pub(super) fn apart(state: &ClusterState, network: &Network) -> Outcome {
     let others = state.networks.values().filter(|other| other.kind == NetworkKind::Bridge && !other.is(network));
     for other in others.chain([network]) {
         let theirs = other.routes();
-        let taken: Vec<IpNet> = match other.is(network) {
-            true => network.subnets().collect(),
-            false => other.subnets().chain(theirs.iter().copied()).collect(),
+        let taken: Vec<IpNet> = if other.is(network) {
+            network.subnets().collect()
+        } else {
+            other.subnets().chain(theirs.iter().copied()).collect()
         };
         let whose = || other.told_to(network);
         if let Some(net) = routes.iter().find(|net| taken.iter().any(|taken| overlap(net, taken))) {

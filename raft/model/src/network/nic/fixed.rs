@@ -73,12 +73,11 @@ impl<'a> Interface<'a> {
     /// Refuses the addresses that routers of logical networks get on this bridge.
     fn check_reserved(&self, ip: IpAddr) -> Outcome {
         let routers = self.network.ranges(&bridge::IPV4_OVN_RANGES);
-        match routers.iter().any(|(first, last)| (IpAddr::V4(*first)..=IpAddr::V4(*last)).contains(&ip)) {
-            true => {
-                let field = format!("devices.{}.{}", self.device, nic::IPV4_ADDRESS);
-                Err(invalid(&field, format!("{ip} is in {} of the network", bridge::IPV4_OVN_RANGES)))
-            }
-            false => Ok(()),
+        if routers.iter().any(|(first, last)| (IpAddr::V4(*first)..=IpAddr::V4(*last)).contains(&ip)) {
+            let field = format!("devices.{}.{}", self.device, nic::IPV4_ADDRESS);
+            Err(invalid(&field, format!("{ip} is in {} of the network", bridge::IPV4_OVN_RANGES)))
+        } else {
+            Ok(())
         }
     }
 }

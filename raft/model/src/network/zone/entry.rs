@@ -102,10 +102,7 @@ impl Entry {
 fn data(kind: &str, value: &str) -> Option<Result<Data, String>> {
     let words = |count: usize, shape: &str| -> Result<Vec<&str>, String> {
         let words: Vec<&str> = value.split_whitespace().collect();
-        match words.len() == count {
-            true => Ok(words),
-            false => Err(format!("is not `{shape}`")),
-        }
+        if words.len() == count { Ok(words) } else { Err(format!("is not `{shape}`")) }
     };
     Some(match kind {
         "A" => value.parse().map(Data::A).map_err(|_| "is not an IPv4 address".into()),
@@ -144,9 +141,10 @@ fn host(word: &str) -> Result<String, String> {
     let labels = word.strip_suffix('.').unwrap_or(word);
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let label = |l: &str| !l.is_empty() && l.len() < 64 && l.bytes().all(plain);
-    match word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(label)) {
-        true => Ok(word.to_ascii_lowercase()),
-        false => Err(format!("holds {word:?}, which is not the name of a host")),
+    if word == "@" || word == "." || (labels.len() < 254 && labels.split('.').all(label)) {
+        Ok(word.to_ascii_lowercase())
+    } else {
+        Err(format!("holds {word:?}, which is not the name of a host"))
     }
 }
 
@@ -179,10 +177,7 @@ fn strings(value: &str) -> Result<Vec<Vec<u8>>, String> {
         if quoted && !closed {
             return Err("has a quote that does not end".into());
         }
-        match text.is_empty() {
-            true => all.push(text),
-            false => all.extend(text.chunks(255).map(<[u8]>::to_vec)),
-        }
+        if text.is_empty() { all.push(text) } else { all.extend(text.chunks(255).map(<[u8]>::to_vec)) }
     }
     match (all.len(), all.iter().map(|text| text.len() + 1).sum::<usize>()) {
         (0, _) => Err("holds no text".into()),

@@ -66,9 +66,10 @@ impl Wanted {
             Some(old) => call.view.root_pool(&old.project, &old.spec).map(|pool| pool.to_string()),
             None => pool(&call.view, &project, &body),
         };
-        let architecture = match body.architecture.is_empty() {
-            true => call.api.ports.membership.host().kernel_architecture,
-            false => body.architecture,
+        let architecture = if body.architecture.is_empty() {
+            call.api.ports.membership.host().kernel_architecture
+        } else {
+            body.architecture
         };
         let target = create::target(call, &project)?;
         let place = import::Wanted { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };

@@ -14,9 +14,10 @@ impl Names {
     /// Returns the name for an interface of the instance below the bridge's domain, unless another interface has it:
     /// `web`, or `web.PROJECT` outside the default project.
     pub(super) fn take(&mut self, instance: &Instance) -> Option<DnsName> {
-        let name = match instance.project.is_default() {
-            true => instance.name.to_string(),
-            false => format!("{}.{}", instance.name, instance.project),
+        let name = if instance.project.is_default() {
+            instance.name.to_string()
+        } else {
+            format!("{}.{}", instance.name, instance.project)
         };
         let name = DnsName::new(name.to_lowercase()).ok()?;
         self.0.insert(name.clone()).then_some(name)
