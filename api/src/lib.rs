@@ -1,26 +1,26 @@
 //! HTTP API of Basalt under `/1.0`: the only way into a cluster, in the formats of LXD 5.0 and Incus 6.0.
 //!
 //! ```text
-//!   unix socket ---.                                     .--> basalt_tasks   (propose, view, operations, images)
+//!   unix socket ---.                                     .--> basalt_service (propose, view, operations, images)
 //!   TLS :8443 -----+--> serve --> router --> routes/* ---+--> Guests, Files, Telemetry, Membership (this member)
 //!   cluster port --'     |          |                    '--> Peers          (the member that is the home)
 //!                     Origin     auth, dialect, error
 //! ```
 //!
 //! **Purpose.** Turns requests into commands, and the replicated state into objects. The wire types are in
-//! `basalt_types`; work that outlives its request is in `basalt_tasks`.
+//! `basalt_types`; work that outlives its request is in `basalt_service`.
 //!
 //! **Modules** import only downward, and from left to right within a line:
 //!
 //! ```text
 //!   router, guest                          dispatch to handlers, and the steps that all requests share; what guests ask
 //!   routes                                 handlers with their part of the route table
-//!   in_force                               responses that wait until members have applied a change
+//!   await_applied                          responses that wait until members have applied a change
 //!   merge, leader, forward                 concurrent changes; requests for the leader, and for other members
 //!   call, route                            the request as handlers see it; entries of the route table
 //!   api                                    ports and registries that handlers share
-//!   stream, relay, turns, secret, pending  parts of `api`
-//!   reply, body, auth, dialect, port       response and request formats, callers, clients, ports of the node
+//!   stream, relay, object_lock, secret     parts of `api`
+//!   reply, body, auth, dialect             response and request formats, callers, clients
 //!   applied                                versions that members tell each other
 //!   error                                  errors and their HTTP status codes
 //! ```
@@ -28,7 +28,7 @@
 //! **Invariants.** Only `error` decides HTTP status codes, only `dialect` handles the differences between LXD and
 //! Incus, and only the route table decides who may do what. The proposer, which is this crate, chooses ids, timestamps,
 //! MAC addresses and subnets. Lists are served from the local replica. Any member accepts any request: one that belongs
-//! to another member is forwarded through [`port::Peers`], never redirected. A client that changes something finds the
+//! to another member is forwarded through [`peers::Peers`], never redirected. A client that changes something finds the
 //! change on the same member right after the response, whichever member made it.
 //!
 //! **Failure.** Without a quorum, lists are still served, marked `X-Basalt-Stale: true`, and changes are refused with

@@ -27,5 +27,6 @@ mod stock_ovn;
 mod testbed;
 mod transfers;
 mod travel;
+mod tutorial;
 mod upgrade;
 mod zones;

@@ -22,7 +22,7 @@
 //! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
 //!
 //! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`. What microVMs have, too, is in
-//! [`basalt_machine`].
+//! [`basalt_vm`].
 
 mod accelerator;
 mod driver;

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods)] // the facts come from cargo
 
 mod cycles;
+mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
