@@ -1,4 +1,4 @@
-//! Generates the Rust side of `proto/raft.proto` without needing a `protoc` on the machine.
+//! Generates the Rust side of `proto/raft.proto` without requiring `protoc` on the host.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto/raft.proto");

@@ -1,5 +1,5 @@
-//! Versions of the replicated state that members tell each other, so that clients read their own changes: what another
-//! member did for a client must be visible on the member that the client talks to.
+//! Versions of the replicated state that members exchange, so that clients read their own writes: what another member
+//! did for a client must be visible on the member that the client talks to.
 //!
 //! ```text
 //!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or home of the instance
@@ -34,8 +34,8 @@ pub(crate) async fn reached(cluster: &dyn Cluster, version: Version, limit: Dura
     tokio::time::timeout(limit, caught_up).await.is_ok()
 }
 
-/// Waits until this member has applied what another member had applied when it answered. Members of older releases do
-/// not tell their version: a quorum knows a version that is recent enough.
+/// Waits until this member has applied what another member had applied when it responded. Members of older releases do
+/// not report their version: a quorum provides one that is recent enough.
 pub(crate) async fn catch_up(cluster: &dyn Cluster, told: Option<Version>) {
     let done = match told {
         Some(version) => reached(cluster, version, LIMIT).await,

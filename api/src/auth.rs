@@ -4,8 +4,8 @@
 //!  listener --Origin--> Identity::of(view) --Identity--> Access of the route --> handler --> project checks
 //! ```
 //! Callers on the unix socket are root. A TLS caller is identified by the SHA-256 of its certificate, which is looked
-//! up in the replicated state. A request forwarded by another member carries the identity that this member established,
-//! in [`FORWARDED`]. The header is honoured only on the cluster listener, which accepts only members.
+//! up in the replicated state. A request forwarded by another member includes the identity that this member
+//! established, in [`FORWARDED`]. The header is honoured only on the cluster listener, which accepts only members.
 
 mod lease;
 
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::token;
 
-/// Header that carries the original caller between members.
+/// Header that passes the original caller between members.
 pub const FORWARDED: &str = "x-basalt-forwarded";
 
 /// Certificate presented by a TLS peer, with its signature verified.
@@ -140,7 +140,7 @@ impl Identity {
     /// Identifies the caller.
     ///
     /// # Errors
-    /// The machine on the cluster port is not a member (any more), or the forwarded identity cannot be parsed.
+    /// The peer on the cluster port is not (or no longer) a member, or the forwarded identity cannot be parsed.
     pub(crate) fn of(origin: Option<&Origin>, headers: &HeaderMap, view: &StateView) -> Result<Self, Error> {
         match origin {
             None => Err(Error::NotTrusted),

@@ -70,7 +70,7 @@ impl Late {
         if self.0.is_empty() {
             reply
         } else {
-            warned(reply, [format!("saved, but not in force yet on {}", self.0.join(", "))])
+            warned(reply, [format!("saved, but not yet applied on {}", self.0.join(", "))])
         }
     }
 }
@@ -284,7 +284,7 @@ impl Call {
         (errors, late)
     }
 
-    /// Whether a member can tell what it has applied. A request that another member sent is not sent on.
+    /// Whether a member can report what it has applied. A request from another member is not forwarded again.
     fn can_ask(&self, member: &Member) -> bool {
         let reached = member.id == self.me() || !self.who.from_member;
         reached && member.announced.feature_level >= LEVEL_9
@@ -302,7 +302,7 @@ impl Call {
         match timeout(LIMIT, waited).await {
             Ok(Ok(answer)) => Some(answer),
             Ok(Err(error)) => {
-                tracing::warn!(%node, %error, "cannot tell whether a member has applied a change");
+                tracing::warn!(%node, %error, "cannot determine whether a member has applied a change");
                 None
             }
             Err(_) => None,
@@ -315,7 +315,7 @@ impl Call {
         let response = self.forward(node, request.body(Body::empty()).map_err(|e| internal(&e))?).await?;
         let status = response.status();
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
-            return Err(Error::Internal(format!("the member answered {status}")));
+            return Err(Error::Internal(format!("the member returned {status}")));
         }
         let bytes = axum::body::to_bytes(response.into_body(), ANSWER).await.map_err(|e| internal(&e))?;
         let answer: Envelope<Errors> = serde_json::from_slice(&bytes).map_err(|e| internal(&e))?;
@@ -331,9 +331,9 @@ fn part_with(kind: NetworkKind) -> HostPart {
     }
 }
 
-/// Whether members have to apply a change of an object, given its description and configuration before and after. The
-/// description and the `user.*` keys, which all kinds of objects have, mean nothing to members. If nothing changes, the
-/// client may be repeating a change that could not be applied, and wants to know whether it is in force now.
+/// Whether members have to apply a change to an object, given its description and configuration before and after.
+/// Members ignore the description and the `user.*` keys, which all kinds of objects have. If nothing changes, the
+/// client may be retrying a change that could not be applied, and wants to know whether it is now in effect.
 pub(crate) fn concerns_hosts(before: (&str, &Map), after: (&str, &Map)) -> bool {
     let used = |(key, _): &(&String, &String)| bridge::USER.rest(key).is_none();
     before == after || before.1.iter().filter(used).ne(after.1.iter().filter(used))

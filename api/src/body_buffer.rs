@@ -6,8 +6,8 @@
 //!  large body -> caller and access are known -> limit of the caller -> room in [`Bodies`] -> handler
 //! ```
 //! A response sent while the request body is still in flight costs the connection: the rest of the body could not be
-//! told apart from the next request. Python's `http.client` sends the body in a separate packet. Ansible sends a body
-//! (`null`) with every GET, and reports the server as unreachable if it closes the connection after a response.
+//! distinguished from the next request. Python's `http.client` sends the body in a separate packet. Ansible sends a
+//! body (`null`) with every GET, and reports the server as unreachable if it closes the connection after a response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ fn announced(request: &Request) -> Option<usize> {
 #[derive(Debug)]
 pub(crate) struct Bodies {
     room: Arc<Semaphore>,
-    /// Time that a request waits for room.
+    /// How long a request waits for buffer space.
     time_limit: Duration,
 }
 
@@ -59,10 +59,11 @@ impl Default for Bodies {
 }
 
 impl Bodies {
-    /// Returns the request with its body in memory, and the room that the body takes until the response is ready.
+    /// Returns the request with its body in memory, and the buffer space that the body occupies until the response is
+    /// ready.
     ///
     /// # Errors
-    /// The body is larger than the caller may send, does not arrive in time, or other requests take up all the room.
+    /// The body is larger than the caller may send, does not arrive in time, or other requests occupy all buffer space.
     pub(crate) async fn read(
         &self,
         who: &Identity,
@@ -85,7 +86,7 @@ impl Bodies {
     async fn room(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
         let size = u32::try_from(size).unwrap_or(u32::MAX);
         let waiting = tokio::time::timeout(self.time_limit, self.room.clone().acquire_many_owned(size)).await;
-        let full = || Error::Unavailable("too many large requests at the same time: try again".into());
+        let full = || Error::Unavailable("too many concurrent large requests: try again".into());
         waiting.ok().and_then(Result::ok).ok_or_else(full)
     }
 }

@@ -81,7 +81,7 @@ async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consist
     let local = api.view();
     let enough = match consistency {
         Consistency::Local => true,
-        // The generation in the command protects the object, but does not tell whether the caller is still trusted.
+        // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
         Consistency::Optimistic => parts.extensions.get::<Confirmed>().is_none() && !who.is_revocable(),
         Consistency::Confirmed | Consistency::Merged | Consistency::InTurn(_) => false,
     };
@@ -176,7 +176,7 @@ impl Call {
     /// Waits for a project that another member may have created a moment ago. It is no error if there is none: clients
     /// name their project in every request, also before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
-        // Restricted callers must not be able to tell which projects exist.
+        // Restricted callers must not be able to discover which projects exist.
         if self.query("project").is_some() && self.who.full() && self.project().is_err() {
             // Without a quorum, this member's state decides.
             let _ = self.confirm().await;
@@ -257,7 +257,7 @@ impl Call {
             return self.project().map(|name| vec![name]);
         }
         if self.query("project").is_some() {
-            return Err(Error::invalid("project", "cannot be given together with all-projects"));
+            return Err(Error::invalid("project", "cannot be combined with all-projects"));
         }
         Ok(self.view.projects.keys().filter(|p| self.who.sees(p)).cloned().collect())
     }

@@ -1,4 +1,4 @@
-//! All differences between LXD and Incus. Clients are told apart by `User-Agent`.
+//! All differences between LXD and Incus. Clients are distinguished by `User-Agent`.
 
 use basalt_model::StateView;
 use http::header::USER_AGENT;

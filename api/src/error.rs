@@ -26,7 +26,7 @@ pub enum Error {
     TooLarge(usize),
     #[error("the body did not arrive in time")]
     Timeout,
-    #[error("{0} is not a method of this path")]
+    #[error("method {0} is not allowed on this path")]
     NoSuchMethod(String),
     #[error("not initialised: run `basalt init` or `incus admin init` first")]
     NotInitialised,

@@ -1,5 +1,5 @@
-//! ETags: a hash of only the user-editable part of an object, so that background changes never make an edit fail. What
-//! may follow it after a hyphen tells versions apart that users see as equal.
+//! ETags: a hash of only the user-editable part of an object, so that background changes never make an edit fail. An
+//! optional suffix after a hyphen distinguishes versions that look equal to users.
 
 use basalt_port::secret::sha256;
 use http::HeaderMap;

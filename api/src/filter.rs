@@ -108,7 +108,7 @@ fn split(text: &str) -> Result<Vec<String>, String> {
         }
     }
     words.extend(word);
-    if quoted { Err("a double quote is not closed".into()) } else { Ok(words) }
+    if quoted { Err("unterminated double quote".into()) } else { Ok(words) }
 }
 
 impl Clause {

@@ -56,7 +56,7 @@ impl Call {
                 .map_err(|e| Error::Internal(e.to_string()))?;
             let response = self.forward(node, request).await?;
             if !response.status().is_success() {
-                return Err(Error::Internal(format!("the member answered {}", response.status())));
+                return Err(Error::Internal(format!("the member returned {}", response.status())));
             }
             let bytes = axum::body::to_bytes(response.into_body(), ANSWER).await;
             bytes.map_err(|e| Error::Internal(e.to_string()))

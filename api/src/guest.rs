@@ -1,4 +1,5 @@
-//! What a guest asks its host at `/dev/lxd/sock`: about itself, and for images. It can also tell that it is ready.
+//! Requests from a guest to its host at `/dev/lxd/sock`: about itself, and for images. It can also report that it is
+//! ready.
 //!
 //! ```text
 //!   program in a container --------.                  .--> plain answers
@@ -150,7 +151,7 @@ impl Guest<'_> {
         value.map(Answer::Text).ok_or_else(|| Error::NotFound("Key".into()))
     }
 
-    /// Records whether the guest is ready, and tells clients that wait for it.
+    /// Records whether the guest is ready, and notifies waiting clients.
     async fn set_status(&self, body: Body) -> Result<Answer, Error> {
         let Status { state } = parse_json(&read_bytes(body, MAX_BODY).await?)?;
         let is_ready = match state.as_str() {
@@ -168,7 +169,8 @@ impl Guest<'_> {
         if !is_ready {
             tokio::time::sleep(PAUSE).await;
         }
-        let (_, epoch) = placement.home().ok_or_else(|| Error::Conflict("the instance has no home".into()))?;
+        let (_, epoch) =
+            placement.home().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
         let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
         self.api.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
         if is_ready {
@@ -198,10 +200,10 @@ impl Guest<'_> {
     /// Formats an answer as the programs or the agent in the guest expect it.
     fn format(&self, answer: Result<Answer, Error>) -> Response {
         let answer = answer.map_err(|error| match error.code().is_server_error() {
-            // The reason may tell of things that are not the guest's.
+            // The reason may reveal things that do not belong to the guest.
             true => {
-                tracing::warn!(instance = %self.instance.name, %error, "the request of a guest failed");
-                Error::Unavailable("the host cannot answer now".into())
+                tracing::warn!(instance = %self.instance.name, %error, "a guest request failed");
+                Error::Unavailable("the host cannot respond right now".into())
             }
             false => error,
         });

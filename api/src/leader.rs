@@ -20,7 +20,7 @@ impl Liveness for Loads<'_> {
 }
 
 impl Call {
-    /// Forwards `request` to the leader; returns it if this member is to answer.
+    /// Forwards `request` to the leader; returns it if this member should respond.
     ///
     /// # Errors
     /// The leader cannot be reached.

@@ -27,9 +27,10 @@ use crate::forward;
 use crate::reply::Reply;
 use crate::route::{Consistency, Rules};
 
-/// Most attempts to merge a change. Clients of one member take turns, so a merge competes only with other members.
+/// Maximum attempts to merge a change. Clients of one member are serialized, so a merge competes only with other
+/// members.
 const TRIES: usize = 20;
-/// Name of the turn for changes to members.
+/// Name of the lock for changes to members.
 pub(crate) const MEMBERS: &str = "members";
 
 impl Call {
@@ -58,7 +59,7 @@ async fn again(api: &Api, request: Request, next: Next) -> Reply {
     let path = request.uri().path().to_owned();
     let (head, body) = request.into_parts();
     let body = bytes::Bytes::from(read_bytes(body, MAX_JSON).await?);
-    // Forwarded requests have a separate turn: two members that forward requests to each other must not both wait.
+    // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
     let sent_on = head.extensions.get::<Identity>().is_some_and(|who| who.from_member);
     let _turn = api.turns.take(format!("{path} {sent_on}")).await?;
     let tagged = head.headers.contains_key(IF_MATCH);

@@ -9,7 +9,7 @@ use prometheus::{HistogramOpts, HistogramVec, Registry};
 
 pub(crate) use text::{Daemon, Names, Sample, page};
 
-/// Time from a request's arrival to the head of its answer.
+/// Time from receiving a request to the head of its response.
 pub(crate) const REQUEST_SECONDS: &str = "basalt_api_request_duration_seconds";
 
 /// Metrics of the API itself.
@@ -21,8 +21,9 @@ pub(crate) struct ApiMetrics {
 impl ApiMetrics {
     /// Registers the metrics. If the registry already has them, it keeps the existing ones.
     pub(crate) fn register(registry: &Registry) -> Self {
-        let options = HistogramOpts::new(REQUEST_SECONDS, "Time from a request's arrival to the head of its answer.")
-            .buckets(vec![0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0]);
+        let options =
+            HistogramOpts::new(REQUEST_SECONDS, "Time from receiving a request to sending the response headers.")
+                .buckets(vec![0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0]);
         let requests = HistogramVec::new(options, &["class", "method"])
             .and_then(|requests| registry.register(Box::new(requests.clone())).map(|()| requests))
             .inspect_err(|error| tracing::error!(%error, "API metrics are not available"))

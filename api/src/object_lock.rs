@@ -1,4 +1,4 @@
-//! Turns: make changes to the same object wait for each other on one member.
+//! Locks that serialize changes to the same object on one member.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::error::Error;
 
-/// Time that a change may wait for its turn.
+/// How long a change may wait for the lock.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Locks of objects that are being changed on this member, by name.
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Turns(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
 impl Turns {
-    /// Waits until no other request changes `what`. Do not hold the turn while calling a member that may need it.
+    /// Waits until no other request is changing `what`. Do not hold the lock while calling a member that may need it.
     ///
     /// # Errors
     /// Other changes take too long.

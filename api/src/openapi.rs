@@ -25,7 +25,7 @@ mod tests {
         if std::env::var_os("WRITE_GOLDEN").is_some() {
             std::fs::write(path, made).unwrap();
         } else {
-            assert!(made == DOCUMENT, "api/openapi.json is out of date: run with WRITE_GOLDEN=1 and look at the diff");
+            assert!(made == DOCUMENT, "api/openapi.json is out of date: run with WRITE_GOLDEN=1 and review the diff");
         }
     }
 

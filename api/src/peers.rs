@@ -9,7 +9,7 @@ use basalt_port::PortError;
 #[async_trait]
 pub trait Peers: Send + Sync {
     /// Forwards a request to `node` unchanged, including streams and upgrades (websockets), and returns the response.
-    /// The request carries the caller's identity; `node` trusts it because it arrives over the cluster's own mutual
+    /// The request includes the caller's identity; `node` trusts it because it arrives over the cluster's own mutual
     /// TLS.
     async fn forward(&self, node: NodeId, request: http::Request<Body>) -> Result<http::Response<Body>, PortError>;
 }

@@ -70,7 +70,7 @@ mod tests {
              `WRITE_GOLDEN=1 cargo test -p basalt-api --lib reference`. A name that ends in `*` is a family. An empty\n\
              value is the same as none. *Live* keys reach a running guest at once, others when it starts next.\n\n\
              If another key of a device changes, a running container gets the changed device at once. It gets a new\n\
-             `ipv4.address` or `ipv6.address` when it next asks by DHCP: restart it for that.\n",
+             `ipv4.address` or `ipv6.address` with its next DHCP request: restart it to apply the address.\n",
         );
         for Object { title, how, keys, .. } in OBJECTS {
             // Only the keys of instances differ by their type.

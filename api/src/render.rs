@@ -42,7 +42,7 @@ pub(crate) fn status(view: &StateView, instance: &Instance, runs: bool) -> Statu
     }
 }
 
-/// Returns the name of an instance's home member, or `none` in a cluster of one.
+/// Returns the name of an instance's owner, or `none` in a single-member cluster.
 pub(crate) fn location(view: &StateView, instance: &Instance) -> String {
     member(view, instance.placement.home().map(|(node, _)| node))
 }
@@ -205,7 +205,7 @@ fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// Converts the live state. A guest that is not running has only a status, and so has one whose home is offline.
+/// Converts the live state. A guest has only a status if it is not running or its owner is offline.
 pub(crate) fn state(status: Status, live: Option<&LiveState>) -> State {
     let plain = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
     let Some(live) = live.filter(|_| !matches!(status, Status::Stopped | Status::Error)) else { return plain };

@@ -38,7 +38,7 @@ pub(crate) enum Verb {
     Delete,
 }
 
-/// Callers that are served before this machine is part of a cluster.
+/// Callers that are served before this host is part of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WithoutCluster {
     /// Only the stock client of Incus: see `crate::fresh`.
@@ -151,13 +151,13 @@ impl Route {
         self.consistency(Consistency::InTurn(collection))
     }
 
-    /// Also serves the route before this machine is part of a cluster.
+    /// Also serves the route before this host is part of a cluster.
     pub(crate) fn without_cluster(mut self) -> Self {
         self.rules.without_cluster = WithoutCluster::Everybody;
         self
     }
 
-    /// Also serves the route on the unix socket before this machine is part of a cluster.
+    /// Also serves the route on the unix socket before this host is part of a cluster.
     pub(crate) fn while_joining(mut self) -> Self {
         self.rules.without_cluster = WithoutCluster::UnixSocket;
         self

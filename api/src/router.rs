@@ -43,7 +43,9 @@ pub fn router(api: &Arc<Api>) -> Router {
         .fold(Router::new(), with)
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
-        .layer(CatchPanicLayer::custom(|_| Error::Internal("the request crashed; see the log".into()).into_response()))
+        .layer(CatchPanicLayer::custom(|_| {
+            Error::Internal("the request handler crashed; see the log".into()).into_response()
+        }))
         .layer(from_fn_with_state(api.clone(), finish))
         // Bodies are limited where they are read: only images may be large.
         .layer(DefaultBodyLimit::disable())

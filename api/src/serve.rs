@@ -49,7 +49,7 @@ const REFUSED: usize = 16;
 /// Bytes that a local client may have left unread. With the system's few, each piece of a file has to wait for the client.
 const UNREAD: usize = 1 << 20;
 
-/// How long a renamed user of this machine may keep the old name.
+/// How long a renamed user on this host may keep the old name.
 const RENAMED: Duration = Duration::from_secs(5);
 
 /// Limits of a listener.
@@ -288,8 +288,8 @@ async fn pause_after(error: &std::io::Error) {
 
 type Tls = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// Returns the stream, and the certificate and address of the client. If the connection comes from a trusted proxy,
-/// that tells the client's address.
+/// Returns the stream, and the client's certificate and address. If the connection comes from a trusted proxy, the
+/// proxy reports the client's address.
 async fn handshake(
     mut stream: TcpStream,
     config: Arc<ServerConfig>,
@@ -365,7 +365,10 @@ where
             };
             match ended {
                 Err(error) if error.is_timeout() && tap.begun() => {
-                    let why = format!("the head of the request took longer than {} s", shared.limits.header.as_secs());
+                    let why = format!(
+                        "reading the head of the request took longer than {} s",
+                        shared.limits.header.as_secs()
+                    );
                     let word = last_word(408, "Request Timeout", &why);
                     tokio::time::timeout(shared.limits.handshake, tap.say(&word)).await.map_err(|e| e.to_string())
                 }

@@ -28,7 +28,7 @@ pub fn split_secret(text: &str) -> Option<(TokenId, &str)> {
 
 /// Encodes a token as base64 of its JSON.
 pub fn encode(token: &impl Serialize) -> String {
-    STANDARD.encode(serde_json::to_vec(token).expect("a token of plain texts becomes JSON"))
+    STANDARD.encode(serde_json::to_vec(token).expect("a token of plain strings always serialises to JSON"))
 }
 
 /// Decodes the output of [`encode`]. Tolerates blanks and missing padding.

@@ -1,4 +1,4 @@
-//! A machine that is in no cluster yet, as the stock client of Incus sees it.
+//! A host that is not yet in a cluster, as the stock Incus client sees it.
 //!
 //! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and its
 //! first change creates a cluster with this machine as the only member. All other changes are refused until there is a
@@ -23,7 +23,7 @@ use crate::error::Error;
 /// An address for documentation (RFC 5737), which is reached only through the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-/// Whether to serve the request before this machine is part of a cluster. A machine that has joined one and waits for
+/// Whether to serve the request before this host is part of a cluster. A host that has joined one and is waiting for
 /// its state must not look empty.
 pub(crate) fn serves(api: &Api, request: &Request) -> bool {
     let alone = api.tasks.cluster.standing().me == NodeId::default();
@@ -84,7 +84,7 @@ pub(crate) fn state(present: &StateView) -> StateView {
     StateView::new(present.version, Arc::new(state))
 }
 
-/// Creates a cluster with this machine as its only member, named after the host.
+/// Creates a cluster with this host as its only member, named after the host.
 ///
 /// # Errors
 /// The host name cannot be the name of a member, or the cluster cannot be created.
@@ -92,7 +92,7 @@ pub(crate) async fn begin(api: &Api, address: Option<SocketAddr>) -> Result<(), 
     let host = api.ports.membership.host().hostname;
     let name = MemberName::new(host.split('.').next().unwrap_or_default());
     let name =
-        name.map_err(|e| Error::Refused(format!("the host name cannot name a member: {e}; run `basalt init`")))?;
+        name.map_err(|e| Error::Refused(format!("the host name is not a valid member name: {e}; run `basalt init`")))?;
     let api_address = address.map_or_else(|| self::address(api.ports.listen), |address| address.to_string());
     let wanted = Bootstrap { name, api_address };
     match api.ports.membership.bootstrap(wanted).await {
@@ -102,8 +102,8 @@ pub(crate) async fn begin(api: &Api, address: Option<SocketAddr>) -> Result<(), 
     }
 }
 
-/// Returns the address at which other machines reach this one: the one that the API listens on, or else the source
-/// address of the default route.
+/// Returns the address at which other hosts reach this one: the one that the API listens on, or else the source address
+/// of the default route.
 pub(crate) fn address(listen: SocketAddr) -> String {
     let ip = match listen.ip() {
         any if any.is_unspecified() => routed().unwrap_or(Ipv4Addr::LOCALHOST.into()),

@@ -1,7 +1,7 @@
 //! How long guests are down when they are moved: measured for the metrics, and kept to estimate the next move.
 //!
 //! ```text
-//!  old home stops the guest -- down --> last changes are fetched -- copied --> start -- it runs
+//!  source stops the guest -- down --> last changes are fetched -- copied --> start -- it runs
 //! ```
 //! Other stops and starts of a container take as long as those of a move, so they are kept, too. There is a file for each
 //! guest, because guests outlive the agent. If it is lost, the next estimate is unknown, and nothing else.
@@ -23,7 +23,7 @@ use crate::context::Context;
 /// Length of each file in bytes: more than the largest numbers need.
 const LENGTH: usize = 128;
 
-/// Guests that are being moved here, from the moment when they are to stop at their old homes.
+/// Guests that are being moved here, from the moment they must stop on their source members.
 #[derive(Debug, Default)]
 pub struct Downtimes(Mutex<BTreeMap<InstanceId, Timeline>>);
 
@@ -54,12 +54,12 @@ impl Downtimes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The guest is to stop, or to pause, at its old home.
+    /// The guest must stop or pause on the source.
     pub(super) fn begin(&self, id: InstanceId) {
         self.lock().insert(id, Timeline { begun: Instant::now(), down: None, copied: None });
     }
 
-    /// The old home has stopped the guest.
+    /// The source has stopped the guest.
     pub(super) fn down(&self, id: InstanceId) {
         if let Some(timeline) = self.lock().get_mut(&id) {
             timeline.down = Some(Instant::now());
@@ -83,7 +83,7 @@ impl Downtimes {
         self.lock().contains_key(&id)
     }
 
-    /// The guest runs, since a start that began at `start`, or because it goes on.
+    /// The guest is running, either after a start that began at `start` or because it has resumed.
     pub fn end(&self, ctx: &Context, instance: &Instance, start: Option<Instant>) {
         let (moved, id, pools) = (self.lock().remove(&instance.id), instance.id, &ctx.pools);
         if let Some(moved) = moved {
@@ -126,7 +126,7 @@ fn keep(pools: &Pools, id: InstanceId, known: Downtime) {
     let (directory, text) = (directory(pools), serde_json::to_vec(&known).unwrap_or_default());
     let kept = std::fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
     if let Err(error) = kept {
-        tracing::debug!(instance = %id, %error, "cannot keep how long it takes to stop and start");
+        tracing::debug!(instance = %id, %error, "cannot record its stop and start times");
     }
 }
 

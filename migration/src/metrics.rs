@@ -39,13 +39,13 @@ impl Metrics {
             move_rounds: buckets(
                 registry,
                 "basalt_migration_rounds",
-                "Copies of the volume of each running instance that was moved here, before it was stopped or paused.",
+                "Precopy rounds for the volume of each running instance moved here, before it was stopped or paused.",
                 &ROUNDS,
             )?,
             move_downtime: buckets(
                 registry,
                 "basalt_migration_downtime_seconds",
-                "Time from the stop of each such instance at its old home to its start here.",
+                "Time from stopping each such instance on the source member to starting it here.",
                 &DOWNTIMES,
             )?,
         })

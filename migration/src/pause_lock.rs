@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_model::InstanceId;
 use tokio::sync::watch;
 
-/// Machines of which a disk is being copied.
+/// VMs with a disk copy in progress.
 #[derive(Debug, Default)]
 pub struct Paused(watch::Sender<BTreeSet<InstanceId>>);
 
@@ -24,7 +24,7 @@ impl Paused {
     }
 }
 
-/// Keeps others from pausing and resuming a machine until dropped.
+/// Prevents others from pausing and resuming a VM until dropped.
 #[derive(Debug)]
 pub struct Turn<'a>(&'a Paused, InstanceId);
 

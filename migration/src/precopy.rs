@@ -1,4 +1,4 @@
-//! Rounds in which the disk of a running guest is copied: by its new home, and by its old one if that sends a VM.
+//! Rounds in which the disk of a running guest is copied: by the target, and by the source if it sends a VM.
 
 mod convergence;
 
@@ -36,7 +36,7 @@ impl<'a> Copying<'a> {
     /// Shows that another round has ended, which took so long.
     pub(super) fn add(&mut self, took: Duration) {
         self.count += 1;
-        tracing::debug!(volume = %self.volume, round = self.count, ?took, "copied while it runs");
+        tracing::debug!(volume = %self.volume, round = self.count, ?took, "precopy round finished");
         self.ctx.pools.transfers.count(self.volume, transfer::Rounds { count: self.count, last: took });
     }
 
@@ -50,8 +50,8 @@ impl<'a> Copying<'a> {
             Next::Round => Ok(false),
             Next::Stop => Ok(true),
             Next::Refuse(expected) => Err(StepError::Refused(format!(
-                "it writes so much that the last changes would take {:.1} s, and {:.1} s are left for them: allow more, or \
-                 move it when it writes less",
+                "at its write rate, the last changes would take {:.1} s, but only {:.1} s are left: allow more, \
+                 or move it when it writes less",
                 expected.as_secs_f64(),
                 self.budget.unwrap_or_default().as_secs_f64()
             ))),

@@ -1,4 +1,4 @@
-//! Old home of a running instance that is being moved: stops the guest once the new home has nearly everything.
+//! Source side of the move of a running instance: stops the guest once the target has nearly everything.
 //!
 //! **Failure.** If the agent is killed, it stops what still runs. If the move is aborted, for example because the guest cannot
 //! be stopped, the next pass starts the guest again, or finds that it still runs.
@@ -22,7 +22,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
         Some(LiveStage::Stopping) => {}
         // While the VM is sent, its task leaves it alone: see `departure`.
         Some(LiveStage::Paused) => {
-            abort(ctx, OutgoingId { id, target_epoch }, "this member was restarted while it sent the VM").await;
+            abort(ctx, OutgoingId { id, target_epoch }, "this member was restarted while sending the VM").await;
             return Pass::Again;
         }
         // This member was thought to be lost. Its guest has ended with its lease, or the operator has turned it off.
@@ -32,7 +32,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
     let command = match stop(ctx, view, instance).await {
         Ok(()) => InstanceCommand::AdvanceMove { id, target_epoch, stage: LiveStage::Stopped },
         Err(why) => {
-            tracing::warn!(instance = %instance.name, %why, "cannot stop the guest for its move; aborting that");
+            tracing::warn!(instance = %instance.name, %why, "cannot stop the guest; aborting the move");
             ctx.metrics.failures.inc();
             InstanceCommand::AbortMove { id, target_epoch, reason: recorded(view, id, ctx.me, &why.to_string()) }
         }
@@ -54,7 +54,7 @@ async fn end(ctx: &Context, instance: &Instance) -> Pass {
 
 /// Shuts the guest down, or kills it if that takes too long.
 async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-    let driver = ctx.drivers.get(&instance.spec.kind).ok_or("this member cannot run it any more")?;
+    let driver = ctx.drivers.get(&instance.spec.kind).ok_or("this member can no longer run it")?;
     let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
     let secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
     let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };

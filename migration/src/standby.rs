@@ -1,9 +1,9 @@
-//! Standby copies: root volumes of instances, with their snapshots, on members that are not their homes.
+//! Standby copies: root volumes of instances, with their snapshots, on members other than their owners.
 //!
 //! ```text
 //!  home                                              member that keeps a copy
 //!                                                    keep: the interval is over
-//!  lend: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
+//!  send: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
 //!        and keeps it until the next request ------> the copy has another state, all at once
 //! ```
 //! The cluster's state says who keeps copies, and [`Copies`](basalt_pools::standby_copies::Copies) how old they are. A move to such a
@@ -30,7 +30,7 @@ use basalt_transfer::volume::standby::original;
 pub use schedule::run;
 pub(super) use seed::begin;
 
-/// Returns an instance with its home, if `node` keeps a copy of it that can be brought up to date now.
+/// Returns an instance with its owner, if `node` keeps a copy of it that can be updated now.
 fn reachable(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     original(view, node, id).filter(|(_, (home, _))| view.online(*home))
 }

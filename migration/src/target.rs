@@ -1,10 +1,10 @@
-//! New home of an instance that is being moved: fetches the volume and commits the move. Only then is it the home. The
-//! volume of a running guest is copied again and again, until the rest is so small that the guest can be stopped for it, or
-//! paused: see `machine`. Its storage volumes come in the same steps: see `volumes`.
+//! Target of an instance move: fetches the volume and commits the move. Only then is it the owner. The volume of a
+//! running guest is copied repeatedly, until the remainder is small enough to stop or pause the guest for it: see
+//! `machine`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
 //! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
 //! epoch is the requested one, and gets what it may lack; any other is made again. If the volume cannot be fetched, the
-//! move is aborted, and the old home remains the home.
+//! move is aborted, and the source remains the owner.
 
 mod vm;
 mod volumes;
@@ -29,7 +29,7 @@ use crate::failover::{preserve_root, takeover};
 use crate::precopy::Copying;
 use crate::standby;
 
-/// How often to ask the old home of a VM how far it is.
+/// How often to poll the source of a VM for progress.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long its number of rounds may take to learn in the end, when the VM is still paused.
 const ANSWER: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
             ctx.downtimes.forget(instance.id);
             return Pass::Again;
         }
-        // Nobody can say whether the guest was told to stop.
+        // It is unknown whether the guest was asked to stop.
         Err(why @ StepError::NoQuorum(_)) => return Pass::Later(why),
         Err(reason) => {
             ctx.downtimes.forget(instance.id);
@@ -89,14 +89,14 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let ctx = agent.migration();
     match moving.stage() {
         Some(LiveStage::Sent) => return vm::settle(ctx, instance).await,
-        Some(LiveStage::Paused) => return Err("this member was restarted while it received the VM".into()),
+        Some(LiveStage::Paused) => return Err("this member was restarted while receiving the VM".into()),
         Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Stopped | LiveStage::Lost) | None => {}
     }
     let root = layout::root_of(view, &moving.plan.project, &moving.plan.spec)?;
     let store = ctx.pools.get(&root.pool)?;
     if instance.spec.kind == Kind::VirtualMachine && moving.from != ctx.me {
         vm::discard(ctx, instance, moving).await?;
-        // A lost home does not answer. Then it is checked when the VM starts.
+        // A lost owner does not answer. In that case, the check happens when the VM starts.
         if moving.stage() != Some(LiveStage::Lost) {
             vm::check_hardware(ctx, instance, moving).await?;
         }
@@ -104,7 +104,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let old_pool = view.root_pool(&instance.project, &instance.spec).ok_or("the instance has no root disk")?;
     if moving.from == ctx.me && old_pool == root.pool {
         // What follows would remove it as a leftover.
-        return Err("its root volume is in this storage pool already".into());
+        return Err("its root volume is already in this storage pool".into());
     }
     let has = has_root(ctx, view, (instance, moving), &store).await?;
     let mut carried = Carried::find(&**agent, view, (instance, moving)).await?;
@@ -127,7 +127,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let to = NewVolume { idle: source.selection.snapshots.is_empty(), ..to };
     let has = has || standby::begin(ctx, view, instance, (&store, &root.pool), &to).await?;
     if moving.stage() == Some(LiveStage::Lost) {
-        return if has { Ok(()) } else { Err("its standby copy on this member is not complete".into()) };
+        return if has { Ok(()) } else { Err("its standby copy on this member is incomplete".into()) };
     }
     let incoming_volume = IncomingVolume { ctx, moving, store: &store, pool: &root.pool, to: &to };
     let has = match moving.live {
@@ -169,13 +169,13 @@ async fn has_root(
     store: &Store,
 ) -> Result<bool, StepError> {
     match store.volumes.find(instance.id.into()).await? {
-        // Of a guest that has run since, it may lack the last changes.
+        // If the guest has run since, the latest changes may be missing.
         Some(found) if found.complete && found.epoch == moving.target_epoch => Ok(view.feature_level >= LEVEL_9),
         // This view is older than what the member has seen before a restart, or a recovery has missed this copy.
         Some(found) if found.epoch > moving.target_epoch => {
-            Err("this member has a newer copy of its root volume, and keeps that".into())
+            Err("this member has a newer copy of its root volume and keeps it".into())
         }
-        // Left by an earlier attempt or an earlier stay: the valid volume is at the current home.
+        // Left by an earlier attempt or placement: the valid volume is on the current owner.
         Some(_) => {
             preserve_root::set(ctx, view, instance).await?;
             store.volumes.destroy(instance.id.into()).await?;
@@ -185,7 +185,7 @@ async fn has_root(
     }
 }
 
-/// Whether the guest can go on here with what it has in memory. All others are stopped and started again.
+/// Whether the guest can resume here with its memory state. All others are stopped and restarted.
 async fn keeps_memory(ctx: &Context, (instance, moving): (&Instance, &Move), live: Live) -> Result<bool, StepError> {
     if instance.spec.kind == Kind::Container {
         return Ok(false);
@@ -193,7 +193,7 @@ async fn keeps_memory(ctx: &Context, (instance, moving): (&Instance, &Move), liv
     match vm::described(ctx, instance, moving).await {
         Ok(_) => Ok(true),
         Err(why) if live.may_restart && !why.passes() => {
-            tracing::info!(instance = %instance.name, %why, "the VM is restarted for its move");
+            tracing::info!(instance = %instance.name, %why, "the move will restart the VM");
             Ok(false)
         }
         Err(why) => Err(why),
@@ -205,7 +205,7 @@ fn observe(ctx: &Context, rounds: u64) {
     ctx.metrics.move_rounds.observe(rounds as f64);
 }
 
-/// A volume on its way here.
+/// An incoming volume.
 struct IncomingVolume<'a> {
     ctx: &'a Context,
     moving: &'a Move,
@@ -219,7 +219,7 @@ impl IncomingVolume<'_> {
         InstanceId(self.to.id.0)
     }
 
-    /// Fetches the volume, or what it lacks if this member `has` it, and those that are `carried`.
+    /// Fetches the volume, or what is missing if this member `has` it, and the `carried` volumes.
     async fn fetch(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
         let (ctx, progress) = (self.ctx, Progress::new());
         let all = async {
@@ -228,7 +228,7 @@ impl IncomingVolume<'_> {
         };
         tokio::select! {
             brought = all => brought,
-            // The old home is lost, for example. A transfer alone would wait for it for minutes.
+            // The source is lost, for example. A transfer alone would wait minutes for it.
             () = over(ctx, self.id(), self.moving.target_epoch) => Err(StepError::Overtaken),
         }
     }
@@ -251,7 +251,7 @@ impl IncomingVolume<'_> {
         }
     }
 
-    /// Adds the rounds in which the old home copies what changes on the disk of a VM, and shows the sum.
+    /// Adds the rounds in which the source copies changes to a VM's disk, and shows the total.
     async fn with_those_there(&self, here: u64) -> u64 {
         let ctx = self.ctx;
         let there = ctx.vms.rounds(self.moving.from, self.id()).await.filter(|there| there.count > 0);
@@ -276,7 +276,7 @@ impl IncomingVolume<'_> {
         Ok(())
     }
 
-    /// Has the guest stopped at its old home.
+    /// Has the source stop the guest.
     async fn stop(&self) -> Result<(), StepError> {
         self.ctx.downtimes.begin(self.id());
         let (id, target_epoch) = (self.id(), self.moving.target_epoch);
@@ -293,8 +293,8 @@ impl IncomingVolume<'_> {
         self.ctx.cluster.view().instances.get(&self.id())?.placement.moving()?.stage()
     }
 
-    /// Shows how often the old home copies the disk of a VM after the `rounds` here, notes when the VM is paused there,
-    /// and keeps its packets from then on. Returns once the move has ended in another way.
+    /// Shows how often the source copies a VM's disk after the `rounds` here, records when the VM is paused there, and
+    /// buffers its packets from then on. Returns once the move has ended in another way.
     async fn paused_and_over(&self, rounds: u64) {
         let (ctx, id) = (self.ctx, self.id());
         let paused = async {
@@ -321,7 +321,7 @@ impl IncomingVolume<'_> {
         }
     }
 
-    /// Waits until the old home has stopped the guest, or sent it.
+    /// Waits until the source has stopped or sent the guest.
     async fn ready(&self) -> Result<(), StepError> {
         let cluster = &self.ctx.cluster;
         let mut view = cluster.view();

@@ -1,7 +1,7 @@
 //! Virtual machines that keep their memory when they are moved.
 //!
 //! ```text
-//!   new home: incoming::VM                    old home: departure
+//!   target: target::vm                      source: source::vm
 //!     hardware ---------------------------------->  what the VM needs at each start, also if it is stopped
 //!     describe ---------------------------------->  the VM as it is
 //!     copies the disks, makes the VM, which waits
@@ -20,7 +20,7 @@ use basalt_pools::layout;
 use basalt_port::transfer::Rounds;
 use basalt_step::StepError;
 
-/// A move of a VM from the old home's side: the instance, and the epoch of its new home.
+/// A VM migration as seen by the source: the instance, and the target's epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OutgoingId {
     pub id: InstanceId,
@@ -66,20 +66,20 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: 
 /// Transport for VMs of other members.
 #[async_trait]
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
-    /// Asks the old home which hardware the VM keeps from one start to the next. `None` if it keeps none, or if its home
-    /// runs an earlier release, which cannot say.
+    /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none, or if its owner runs an
+    /// earlier release, which cannot report it.
     async fn hardware(&self, home: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
 
-    /// Asks the old home what the VM looks like.
+    /// Asks the source for the VM's description.
     ///
     /// # Errors
     /// [`StepError::Refused`] if it cannot be moved while it runs.
     async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
 
-    /// Asks the old home for the rounds in which it copies what changes on the disk of a VM that it sends. `None` if it
-    /// runs an earlier release, which copies that only once the VM is paused, or does not answer.
+    /// Asks the source for the rounds in which it copies disk changes of an outgoing VM. `None` if it does not answer,
+    /// or runs an earlier release, which copies them only once the VM is paused.
     async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds>;
 
-    /// Connects to the old home's engine.
+    /// Connects to the source's engine.
     async fn open(&self, home: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
 }

@@ -1,4 +1,5 @@
-//! Leases: whoever is cut off, stopped or restarted, a guest has ended at its old home before it starts at the new one.
+//! Leases: whichever member is partitioned, stopped or restarted, a guest ends on the source before it starts on the
+//! target.
 
 mod cluster;
 mod member;

@@ -1,4 +1,4 @@
-//! Announces this machine's facts to the cluster, at start and when they change. Telemetry is not included.
+//! Announces this host's facts to the cluster, at startup and when they change. Telemetry is not included.
 
 pub mod host_warnings;
 mod offer;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 /// Time between two looks at what the host offers virtual machines.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Abilities of this machine, known before its addresses are.
+/// Capabilities of this host, known before its addresses are.
 #[derive(Debug, Clone, Default)]
 pub struct Abilities {
     pub host_info: HostInfo,
@@ -67,9 +67,9 @@ impl Abilities {
     }
 }
 
-/// Announces changes since this member's last announcement: at start, when it becomes a chassis, when it offers virtual
-/// machines something else, and when the cluster reaches a level at which members say more. Its addresses stay the same, and
-/// so does the chassis while the switch cannot be queried.
+/// Announces changes since this member's last announcement: at startup, when it becomes a chassis, when its VM
+/// capabilities change, and when the cluster reaches a level at which members report more. Its addresses stay the same,
+/// and so does the chassis while the switch cannot be queried.
 pub async fn run(
     cluster: Arc<dyn Cluster>,
     me: NodeId,

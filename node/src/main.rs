@@ -47,7 +47,7 @@ fn start() -> anyhow::Result<()> {
     let config = match settings(&flags, &text) {
         // That may be why the agent does not run, and the host is about to shut down.
         Err(error) if flags.stop_guests => {
-            eprintln!("basaltd: stopping the guests in spite of this: {error:#}");
+            eprintln!("basaltd: stopping the guests despite this error: {error:#}");
             Config::try_from(flags.over(Raw::of_guests(&text)))?
         }
         config => config?,
@@ -115,7 +115,7 @@ fn raise_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(soft, hard)| if soft < hard { setrlimit(Resource::RLIMIT_NOFILE, hard, hard) } else { Ok(()) });
     if let Err(error) = raised {
-        tracing::warn!(%error, "cannot raise the limit on open files");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
 }
 

@@ -31,19 +31,19 @@ use file::Backup;
 /// How long another voter has to accept a connection.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// Makes this member the only voter, and returns what to tell the operator. The caller has locked the state directory.
+/// Makes this member the only voter, and returns a message for the operator. The caller has locked the state directory.
 pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
     let replica = read(options)?;
     let (me, others) = (member(&replica)?.name.clone(), others(&replica));
     if replica.voters.iter().eq([&replica.identity.node_id]) {
-        return Ok(format!("{me} is the only voter already: nothing was changed.\nStart basaltd.{others}"));
+        return Ok(format!("{me} is already the only voter: nothing was changed.\nStart basaltd.{others}"));
     }
     let running = running_voters(&replica);
     let votes = running.len() + usize::from(replica.voters.contains(&replica.identity.node_id));
     ensure!(
         votes * 2 <= replica.voters.len(),
-        "the majority is not lost, as these voters answer: {}. Start basaltd as usual. If they have lost their state, stop \
-         basaltd there and repeat this",
+        "the majority is not lost, as these voters respond: {}. Start basaltd as usual. If they have lost their \
+         state, stop basaltd on them and retry",
         running.join(", ")
     );
     let position = position(&replica);
@@ -51,7 +51,7 @@ pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
     Ok(format!("{me} is now the only voter, with the state up to {position}.\nStart basaltd.{others}"))
 }
 
-/// Writes a backup, and returns what to tell the operator. The agent may run.
+/// Writes a backup, and returns a message for the operator. The agent may be running.
 pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     let replica = read(options)?;
     let told = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
@@ -62,14 +62,16 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     );
     let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
     Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(format!("{told} to {}. The file holds the private keys of the cluster.", path.display()))
+    Ok(format!("{told} to {}. The file contains the cluster's private keys.", path.display()))
 }
 
-/// Makes this machine the member of a backup, and returns what to tell the operator. The caller has locked the state directory.
+/// Restores this host as the member in a backup, and returns a message for the operator. The caller has locked the
+/// state directory.
 pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     ensure!(
         NodeIdentity::load(&options.identity_dir)?.is_none(),
-        "{} has the state of a cluster. To replace it, move its directories `raft` and `identity` away, and leave the rest",
+        "{} has the state of a cluster. To replace it, move its `raft` and `identity` directories elsewhere, and \
+         keep the rest",
         state_dir.display()
     );
     let backup = Backup::read(path).with_context(|| format!("cannot restore {}", path.display()))?;
@@ -77,16 +79,15 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
     let running = running_voters(&replica);
     ensure!(
         running.len() * 2 <= replica.voters.len(),
-        "the backup would replace the state of a running cluster, as these voters answer: {}. Let this machine join it \
-         again. If they have lost their state, stop basaltd there and repeat this",
+        "the backup would replace the state of a running cluster, as these voters respond: {}. Rejoin this host \
+         to it. If they have lost their state, stop basaltd on them and retry",
         running.join(", ")
     );
     let told = format!(
-        "This machine is {} again, and the only voter, with the state up to {}.\n\
-         Start basaltd, then run `basalt recover`: instances and storage volumes come back from the pools. The cluster had \
-         {} instance(s) and {} volume(s) then.\n\
-         All other changes since the backup are undone. Newer images are removed from the directory `images` when basaltd \
-         starts: copy it first if you need them.{}",
+        "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
+         recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
+         volume(s) at that time.\nAll other changes since the backup are reverted. Newer images are removed from \
+         the `images` directory when basaltd starts: copy it first if you need them.{}",
         member(&replica)?.name,
         position(&replica),
         replica.state.instances.len(),
@@ -100,7 +101,7 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
 }
 
 fn read(options: &Options) -> anyhow::Result<Replica> {
-    Replica::read(options)?.context("this machine is not a member of a cluster")
+    Replica::read(options)?.context("this host is not a member of a cluster")
 }
 
 fn member(replica: &Replica) -> anyhow::Result<&Member> {

@@ -66,12 +66,12 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     raft.leave_leadership().await;
     let drain = if guard::is_alive(&config.state_dir) { SHORT_DRAIN } else { DRAIN };
     if tokio::time::timeout(drain, api.drained()).await.is_err() {
-        tracing::warn!("some requests did not end in time");
+        tracing::warn!("some requests did not finish in time");
     }
     let state = cluster.view();
     raft.shutdown().await;
     if let Err(names) = supervisor.drain(drain).await {
-        tracing::warn!(?names, "some tasks did not end in time");
+        tracing::warn!(?names, "some tasks did not finish in time");
     }
     if host_stops {
         tokio::select! {
@@ -160,7 +160,7 @@ pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
     crate::state::save(&config.state_dir, &raft_options(config), file)
 }
 
-/// Makes this machine the member that has saved `file`, and the only voter. Returns what was done, and what to do next.
+/// Makes this host the member that saved `file`, and the only voter. Returns what was done, and what to do next.
 ///
 /// # Errors
 /// The agent runs, this is a member, the file is damaged, or a majority answers.
@@ -187,8 +187,9 @@ fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
             outcome = removed.wait_for(|removed| *removed) => {
                 if outcome.is_ok() {
                     tracing::error!(
-                        "this member was removed from its cluster: basaltd exits, remaining guests keep running. To \
-                         join again, delete only `raft` and `identity` in the state directory: the rest has the disks of guests"
+                        "this member was removed from its cluster: basaltd exits, remaining guests keep running. \
+                         To rejoin, delete only `raft` and `identity` in the state directory: the rest contains \
+                         guest disks"
                     );
                     shutdown.cancel();
                 }

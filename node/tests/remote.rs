@@ -333,7 +333,7 @@ async fn image_servers_are_reached_through_the_proxy() {
     assert_eq!(host.files(), [fingerprint.clone(), format!("{fingerprint}.rootfs")]);
     let through = requests.lock().unwrap().clone();
     assert!(through.iter().all(|head| head.starts_with("CONNECT images.invalid:443 HTTP/1.1\r\n")), "{through:?}");
-    // This machine itself needs no proxy.
+    // The local host needs no proxy.
     host.remotes.look(&tiny(&server)).await.unwrap();
     // The proxy is not asked for an address that is refused without it, here 127.0.0.1 under another name.
     host.set("images.remote_allowed_addresses", "");

@@ -178,9 +178,9 @@ fn remove<'a>(wanted: &Wanted<'_>, table: Table, key: &'a str, held: ActualRow<'
         with.extend(there.filter_map(|uuid| kept(wanted, actual, (to, uuid))));
     }
     let mut operations = Vec::new();
-    // A row can only be deleted in the same transaction as the references to it, and the rows that hold these in turn.
-    // Rows about to be deleted by the database for lack of a reference still hold theirs, which has to be dropped
-    // explicitly.
+    // A row can only be deleted in the same transaction as the references to it and, recursively, the rows that hold
+    // these. Unreferenced rows that the database is about to delete still hold their own reference, which must be
+    // dropped explicitly.
     for (holder, key, uuid) in holders(actual, table, held.uuid) {
         with.insert(crate::nb::rows::unit(key));
         with.extend(holders(actual, holder, uuid).into_iter().map(|(_, key, _)| crate::nb::rows::unit(key)));

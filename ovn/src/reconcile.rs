@@ -27,10 +27,10 @@ use crate::ovsdb::op::Operation;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PassError {
     /// A leader of a later term writes to the database.
-    #[error("the northbound database is written by a leader of term {term}, which is later than ours")]
+    #[error("the northbound database was written by a leader of term {term}, which is newer than ours")]
     Superseded { term: u64 },
     /// Somebody else wrote at the same time; the next pass starts again.
-    #[error("somebody else wrote to the northbound database at the same time")]
+    #[error("another client wrote to the northbound database concurrently")]
     Conflict,
     /// The database cannot be reached, or the connection was lost during the pass.
     #[error(transparent)]

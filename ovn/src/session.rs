@@ -1,4 +1,4 @@
-//! A session with one database. Requests and monitors survive the loss of the link that carries them.
+//! A session with one database. Requests and monitors survive the loss of the underlying link.
 //!
 //! ```text
 //! transact --> queue --> link: handshake -> serving --.      handshake: check the schema, monitor _Server

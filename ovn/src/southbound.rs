@@ -28,7 +28,7 @@ const DATABASE: &str = "OVN_Southbound";
 const DEADLINE: Duration = Duration::from_secs(3);
 /// The datapaths of a network: suffixes to its prefix.
 const DATAPATHS: [&str; 3] = ["lr", "ls-int", "ls-ext"];
-/// Columns to read. Those that the database lacks are left out, except for the ones in [`NEEDS`].
+/// Columns to read. Those missing from the database are omitted, except for the ones in [`NEEDS`].
 const CHASSIS: &[&str] = &["_uuid", "name", "hostname", "encaps", "external_ids", "other_config"];
 const PRIVATE: &[&str] = &["name", "nb_cfg"];
 const ENCAP: &[&str] = &["_uuid", "type", "ip"];

@@ -6,8 +6,8 @@
 //! update3 (last') ---------------------------------------------'
 //! ```
 //! Invariants: tables are a consistent snapshot, and advance from the end of one transaction to that of a later one.
-//! Before the first load there are none (not: empty ones). While the link is down they are the last known ones;
-//! [`Tables::epoch`] tells from which link.
+//! Before the first load they are absent, not empty. While the link is down they are the last known ones;
+//! [`Tables::epoch`] identifies the link that they came from.
 
 mod feed;
 mod update;

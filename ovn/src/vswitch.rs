@@ -229,7 +229,7 @@ impl Switch {
     ///
     /// # Errors
     /// The port is not up before the deadline, for example because the switch cannot attach the device;
-    /// [`Error::NotUp`] tells how far it got.
+    /// [`Error::NotUp`] indicates how far it got.
     pub async fn port_up(&self, iface_id: &str, deadline: Duration) -> Result<(), Error> {
         let mut seen = None;
         let mut watch = self.watch();

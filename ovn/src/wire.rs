@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 /// Bytes to request from the system in one read.
 const READ: usize = 64 << 10;
-/// The buffer is extended when less room than this is left.
+/// The buffer is extended when less space than this is left.
 const ROOM: usize = 4 << 10;
 /// A message up to this size is copied out of the buffer, which is then reused; a larger one takes the buffer with it.
 const COPIED: usize = 16 << 10;

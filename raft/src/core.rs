@@ -170,7 +170,7 @@ impl Core {
             answered = tokio::time::timeout(limit, call) => {
                 answered.map_err(|_| format!("the leader, member {leader}, gave no answer within {limit:?}"))
             }
-            () = replaced => Err(format!("the leader, member {leader}, was replaced before it answered")),
+            () = replaced => Err(format!("the leader, member {leader}, was replaced before it responded")),
         }
     }
 
@@ -257,7 +257,7 @@ pub(crate) fn not_leading(reason: ForwardReason) -> String {
     let why = match reason {
         ForwardReason::NotLeader => "the leader has changed",
         ForwardReason::LeadershipTransfer => "the leader is handing over to another member",
-        ForwardReason::LeaseExpired => "the leader does not reach a majority of the voters",
+        ForwardReason::LeaseExpired => "the leader cannot reach a majority of the voters",
     };
     why.into()
 }

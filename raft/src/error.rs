@@ -17,9 +17,9 @@ pub enum Error {
              entry, then start basaltd again", .path.display())]
     DamagedOnlyMember { path: PathBuf, what: String, last: u64 },
     /// The log of the only member is damaged from its beginning.
-    #[error("{}: {what}. The replicated log is damaged from its beginning, and this is the only member: move the \
-             directories `raft` and `identity` away, then restore a backup with `basaltd --restore-state FILE`, or start over \
-             with `basalt init`", .path.display())]
+    #[error("{}: {what}. The replicated log is damaged from the start, and this is the only member: move the directories \
+         `raft` and `identity` aside, then restore a backup with `basaltd --restore-state FILE`, or start over with \
+         `basalt init`", .path.display())]
     DamagedFromStart { path: PathBuf, what: String },
     /// The log cannot be recovered by truncation; the text says why.
     #[error("the log was not recovered: {0}")]

@@ -64,7 +64,7 @@ enum State {
 }
 
 impl RaftCluster {
-    /// Opens the state on disk. A fresh machine gets a handle that is not initialised; a member joins its group again.
+    /// Opens the state on disk. An uninitialised host gets an uninitialised handle; a member rejoins its group.
     ///
     /// # Errors
     /// [`Error::Damaged`] if the log or the snapshot is corrupt: the text says how to rejoin.
@@ -102,14 +102,14 @@ impl RaftCluster {
     /// left.
     pub fn recover_log(options: &Options) -> Result<Recovered, Error> {
         let Some(identity) = NodeIdentity::load(&options.identity_dir)? else {
-            return Err(Error::NotRecovered("this machine is not a member of a cluster".into()));
+            return Err(Error::NotRecovered("this host is not a member of a cluster".into()));
         };
         let _lock = lock(&options.raft_dir)?;
         recovery::recover(options, identity.node_id)
     }
 
     /// Creates a cluster with this member, whose id is 1. Returns once `Init` is applied and the identity is on disk; a
-    /// crash or an error before that leaves a fresh machine.
+    /// crash or an error before that leaves the host uninitialised.
     pub async fn bootstrap(self: &Arc<Self>, init: Init, identity: NodeIdentity) -> Result<(), Error> {
         let _one = self.changing.lock().await;
         self.must_be_fresh()?;
@@ -144,7 +144,7 @@ impl RaftCluster {
         self.start(identity).await.map(drop)
     }
 
-    /// This member's identity; `None` on a fresh machine.
+    /// This member's identity; `None` on an uninitialised host.
     pub fn identity(&self) -> Option<Arc<NodeIdentity>> {
         match &*self.state() {
             State::Fresh => None,
@@ -175,7 +175,7 @@ impl RaftCluster {
         let transferred = leadership.wait_for(|l| l.leader.is_some_and(|id| id != core.identity.node_id));
         match tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await {
             Ok(_) => info!(to, "leadership transferred"),
-            Err(_) => warn!(to, "leadership was not taken over in time"),
+            Err(_) => warn!(to, "the leadership transfer timed out"),
         }
     }
 

@@ -19,8 +19,8 @@ use crate::types::{AppendRequest, LogId, VoteRequest};
 /// No leader is so many entries behind a follower, and no voter so many terms ahead of its log.
 const DISTANCE: u64 = 1_000_000;
 
-/// The term or index with which a recovered member goes on. No group counts as fast as microseconds do, so this is also
-/// beyond earlier recoveries, which an old backup knows nothing of.
+/// The term or index at which a recovered member resumes. No group advances once per microsecond, so this also exceeds
+/// earlier recoveries, which an old backup does not record.
 pub(crate) fn leap(from: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_micros()).unwrap_or_default().max(from + 10 * DISTANCE)

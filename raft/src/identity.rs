@@ -47,7 +47,7 @@ struct Ids {
 }
 
 impl NodeIdentity {
-    /// Reads the identity from its directory; `None` when this is a fresh machine.
+    /// Reads the identity from its directory; `None` on an uninitialised host.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let ids = match read(&dir.join(IDS)) {
             Ok(text) => text,
@@ -71,7 +71,7 @@ impl NodeIdentity {
             write_private(&dir.join(name), text.as_bytes())?;
         }
         let ids = serde_json::to_string(&Ids { node_id: self.node_id, cluster_id: self.cluster_id })
-            .expect("numbers and texts can be written as JSON");
+            .expect("numbers and strings can be serialised as JSON");
         let temporary = dir.join("identity.new");
         write_private(&temporary, ids.as_bytes())?;
         sync_dir(dir)?;

@@ -33,8 +33,8 @@ pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let done = tokio::time::timeout(LIMIT, perform(core, change.clone())).await;
     match done {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(?change, error, "cannot change the group"),
-        Err(_) => warn!(?change, "no quorum agreed to change the group within {LIMIT:?}"),
+        Ok(Err(error)) => warn!(?change, error, "cannot change the Raft membership"),
+        Err(_) => warn!(?change, "no quorum accepted the membership change within {LIMIT:?}"),
     }
 }
 
@@ -63,7 +63,7 @@ fn with_members(state: &ClusterState, which: impl Fn(&Member) -> bool, change: i
     copy
 }
 
-/// Has others take over the vote of a member that is to be removed, one step per call. Returns a guard once the member
+/// Transfers the vote of a member being removed to other members, one step per call. Returns a guard once the member
 /// has no vote: the removal may enter the log while the guard is held.
 pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Option<MutexGuard<'a, PendingRemovals>> {
     let mut removing = core.removing.lock().await;

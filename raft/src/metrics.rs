@@ -40,23 +40,27 @@ impl Metrics {
             Ok(histogram)
         };
         Ok(Metrics {
-            term: gauge("basalt_raft_term", "Term of the group, as this member knows it.")?,
+            term: gauge("basalt_raft_term", "Current Raft term, as seen by this member.")?,
             leader: gauge("basalt_raft_leader", "Node id of the leader; 0 when none is known.")?,
-            is_leader: gauge("basalt_raft_is_leader", "1 when this member leads, and a majority answers it.")?,
-            applied_index: gauge("basalt_raft_applied_index", "Index of the last entry that was applied here.")?,
+            is_leader: gauge(
+                "basalt_raft_is_leader",
+                "1 when this member is the leader and a majority responds to it.",
+            )?,
+            applied_index: gauge("basalt_raft_applied_index", "Index of the last entry applied on this member.")?,
             last_log_index: gauge("basalt_raft_last_log_index", "Index of the last entry in this member's log.")?,
             log_entries: gauge("basalt_raft_log_entries", "Entries in this member's log that are not purged.")?,
             voters: gauge("basalt_raft_voters", "Members that vote.")?,
-            learners: gauge("basalt_raft_learners", "Members that follow without a vote.")?,
-            leader_changes: counter("basalt_raft_leader_changes_total", "Changes of the leader seen by this member.")?,
+            learners: gauge("basalt_raft_learners", "Non-voting members.")?,
+            leader_changes: counter("basalt_raft_leader_changes_total", "Leader changes seen by this member.")?,
             snapshots: counter("basalt_raft_snapshots_total", "Snapshots written by this member.")?,
             snapshot_failures: counter("basalt_raft_snapshot_failures_total", "Snapshots that could not be written.")?,
             proposals_failed: counter(
                 "basalt_raft_proposals_failed_total",
-                "Proposals of this member that were not acknowledged (refusals by apply are answers and not counted).",
+                "Proposals from this member that were not acknowledged (rejections by apply are responses and \
+                 are not counted).",
             )?,
-            commit_seconds: seconds("basalt_raft_commit_seconds", "From proposal to applied here.")?,
-            fsync_seconds: seconds("basalt_raft_fsync_seconds", "Writing and syncing one group commit.")?,
+            commit_seconds: seconds("basalt_raft_commit_seconds", "Time from proposal to local apply.")?,
+            fsync_seconds: seconds("basalt_raft_fsync_seconds", "Time to write and sync one group commit.")?,
         })
     }
 }

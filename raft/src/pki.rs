@@ -46,7 +46,7 @@ impl std::fmt::Debug for KeyAndCertificate {
 
 /// Validity of certificates. Expiry revokes no access here: members are removed by id, clients by fingerprint.
 const YEARS: i64 = 20;
-/// Clocks of fresh machines may be behind.
+/// Clocks of new hosts may be behind.
 const BACKDATE: Duration = Duration::days(2);
 
 /// Makes all keys of a new cluster. `api_names` are DNS names and addresses for the API certificate.

@@ -1,4 +1,4 @@
-//! A member's copy of the replicated state, outside of a running group: to back it up, and to go on without a majority.
+//! A member's copy of the replicated state, outside a running group: for backups, and to continue without a majority.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{Error, NodeIdentity, Options};
 /// Ids of members that a copy may not know of. They are skipped, so that these members count as removed.
 const UNKNOWN_MEMBERS: u64 = 100;
 
-/// Everything that makes a machine a member. Serialised in backups.
+/// Everything that makes a host a member. Serialised in backups.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Replica {
     pub identity: NodeIdentity,
@@ -20,12 +20,13 @@ pub struct Replica {
     pub term: u64,
     pub index: u64,
     pub voters: BTreeSet<NodeId>,
-    /// The state after the last entry, committed or not: a follower cannot tell, and the leader may have acknowledged it.
+    /// The state after the last entry, committed or not: a follower cannot determine which, and the leader may have
+    /// acknowledged it.
     pub state: ClusterState,
 }
 
 impl Replica {
-    /// Reads the copy on disk, also while a member writes it. `None` on a fresh machine. Blocks.
+    /// Reads the copy on disk, even while a member writes it. `None` on an uninitialised host. Blocks.
     pub fn read(options: &Options) -> Result<Option<Self>, Error> {
         let Some(identity) = NodeIdentity::load(&options.identity_dir)? else { return Ok(None) };
         let (meta, state) = latest::read(&options.raft_dir)?;
@@ -41,7 +42,8 @@ impl Replica {
         self.begin(options)
     }
 
-    /// Makes a fresh machine the member of this copy, and the only voter. After a crash, it is that or still fresh. Blocks.
+    /// Makes an uninitialised host the member of this copy, and the only voter. After a crash, the host is either that
+    /// or still uninitialised. Blocks.
     pub fn restore(mut self, options: &Options) -> Result<(), Error> {
         if let Some(identity) = NodeIdentity::load(&options.identity_dir)? {
             return Err(Error::AlreadyMember(identity.cluster_id));

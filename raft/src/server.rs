@@ -32,7 +32,7 @@ use crate::types::{AppendRequest, Fatal, SnapshotMeta, TransferRequest, Vote, Vo
 type Replies = Pin<Box<dyn Stream<Item = Result<Reply, Status>> + Send>>;
 
 impl RaftCluster {
-    /// The gRPC service of the group, for the listener of the cluster port. Each request must carry a
+    /// The gRPC service of the group, for the listener of the cluster port. Each request must include a
     /// [`PeerCertificate`] extension.
     pub fn service(self: &Arc<Self>) -> axum::Router {
         let service = RaftServer::new(Service(Arc::clone(self)));
@@ -74,8 +74,8 @@ impl Service {
             Caller::Removed if core.in_group(from) => Ok(core),
             Caller::Removed => Err(removed::refusal(format!("member {from} was removed from the cluster"))),
             Caller::WrongCertificate => {
-                warn!(from, fingerprint = %certificate.0, "refused a call with the certificate of another member");
-                Err(Status::permission_denied(format!("the certificate is not the one of member {from}")))
+                warn!(from, fingerprint = %certificate.0, "rejected a call with the certificate of another member");
+                Err(Status::permission_denied(format!("the certificate does not belong to member {from}")))
             }
         }
     }
@@ -105,7 +105,7 @@ fn reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status> {
     Ok(Response::new(Reply { body: encode(body)? }))
 }
 
-/// Decodes an append request, and refuses entries if there is no room for them.
+/// Decodes an append request, and rejects entries if there is no space for them.
 fn append_request(core: &Core, message: &Message) -> Result<AppendRequest, Status> {
     let rpc: AppendRequest = decode(&message.body)?;
     if history::is_former_leader(&rpc, applied(core)) {
@@ -128,7 +128,7 @@ fn applied(core: &Core) -> Version {
 }
 
 fn former() -> Status {
-    Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has gone on")
+    Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has advanced")
 }
 
 fn stopped(error: impl Into<EngineError>) -> Status {
@@ -225,7 +225,7 @@ impl Raft for Service {
         let certificate = certificate(&request).cloned();
         let mut stream = request.into_inner();
         let Some(Part::Head(head)) = stream.message().await?.and_then(|chunk| chunk.part) else {
-            return Err(Status::invalid_argument("a snapshot begins with its head"));
+            return Err(Status::invalid_argument("a snapshot must begin with a header"));
         };
         let core = self.admit(certificate.as_ref(), head.from)?;
         let (vote, meta): (Vote, SnapshotMeta) = (decode(&head.vote)?, decode(&head.meta)?);
@@ -237,13 +237,13 @@ impl Raft for Service {
         let mut received = 0u64;
         while let Some(chunk) = stream.message().await? {
             let Some(Part::Data(data)) = chunk.part else {
-                return Err(Status::invalid_argument("a snapshot has one head"));
+                return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
             received += data.len() as u64;
             receiver.write(&data).map_err(full)?;
         }
         if received != head.length {
-            return Err(Status::data_loss("the snapshot was cut short"));
+            return Err(Status::data_loss("the snapshot is truncated"));
         }
         let finished = basalt_runtime::spawn_blocking("raft-snapshot-receive", move || receiver.finish()).await;
         let snapshot = finished.map_err(|e| Status::internal(e.to_string()))?.map_err(full)?;

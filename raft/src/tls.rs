@@ -95,7 +95,7 @@ impl ClientCertVerifier for LoggingVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         self.0.verify_client_cert(end, intermediates, now).inspect_err(|error| {
-            warn!(fingerprint = %fingerprint_of(end), %error, "refused a certificate on the cluster port");
+            warn!(fingerprint = %fingerprint_of(end), %error, "rejected a certificate on the cluster port");
         })
     }
 

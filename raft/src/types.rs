@@ -10,7 +10,7 @@ use openraft::impls::BasicNode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// Ids are the model's node ids as numbers; a node carries the address it had when it was added.
+    /// Ids are the model's node ids as numbers; a node keeps the address it had when it was added.
     pub(crate) TypeConfig:
         D = Request,
         R = Outcome,

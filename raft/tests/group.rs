@@ -41,7 +41,7 @@ async fn a_single_member_keeps_acknowledged_writes() {
     assert_eq!(*before, *after);
 }
 
-/// A peer that closes connections at once, like a machine whose agent is just starting, must not be called in a tight
+/// A peer that closes connections immediately, like a host whose agent is just starting, must not be called in a tight
 /// loop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_closes_connections_is_called_with_pauses() {

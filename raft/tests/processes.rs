@@ -187,7 +187,7 @@ async fn a_leader_that_is_killed_or_frozen_is_replaced_in_time() {
         processes[lost].signal(signal);
         let (took, name) = next_commit(&processes[witness], &format!("r{round}")).await;
         println!("leader {what} to next commit: {took:?}");
-        // The goal is 1.5 s, measured by the benchmark; here other tests may keep the machine busy.
+        // The goal is 1.5 s, measured by the benchmark; here other tests may keep the host busy.
         assert!(took < Duration::from_secs(5), "leader {what}: {took:?}");
         written.push(name);
         if round % 2 == 1 {

@@ -84,7 +84,7 @@ impl Planner<'_> {
             Stage::Leaving { from, .. } if node != from || self.is_open(from) => {
                 Some(self.arrive(instance, evacuation, None))
             }
-            // It goes on when that is back.
+            // It resumes when that member is back.
             Stage::Leaving { .. } if !self.view.online(node) => None,
             // One that could not be moved while it ran is not stopped for another attempt.
             Stage::Leaving { from, moves: true }
@@ -112,7 +112,7 @@ impl Planner<'_> {
                 Down::Yes => Some(self.depart(instance, evacuation, Some(evacuation.origin))),
                 other => self.wait(instance, evacuation, other),
             },
-            // Its home was lost before it has started there. It does that when its home is back.
+            // Its owner was lost before it started there. It starts when its owner is back.
             Stage::Arrived if !instance.settled() && node != evacuation.origin && !self.view.online(node) => {
                 Some(self.leave_behind(instance, evacuation, node))
             }

@@ -19,11 +19,11 @@ use crate::size::bytes;
 pub enum Reason {
     #[error("not the target")]
     NotTarget,
-    #[error("it is there already")]
+    #[error("it is already there")]
     There,
     #[error("not in cluster group {0}")]
     NotInGroup(GroupName),
-    #[error("in none of the cluster groups that the project may use (restricted.cluster.groups)")]
+    #[error("not in any cluster group that the project may use (restricted.cluster.groups)")]
     ClosedToProject,
     #[error("offline")]
     Offline,
@@ -43,22 +43,22 @@ pub enum Reason {
     Kind { kind: Kind },
     #[error("emulates virtual machines, and the running one has KVM")]
     NoKvm,
-    #[error("has KVM, and the running machine is emulated")]
+    #[error("has KVM, and the running VM is emulated")]
     Kvm,
     #[error("has no nested virtualisation (hardware.nested)")]
     NotNested,
-    #[error("cannot run microVMs, which need KVM (`basalt-vmm probe` says what it lacks): use vm.engine=qemu")]
+    #[error("cannot run microVMs, which need KVM (`basalt-vmm probe` reports what is missing): use vm.engine=qemu")]
     NoMicro,
-    #[error("its QEMU {has} lacks the machine type {wants}")]
+    #[error("its QEMU {has} does not support the machine type {wants}")]
     MachineType { has: String, wants: String },
     #[error("storage pool {0} does not exist")]
     NoPool(PoolName),
-    #[error("storage pool {0} is not ready: the member has not made it yet")]
+    #[error("storage pool {0} is not ready: the member has not created it yet")]
     PoolPending(PoolName),
     #[error("storage pool {pool} is not ready: {why}")]
     PoolNotReady { pool: PoolName, why: String },
     #[error(
-        "not enough room in storage pool {pool}: {} of {} is neither used nor promised, {} needed",
+        "not enough space in storage pool {pool}: {} of {} is neither used nor committed, {} needed",
         bytes(*.free), bytes(*.total), bytes(*.needed)
     )]
     Disk { pool: PoolName, free: u64, total: u64, needed: u64 },
@@ -250,7 +250,7 @@ fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<()
     Ok(())
 }
 
-/// Checks that a volume can come to the member. Only its home knows how much it holds: the move itself asks for that.
+/// Checks that a volume can move to the member. Only its owner knows its usage, which the move itself queries.
 fn takes(view: &ClusterState, seat: &Seat<'_>, volume: &Volume) -> Result<(), Reason> {
     if view.has_namesake(seat.member.id, volume) {
         return Err(Reason::VolumeNamesake { volume: volume.name.clone(), pool: volume.pool.clone() });

@@ -1,4 +1,4 @@
-//! Chooses a member for one request, or for all instances that wait for a home.
+//! Chooses a member for one request, or for all instances awaiting placement.
 
 use basalt_model::instance::{Instance, Kind, Origin, Placement};
 use basalt_model::port::Liveness;
@@ -36,7 +36,7 @@ pub struct Choice {
     pub why: String,
 }
 
-/// Decision to propose for an instance without a home.
+/// Decision to propose for an instance without an owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Place {
@@ -91,8 +91,8 @@ pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -
     Ok(Choice { node: board.seats[best].member.id, why })
 }
 
-/// Returns decisions for the instances that wait for a home, oldest first and at most `max` of them. Each decision
-/// takes the earlier ones into account. Instances that were refused before are skipped: the user has already been told.
+/// Returns decisions for the instances awaiting placement, oldest first and at most `max` of them. Each decision takes
+/// the earlier ones into account. Previously rejected instances are skipped: the user has already been notified.
 pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max: usize) -> Vec<Decision> {
     next_placements_with(&mut Ledger::default(), view, liveness, max)
 }
@@ -133,8 +133,8 @@ pub fn next_placements_with(
     waiting.iter().zip(&requests).map(decide).collect()
 }
 
-/// Returns the home of a new instance if other instances have no bearing on it, not even those that are placed at the same
-/// time: only one member can take it, and it needs no promise of memory or disk space.
+/// Returns the owner of a new instance if it does not depend on other instances, even those placed concurrently: only
+/// one member is eligible, and no memory or disk space has to be reserved.
 pub fn only_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
     let request = Request::of(view, instance);
     if request.memory.is_some() || request.disk.is_some() {
@@ -147,7 +147,7 @@ pub fn only_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instan
     seat.load.as_ref().map(|_| seat.member.id)
 }
 
-/// Returns the preferred member for a copy: the home of its source, where no data has to be transferred.
+/// Returns the preferred member for a copy: the owner of its source, where no data has to be transferred.
 fn near(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
     match &instance.spec.origin {
         Origin::Copy(copy) => view.instances.get(&copy.source)?.placement.home().map(|(home, _)| home),
@@ -155,8 +155,7 @@ fn near(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
     }
 }
 
-/// Chooses the next home of an instance that is moving and has no destination yet. Returns `None` if there is nothing to
-/// choose.
+/// Chooses the target for a moving instance that has none yet. Returns `None` if there is nothing to choose.
 pub fn next_home(
     view: &ClusterState,
     liveness: &dyn Liveness,
@@ -166,8 +165,8 @@ pub fn next_home(
     Some(place(view, liveness, &request))
 }
 
-/// Returns the request of an instance that is moving and has no destination yet: a member other than its present home,
-/// unless the user names one. Returns `None` if there is nothing to choose.
+/// Returns the request for a moving instance that has no target yet: a member other than its current owner, unless the
+/// user names one. Returns `None` if there is nothing to choose.
 pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request> {
     let on_its_way = instance.placement.moving().filter(|m| m.to.is_none())?;
     let plan = &on_its_way.plan;

@@ -47,8 +47,7 @@ pub struct Request {
     pub cpu: Option<Cpu>,
     /// Machine type that a virtual machine keeps.
     pub machine_type: Option<String>,
-    /// Whether a virtual machine is emulated. Only set if it is to run on while it moves: that needs a member that does the
-    /// same.
+    /// Whether a VM is emulated. Only set for live migration, which needs a target that runs it the same way.
     pub emulated: Option<bool>,
     /// The member that has the instance now. Volumes elsewhere are others, even if their names are the same.
     pub home: Option<NodeId>,
@@ -120,7 +119,7 @@ pub(crate) fn wants(kind: Kind, layers: &Layers<'_>, key: &Key<bool>) -> bool {
     kind == Kind::VirtualMachine && key.read(layers.value(key.name()))
 }
 
-/// Returns the machine type that a virtual machine keeps, unless it is to get new hardware for this `hardware.version`.
+/// Returns the machine type that a VM keeps, unless it will get new hardware for this `hardware.version`.
 fn machine_type(config: &Config, version: Option<&str>) -> Option<String> {
     let kept = instance::VOLATILE_VM_DEFINITION.text(config)?;
     let machine_type = kept.split(' ').next()?;

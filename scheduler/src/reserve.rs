@@ -1,5 +1,5 @@
-//! Finds out whether there is enough memory in reserve for failover: for each member, whether others have room for its
-//! instances if it were lost.
+//! Checks whether enough memory is in reserve for failover: for each member, whether the others have capacity for its
+//! instances if it is lost.
 //!
 //! What instances are promised counts, and not what they use now: otherwise a warning would come and go with the load.
 
@@ -22,8 +22,8 @@ impl Liveness for Promises {
     }
 }
 
-/// Returns the members whose loss would leave instances down for lack of memory elsewhere, with these instances. Only those
-/// count that others would take over by themselves, and only one member is lost at a time.
+/// Returns the members whose loss would leave instances down due to insufficient memory elsewhere, with those
+/// instances. Only instances with automatic failover count, and only one member is lost at a time.
 pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     let is_covered = |instance: &&Instance| match instance.placement {
         Placement::On { node, .. } => {
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// Three members of 8 GiB. Each instance has a home, a member with a copy, and memory.
+    /// Three members of 8 GiB. Each instance has an owner, a member with a copy, and memory.
     fn cluster(instances: &[(&str, u64, u64, &str)]) -> ClusterState {
         let mut state = ClusterState::default();
         for id in [1, 2, 3].map(NodeId) {

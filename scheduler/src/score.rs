@@ -57,11 +57,11 @@ impl Score {
         } else if self.slow != next.slow {
             "it has KVM"
         } else if self.siblings != next.siblings {
-            "it is apart from instances with similar names"
+            "it is separate from instances with similar names"
         } else if self.busy != next.busy {
             "its CPUs are less busy"
         } else if self.memory != next.memory {
-            "it has promised less of its memory"
+            "it has committed less of its memory"
         } else if self.instances != next.instances {
             "it has fewer instances"
         } else {

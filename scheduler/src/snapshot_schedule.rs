@@ -63,11 +63,11 @@ pub fn are_allowed(view: &StateView, project: &ProjectName) -> bool {
     project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
 }
 
-/// Returns the snapshot that the schedule wants at each start of the instance. Its home takes it.
+/// Returns the snapshot that the schedule requires at each start of the instance. Its owner takes it.
 pub fn at_start(view: &StateView, instance: &Instance, at: Timestamp) -> Option<SnapshotCommand> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let last = instance.current_report().filter(|report| report.made)?.at;
-    // The home reports every start. A snapshot since then has the same files: the start failed, and is tried again.
+    // The owner reports every start. A snapshot since then has the same files: the start failed and is being retried.
     let has_run = !view.snapshots_of(instance.id).any(|snapshot| snapshot.created_at > last);
     let wanted = has_run && schedule(view, instance, &config).is_some_and(|schedule| schedule.at_start);
     wanted.then(|| create(view, instance, at)).flatten()

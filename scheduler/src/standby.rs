@@ -23,7 +23,7 @@ use crate::{Request, Unplaceable, filter};
 /// Seconds that a member may be offline before its copies are made elsewhere.
 const TIMEOUT: u64 = 600;
 
-/// The members that are to keep copies of an instance.
+/// The members assigned to keep copies of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standbys {
     pub id: InstanceId,
@@ -57,7 +57,7 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         let request = Request {
             target: away(&instance.target),
             not: Some(home),
-            // It does not run there, and has its storage volumes at home.
+            // It does not run there, and its storage volumes stay on the owner.
             memory: None,
             volumes: BTreeSet::new(),
             ..Request::from_layers(view, instance, &profiles.layers(instance))
@@ -169,7 +169,7 @@ mod tests {
         state
     }
 
-    /// Returns where copies are to be, if that changes, and whether some are missing.
+    /// Returns where copies should be, if that changes, and whether any are missing.
     fn planned(state: &ClusterState, at: u64) -> Option<(Vec<u64>, bool)> {
         let plan = standbys(state, &Unheard, Timestamp::default().plus_secs(at)).pop()?;
         Some((plan.nodes.iter().map(|node| node.0).collect(), plan.refused.is_some()))

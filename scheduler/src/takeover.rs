@@ -1,4 +1,5 @@
-//! Chooses the members that take over instances of a lost one: those that have a copy and room, the newest copies first.
+//! Chooses the members that take over the instances of a lost member: those with a copy and capacity, newest copies
+//! first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,8 +18,8 @@ use crate::{Request, filter};
 /// Copies whose ages differ by less than so many seconds are as good as each other.
 const SIMILAR: u64 = 30;
 
-/// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first, while
-/// there is room. `copies` has the members that keep copies, with their ages in seconds.
+/// Returns a member for each instance, or why there is none. Those with a higher `boot.autostart.priority` come first,
+/// while capacity remains. `copies` lists the members that keep copies, with the copies' ages in seconds.
 pub fn successors(
     view: &ClusterState,
     liveness: &dyn Liveness,

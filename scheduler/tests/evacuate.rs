@@ -1,4 +1,4 @@
-//! Members are emptied and filled again, by the planner alone: each step is applied, and homes do what is asked of them.
+//! Members are evacuated and restored by the planner alone: each step is applied, and owners execute their requests.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 

@@ -54,7 +54,7 @@ fn add(state: &mut ClusterState, instance: Instance) {
     state.instances.insert(instance.id, instance);
 }
 
-/// `members` machines alike, with a pool of 100 GiB each, a network, and a default profile that uses both.
+/// `members` identical hosts, with a pool of 100 GiB each, a network, and a default profile that uses both.
 fn cluster(members: impl IntoIterator<Item = Member>) -> ClusterState {
     let mut state = ClusterState::default();
     let mut status = BTreeMap::new();
@@ -276,8 +276,8 @@ fn the_refusal_names_every_member_with_its_reason() {
         node3: scheduler.instance=manual: takes only instances that name it as target; \
         node4: scheduler.instance=group: takes only instances that name it or one of its groups as target; \
         node5: architecture is aarch64, not x86_64; node6: cannot run instances of type container; \
-        node7: storage pool default is not ready: the member has not made it yet; \
-        node8: not enough room in storage pool default: 1 GiB of 1 GiB is neither used nor promised, 10 GiB needed; \
+        node7: storage pool default is not ready: the member has not created it yet; \
+        node8: not enough space in storage pool default: 1 GiB of 1 GiB is neither used nor committed, 10 GiB needed; \
         node9: has no CPU 2: it has 2; node10: not enough memory: 1 GiB free of 1 GiB, 2 GiB needed; \
         node11: not enough memory: 512 MiB free of 8 GiB, 2 GiB needed";
     assert_eq!(text, wanted);
@@ -297,7 +297,7 @@ fn a_choice_is_explained() {
     assert_eq!(explained(any.clone()), (1, "it is as good as any (node4: evacuated)".to_owned()));
     // The member where the instance is now is no alternative.
     let away = Request { not: Some(NodeId(1)), ..any.clone() };
-    assert_eq!(explained(away), (3, "it has promised less of its memory (node4: evacuated)".to_owned()));
+    assert_eq!(explained(away), (3, "it has committed less of its memory (node4: evacuated)".to_owned()));
     let named = Request { target: Target::Member(MemberName::new("node2").unwrap()), ..any };
     assert_eq!(explained(named), (2, "it is the target".to_owned()));
 }
@@ -375,7 +375,7 @@ fn vms_go_where_they_can_run_well() {
     set(&mut vm, "volatile.vm.definition", "pc-q35-7.2");
     assert_eq!(explained(&state, &vm).0, 2);
     set(&mut vm, "volatile.vm.definition", "pc-q35-9.1");
-    let lacks = "no other member can take it (node2: its QEMU 7.2.22 lacks the machine type pc-q35-9.1)";
+    let lacks = "no other member can take it (node2: its QEMU 7.2.22 does not support the machine type pc-q35-9.1)";
     assert_eq!(explained(&state, &vm), (1, lacks.to_owned()));
     let mut renewed = vm.clone();
     set(&mut renewed, "hardware.version", "2");
@@ -483,7 +483,7 @@ fn a_large_cluster_is_summed_once_a_call() {
     let decisions = next_placements(&state, &Heard::default(), 100);
     let took = begin.elapsed();
     assert_eq!(decisions.len(), 100);
-    // Generous for a debug build on a busy machine; sums made once a request would take minutes.
+    // Generous for a debug build on a busy host; recomputing the sums per request would take minutes.
     assert!(took < Duration::from_secs(20), "{took:?}");
     println!("100 placements among 5,000 members and 50,000 instances: {took:?}");
 }

@@ -138,7 +138,7 @@ impl Tree {
             NodeKind::CharDevice => fs::FileType::CharacterDevice,
             NodeKind::BlockDevice => fs::FileType::BlockDevice,
             NodeKind::File | NodeKind::Dir | NodeKind::Symlink => {
-                return Err(invalid_path("would name no special file"));
+                return Err(invalid_path("would not refer to a special file"));
             }
         };
         let location = self.locate(path.as_ref())?;

@@ -215,7 +215,7 @@ pub(crate) fn set_size(directory: &Path, size: Option<u64>) -> Result<(), Error>
 /// Grows the disk. A smaller size is an error, and so is any other one for an ISO image.
 pub(crate) fn grow(directory: &Path, size: u64) -> Result<(), Error> {
     if let (Content::Iso, found) = find(directory).map_err(|error| failed(directory, error))? {
-        let why = format!("an ISO image keeps its size of {found} bytes");
+        let why = format!("an ISO image has a fixed size of {found} bytes");
         return if size == found { Ok(()) } else { Err(Error::invalid("size", why)) };
     }
     let size = rounded(size);
@@ -248,7 +248,7 @@ pub(crate) fn has_grown(disk: &File, size: u64) -> io::Result<()> {
 
 pub(crate) fn cannot_shrink(found: u64, size: u64) -> Error {
     let [found, size] = [found, size].map(|bytes| bytes >> 20);
-    Error::invalid("size", format!("a disk cannot shrink: it has {found} MiB, and {size} MiB were requested"))
+    Error::invalid("size", format!("a disk cannot shrink: it is {found} MiB, and {size} MiB were requested"))
 }
 
 /// The size that a disk gets if this one is requested.

@@ -5,7 +5,7 @@ use std::io;
 use basalt_model::{Epoch, VolumeId};
 use basalt_runtime::{BoxError, ExecError};
 
-/// Category of an error, which tells callers how to react.
+/// Category of an error, which indicates how callers should react.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
     /// The object does not exist.
@@ -49,8 +49,8 @@ pub enum Error {
         /// Why.
         why: String,
     },
-    /// The volume carries another epoch than the caller holds: one of the two is stale, and nothing was touched.
-    #[error("volume {id} carries epoch {found}, not {wanted}")]
+    /// The volume's epoch differs from the caller's: one of the two is stale, and nothing was changed.
+    #[error("volume {id} has epoch {found}, not {wanted}")]
     Epoch {
         /// The volume.
         id: VolumeId,

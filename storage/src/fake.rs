@@ -87,7 +87,7 @@ impl FakeStore {
         disk::attach(&self.path(id), true).map_err(host)
     }
 
-    /// The volume if it is complete; one with another epoch is an error, unless it is to be replaced.
+    /// The volume if it is complete; one with another epoch is an error, unless it will be replaced.
     fn existing(&self, state: &State, wanted: &NewVolume) -> Result<Option<Attached>, Error> {
         if wanted.content == Content::Files {
             self.limited(wanted.size)?;
@@ -115,7 +115,7 @@ fn complete(state: &State, id: VolumeId) -> Result<&Volume, Error> {
 }
 
 fn fault(method: &'static str, kind: ErrorKind) -> Error {
-    let (what, why) = ("fake pool".to_owned(), format!("injected fault of {method}"));
+    let (what, why) = ("fake pool".to_owned(), format!("injected fault in {method}"));
     match kind {
         ErrorKind::NotFound => Error::NotFound { what: why },
         ErrorKind::NoSpace => Error::NoSpace { place: what, step: why, source: "injected".into() },

@@ -49,7 +49,7 @@ impl Read for Feed {
 }
 
 /// Reads `input` into the channel. Never returns: errors go through the channel too, and the other end decides when
-/// everything is done. Cancel-safe: the next call goes on where this one was.
+/// everything is done. Cancel-safe: the next call resumes where this one stopped.
 pub async fn pump(
     input: &mut (dyn AsyncRead + Send + Unpin),
     to: &mpsc::Sender<Chunk>,
@@ -58,7 +58,7 @@ pub async fn pump(
     while let Ok(room) = to.reserve().await {
         let mut chunk = Vec::with_capacity(CHUNK);
         let read = tokio::time::timeout(SILENCE, input.read_buf(&mut chunk)).await;
-        let read = read.unwrap_or_else(|_| Err(bad("the sender has fallen silent")));
+        let read = read.unwrap_or_else(|_| Err(bad("the sender stopped sending data")));
         let goes_on = matches!(read, Ok(1..));
         passed(chunk.len() as u64);
         room.send(read.map(|_| chunk));

@@ -13,7 +13,7 @@ pub struct StorageHost {
     pub state_dir: PathBuf,
     /// Runs host commands.
     pub runner: Arc<dyn CommandRunner>,
-    /// The name of the state directory: several may be on one machine, and each has pools of its own.
+    /// The name of the state directory: one host may have several, each with its own pools.
     pub member: MemberName,
 }
 

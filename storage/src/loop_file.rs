@@ -51,14 +51,15 @@ pub(crate) fn make(path: &Path, size: Option<u64>) -> io::Result<()> {
 pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::FileTooLarge | io::ErrorKind::InvalidInput => {
-            Error::invalid(pool, "size is more than a file can have on the disk below the pool")
+            Error::invalid(pool, "size exceeds the maximum file size on the disk that holds the pool")
         }
         _ => Error::io(pool, "enlarge file", error),
     };
     let file = File::options().write(true).open(path).map_err(failed)?;
     let length = file.metadata().map_err(failed)?.len();
     if size < length {
-        let why = format!("size must be at least {}MiB, which it has: a pool can only grow", length.div_ceil(1 << 20));
+        let why =
+            format!("size must be at least {}MiB, its current size: a pool can only grow", length.div_ceil(1 << 20));
         return Err(Error::invalid(pool, why));
     }
     file.set_len(size).map_err(failed)?;
@@ -68,7 +69,7 @@ pub(crate) async fn grow(pool: &str, path: &Path, size: u64) -> Result<(), Error
 
 /// The error of a pool that has no loop file, or one that its driver cannot enlarge.
 pub(crate) fn fixed(pool: &str) -> Error {
-    Error::unsupported(pool, "basaltd cannot enlarge what it was made on: use the tools of the host")
+    Error::unsupported(pool, "basaltd cannot enlarge the storage that it was made on: use the tools of the host")
 }
 
 /// A fifth of what is free, between 5 and 30 GiB.
@@ -105,7 +106,7 @@ mod tests {
         for _ in 0..2 {
             grow("pool fast", &path, 2 * GIB).await.unwrap();
         }
-        for (size, says) in [(GIB, "at least 2048MiB"), (u64::MAX, "more than a file can have")] {
+        for (size, says) in [(GIB, "at least 2048MiB"), (u64::MAX, "exceeds the maximum file size")] {
             let refused = grow("pool fast", &path, size).await.unwrap_err().to_string();
             assert!(refused.contains(says), "{refused}");
         }

@@ -51,9 +51,9 @@ impl Memory {
             Ok(true) => Err(Error::Host {
                 place: self.pool.clone(),
                 step: format!("the pool on {} is missing", self.place.display()),
-                source: "mount or bring back what was there, or delete the pool with all that it held".into(),
+                source: "mount or restore what was there, or delete the pool and all its contents".into(),
             }),
-            Err(error) => Err(Error::io(&self.pool, "look for its former place", error)),
+            Err(error) => Err(Error::io(&self.pool, "look for its previous location", error)),
         }
     }
 

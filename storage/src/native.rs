@@ -33,7 +33,7 @@ pub trait Native: Send + Sync + Debug {
         _out: &mut (dyn AsyncWrite + Send + Unpin),
         _progress: &Progress,
     ) -> Result<(), Error> {
-        Err(Error::unsupported(format!("volume {id}"), "its pool cannot send the rest of a stream"))
+        Err(Error::unsupported(format!("volume {id}"), "its pool cannot resume sending a stream"))
     }
 
     /// Like [`Streams::build`](crate::Streams::build), for a volume that can also receive such streams. The caller has

@@ -74,15 +74,15 @@ pub trait Volumes: Send + Sync + Debug {
     /// Attaches a complete volume; `None` when there is no complete one.
     async fn open(&self, id: VolumeId) -> Result<Option<Attached>, Error>;
 
-    /// Whether the pool can limit the files of a volume. Where it cannot, their size is [`Error::Unsupported`]: users
-    /// have to be told.
+    /// Whether the pool can limit the files of a volume. If not, setting their size is [`Error::Unsupported`]: users
+    /// must be notified.
     fn limits_files(&self) -> bool;
 
     /// Files: sets or removes the limit for the volume's content, including the part from its image;
     /// [`Error::Unsupported`] if the pool does not [limit files](Self::limits_files), [`Error::Invalid`] if the volume
-    /// holds more already. Block: grows the disk, even under a running guest; a smaller size is [`Error::Invalid`], and
-    /// `None` changes nothing. ISO: any other size is [`Error::Invalid`]. A pool without room for what it is to reserve is
-    /// [`Error::NoSpace`]. The volume of an instance that has this size already stays as it is if only the accounting is
+    /// already holds more. Block: grows the disk, even under a running guest; a smaller size is [`Error::Invalid`], and
+    /// `None` changes nothing. ISO: any other size is [`Error::Invalid`]. Insufficient pool space for the reservation
+    /// is [`Error::NoSpace`]. An instance volume that already has this size is left unchanged if only the accounting is
     /// impossible.
     async fn resize(&self, id: VolumeId, size: Option<u64>, accounting: Accounting) -> Result<(), Error>;
 
@@ -90,15 +90,15 @@ pub trait Volumes: Send + Sync + Debug {
     /// success.
     async fn destroy(&self, id: VolumeId) -> Result<(), Error>;
 
-    /// Bytes that the volume takes, without what is only reserved for it. Those that it shares with its image count only if
-    /// the pool cannot tell them apart. May walk the tree: seconds, not microseconds.
+    /// Bytes that the volume uses, excluding space that is only reserved. Bytes shared with its image count only if the
+    /// pool cannot distinguish them. May walk the tree: seconds, not microseconds.
     async fn usage(&self, id: VolumeId) -> Result<u64, Error>;
 
     /// Size and use of the whole pool.
     async fn space(&self) -> Result<Space, Error>;
 
-    /// What is wrong with the disks below a pool that works nevertheless, such as a mirror with one disk. `None` if
-    /// nothing is, or if the driver cannot tell.
+    /// What is wrong with the underlying disks of a pool that still works, such as a mirror with one disk. `None` if
+    /// nothing is, or if the driver cannot detect it.
     async fn fault(&self) -> Result<Option<String>, Error> {
         Ok(None)
     }

@@ -130,7 +130,9 @@ pub(crate) fn recover(root: &Path) -> Result<Option<IdMap>, Error> {
     match read()? {
         Some(State::Done(map)) if map.base != 0 => Ok(Some(map)),
         Some(State::Done(_)) | None => Ok(None),
-        Some(State::Moving { .. }) => Err(failed(root, "finish id map", io::Error::other("another move has begun"))),
+        Some(State::Moving { .. }) => {
+            Err(failed(root, "finish id map", io::Error::other("another ID shift has started")))
+        }
     }
 }
 
@@ -170,7 +172,7 @@ fn volume(root: &Path) -> Result<Tree, Error> {
 /// `step` is called before each change, for tests to interrupt the run there.
 fn run(root: &Path, target: IdMap, step: &mut dyn FnMut() -> io::Result<()>) -> Result<(), Error> {
     if target.size == 0 || target.base.checked_add(target.size).is_none() {
-        return Err(Error::invalid("id map", format!("{}+{} is not a range of ids", target.base, target.size)));
+        return Err(Error::invalid("id map", format!("{}+{} is not an ID range", target.base, target.size)));
     }
     if target.base != 0 && target.base < target.size {
         return Err(Error::invalid("id map", format!("{}+{} overlaps the guest's ids", target.base, target.size)));

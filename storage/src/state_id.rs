@@ -1,4 +1,4 @@
-//! The name of a state directory on its machine.
+//! The name of a state directory on its host.
 //!
 //! Several agents may share a machine, so zpools and the stamps of pools name the state directory that they belong to. The
 //! name is stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases

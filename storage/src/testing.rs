@@ -95,7 +95,7 @@ pub async fn conformance(subject: &Subject) {
     assert!(ok(subject.store.volumes.list().await).is_empty(), "the suite leaves no volume");
 }
 
-/// Tells how long a part takes: on an emulated machine, the suite takes many minutes.
+/// Reports how long a part takes: in an emulated VM, the suite takes many minutes.
 async fn part(name: &str, checks: impl Future<Output = ()>) {
     let begun = std::time::Instant::now();
     checks.await;
@@ -270,8 +270,8 @@ async fn concurrency(subject: &Subject) {
             concurrent_volumes(subject).await;
         }
     };
-    // An emulated machine takes minutes.
-    tokio::time::timeout(Duration::from_secs(600), rounds).await.expect("calls at once do not hang");
+    // An emulated VM takes minutes.
+    tokio::time::timeout(Duration::from_secs(600), rounds).await.expect("concurrent calls do not hang");
 }
 
 async fn concurrent_volumes(subject: &Subject) {
@@ -282,7 +282,7 @@ async fn concurrent_volumes(subject: &Subject) {
     let mut paths: Vec<_> = made.await.into_iter().map(|root| ok(root).path).collect();
     paths.sort();
     paths.dedup();
-    assert_eq!(paths.len(), ids.len(), "each volume has a root of its own");
+    assert_eq!(paths.len(), ids.len(), "each volume has its own root");
     let gone = futures_util::future::join_all(ids.iter().map(|id| subject.store.volumes.destroy(*id))).await;
     gone.into_iter().for_each(ok);
 }

@@ -157,7 +157,8 @@ pub enum Attached {
     Device {
         /// A raw image or a block device.
         disk: PathBuf,
-        /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams carry it with the disk.
+        /// A directory for the engine's small files, such as NVRAM. Snapshots, copies and streams include it with the
+        /// disk.
         state: PathBuf,
         /// Bytes that the guest sees.
         size: u64,

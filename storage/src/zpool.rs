@@ -1,4 +1,4 @@
-//! Names of our zpools: the default ones, and what they tell about the state directory that the zpools belong to.
+//! Names of our zpools: the default ones, and what they indicate about the state directory that the zpools belong to.
 
 mod label;
 
@@ -37,7 +37,7 @@ pub(crate) fn owners(state_dir: &Path) -> io::Result<(Vec<MemberName>, bool)> {
         let (Some(pool), Some(kind)) = (path.file_stem(), path.extension()) else { continue };
         let vdev = if kind == "import" { path.join("vdev") } else { path.clone() };
         let zpool = name_on(&vdev).unwrap_or_else(|error| {
-            tracing::error!(vdev = %vdev.display(), %error, "cannot tell which zpool this belongs to");
+            tracing::error!(vdev = %vdev.display(), %error, "cannot determine which zpool this belongs to");
             complete = false;
             None
         });

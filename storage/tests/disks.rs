@@ -27,7 +27,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// `None`, reported as a skip, on a host that lacks something.
+    /// `None`, reported as a skip, on a host that is missing a requirement.
     async fn make() -> Option<Setup> {
         if !nix::unistd::geteuid().is_root() {
             basalt_facility::skip(module_path!(), "owners can only be set by root");

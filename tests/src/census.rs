@@ -1,5 +1,5 @@
-//! A census of the hosts, taken from outside the product and compared with what the cluster reports: no orphaned volume,
-//! runtime directory, cgroup, link or guest, and no instance with two homes.
+//! An inventory of the hosts, taken from outside the product and compared with what the cluster reports: no orphaned
+//! volume, runtime directory, cgroup, link or guest, and no instance with two owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -133,7 +133,7 @@ fn is_standby(id: &str) -> bool {
     id.as_bytes()[14] >= b'8'
 }
 
-/// Whether nothing is left on a node of volumes that were on their way.
+/// Whether a node has no leftovers from volume transfers.
 pub fn is_clean(node: &Node) -> bool {
     let is_empty = |directory: &Path| std::fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none());
     let pools = directories(&node.dir.join("storage-pools"));

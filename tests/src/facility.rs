@@ -1,4 +1,4 @@
-//! Checks which tests this machine can run.
+//! Checks which tests this host can run.
 
 use basalt_facility::ONE_KERNEL;
 pub use basalt_facility::skip;
@@ -57,7 +57,7 @@ pub fn screens() -> Missing {
         .or_else(|| viewer.map(|program| format!("{program} is installed, and would open")))
 }
 
-/// Virtual machines that move from one node to another while they run: for a moment, both have the machine.
+/// Live migration of VMs between nodes: the VM briefly exists on both.
 pub fn moving_machines() -> Missing {
     let vsock = "/dev/vhost-vsock";
     let twice = || format!("{vsock} does not take a machine twice, and {ONE_KERNEL}");
@@ -69,7 +69,7 @@ pub fn microvms() -> Missing {
     testbed().or_else(|| (!std::path::Path::new("/dev/kvm").exists()).then(|| "there is no /dev/kvm".into()))
 }
 
-/// A machine that is emulated, and the tools that make it.
+/// An emulated VM, and the tools that build it.
 pub fn emulation() -> Missing {
     let root = if host::is_root() { None } else { Some("the machine's disk can only be made by root".into()) };
     root.or_else(|| missing_program(&["qemu-system-x86_64", "mmdebstrap", "mkfs.ext4", "cpio", "busybox", "modprobe"]))

@@ -38,8 +38,8 @@ pub fn which(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Cargo, for builds within a test. It is not told of the package that is being tested: crates whose build scripts look at
-/// that would be built anew, now and by the next command.
+/// Cargo, for builds within a test. The package under test is hidden from it: crates whose build scripts depend on that
+/// would be rebuilt, now and by the next command.
 pub fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     let of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");

@@ -1,5 +1,5 @@
 //! A simplestreams image server for the busybox image: static files over TLS, in the namespace of a testbed's fabric.
-//! An [`Authority`] issues its certificate, and clients and nodes are told to trust that authority.
+//! An [`Authority`] issues its certificate, and clients and nodes are configured to trust that authority.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -20,7 +20,7 @@ pub const BOOT: Duration = Duration::from_secs(180);
 const IDLE: Duration = Duration::from_secs(540);
 /// How many lines of each log are shown.
 const LINES: usize = 40;
-/// The program that carries vsock on hosts whose kernel does not, and its thread that serves the guest.
+/// The program that provides vsock on hosts whose kernel does not, and its thread that serves the guest.
 const VSOCK: &str = "vhost-device-vsock";
 const WORKER: &str = "vring_worker";
 

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::{testbed, wait};
 
-/// Bytes of each machine.
+/// Memory of each VM, in bytes.
 pub const MEMORY: u64 = 128 << 20;
 /// Prints `x` and sleeps: `mov dx, 0x3f8; mov al, 'x'; out dx, al; hlt`.
 pub const IDLE: &[u8] = &[0x66, 0xba, 0xf8, 0x03, 0xb0, b'x', 0xee, 0xf4];
@@ -55,7 +55,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Starts an empty machine that would boot this code.
+    /// Starts an empty VM that would boot this code.
     pub fn start(code: &[u8]) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let file = |name: &str| directory.path().join(name);
@@ -82,7 +82,7 @@ impl Monitor {
         Ok(Monitor { process, directory })
     }
 
-    /// Starts a machine that runs this code.
+    /// Starts a VM that runs this code.
     pub fn boot(code: &[u8]) -> Result<Self> {
         let monitor = Monitor::start(code)?;
         monitor.tell(&Request::Boot, None)?;

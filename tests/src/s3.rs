@@ -78,7 +78,7 @@ impl S3Store {
         self.state().is_full = is_full;
     }
 
-    /// Makes the next changes without telling.
+    /// Applies the next changes without replying.
     pub fn lose_replies(&self, count: usize) {
         self.state().lost = count;
     }

@@ -1,4 +1,4 @@
-//! Several nodes on one machine. Each is a real `basaltd` with its own network namespace and state directory; a bridge
+//! Several nodes on one host. Each is a real `basaltd` with its own network namespace and state directory; a bridge
 //! connects them.
 //!
 //! ```text

@@ -14,8 +14,8 @@ pub use crate::machines::BOOT;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Options of `launch` for a machine that takes little time. Most of what a move costs is its memory and the questions to its
-/// agent, and half of what a boot costs is UEFI.
+/// `launch` options for a VM that boots and moves quickly. Its memory and the queries to its agent dominate the cost of
+/// a move, and UEFI takes half of the boot time.
 pub const SMALL: [&str; 4] =
     ["-climits.memory=192MiB", "-csecurity.agent.metrics=false", "-csecurity.csm=true", "-csecurity.secureboot=false"];
 
@@ -43,7 +43,7 @@ pub fn launch_machine(bed: &Testbed, name: &str, home: &Node, options: &[&str]) 
     home.basalt(&[&launch[..], options].concat()).map(drop)
 }
 
-/// Waits until the agent in a machine responds. It does so some time after a start, and after a move.
+/// Waits until the agent in a VM responds, which takes some time after a start or a move.
 ///
 /// # Errors
 /// If it does not.
@@ -116,8 +116,8 @@ pub fn wait_for_guard(home: &Node) -> Result<()> {
     wait::until_true("the cluster knows that", 10 * SECOND, || Ok(begun.elapsed() > 3 * SECOND))
 }
 
-/// Waits until all leases are as long as the cluster was told at that moment. Until then, some of the former length may
-/// be in force.
+/// Waits until all leases have the duration that was configured at that moment. Until then, some with the previous
+/// duration may be in effect.
 ///
 /// # Errors
 /// If that takes too long.

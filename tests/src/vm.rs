@@ -1,4 +1,4 @@
-//! Small machines, emulated by QEMU, for tests that the host's own kernel or hardware cannot run.
+//! Small VMs, emulated by QEMU, for tests that the host's own kernel or hardware cannot run.
 //!
 //! ```text
 //!  image.sh -----once----> kernel, initrd, root.ext4        below the directory `deep` of cargo's target directory
@@ -18,12 +18,12 @@ use anyhow::{Context, Result, bail};
 use crate::host;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
-/// What the machine prints last.
+/// What the VM prints last.
 const ENDED: &str = "== ended with ";
-/// Room on the disk of a job beside its files.
+/// Space on a job's disk in addition to its files.
 const ROOM: u64 = 16 << 20;
 
-/// What a machine is made for.
+/// The purpose of a VM.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     /// It has ZFS in its kernel.
@@ -34,7 +34,7 @@ pub enum Kind {
     Kvm,
 }
 
-/// What a machine does, as root.
+/// What a VM runs, as root.
 #[derive(Debug)]
 pub struct Job<'a> {
     pub kind: Kind,
@@ -47,17 +47,17 @@ pub struct Job<'a> {
     pub limit: Duration,
 }
 
-/// Runs a job, and returns what it printed, after other tests that use a machine. Makes the machine first, which takes up to a
-/// quarter of an hour once.
+/// Waits for other tests that use a VM, runs a job, and returns its output. Builds the VM first, which takes up to 15
+/// minutes the first time.
 ///
 /// # Errors
-/// If the machine cannot be made, or the job fails or does not end in time. The error holds the end of the output.
+/// If the VM cannot be built, or the job fails or times out. The error contains the end of the output.
 pub fn run(job: &Job<'_>) -> Result<String> {
-    // Each machine takes all processors, and they share their images and a log.
+    // Each VM uses all CPUs, and the VMs share their images and a log.
     let _turn = host::lock("emulated-host")?;
     let (name, board) = match job.kind {
         Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -smp 2 -m 3072"),
-        // With all that QEMU can emulate (`max`), the guests of the machine hang.
+        // With every feature that QEMU can emulate (`max`), the VM's nested guests hang.
         Kind::Hypervisor => {
             ("hypervisor", "-machine q35 -cpu EPYC,+svm -smp 2 -m 6144 -device intel-iommu,intremap=on")
         }
@@ -117,7 +117,7 @@ fn make_disk(job: &Job<'_>, files: &Path, disk: &Path) -> Result<()> {
     let mut size = ROOM;
     for file in job.files {
         let copy = files.join(file.file_name().context("a file has a name")?);
-        // With room for the file system's own records.
+        // With space for the file system's metadata.
         size += std::fs::copy(file, copy).with_context(|| file.display().to_string())? / 10 * 11;
     }
     let script = files.join("run");

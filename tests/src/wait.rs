@@ -27,8 +27,7 @@ pub(crate) fn until_late<T>(
     let begun = Instant::now();
     let mut pause = Duration::from_millis(2);
     loop {
-        // Measured before the check: a slow check, or a machine that was suspended, must not hide that the condition is
-        // met.
+        // Measured before the check: a slow check or a suspended host must not hide that the condition is met.
         let late = missed(begun.elapsed());
         let last = match look() {
             Ok(Some(found)) => return Ok(found),
@@ -39,7 +38,7 @@ pub(crate) fn until_late<T>(
             bail!("{what}: not within {limit} ({last})");
         }
         std::thread::sleep(pause);
-        // A check may start a client, and would take a core from what it waits for, such as the boot of an emulated machine.
+        // A check may start a client, and would take a core from what it waits for, such as the boot of an emulated VM.
         pause = (pause * 2).min((begun.elapsed() / 20).clamp(SHORT_PAUSE, LONG_PAUSE));
     }
 }

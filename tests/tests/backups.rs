@@ -57,7 +57,7 @@ fn instance(cli: &Cli, node: &Node) {
     let read = |name: &str| std::fs::read(cli.home().join(name)).unwrap();
     assert!(read("c1.tar.gz").starts_with(&[0x1f, 0x8b]) && read("alone.tar").starts_with(b"backup/index.yaml"));
 
-    // Beside the first one, which goes on running.
+    // Alongside the first one, which keeps running.
     cli.run(&["import", "c1.tar.gz", "c2"]);
     node.basalt(&["delete", "--force", "c1"]).unwrap();
     cli.run(&["import", "c1.tar.gz"]);
@@ -106,7 +106,7 @@ fn volume(cli: &Cli, node: &Node) {
     }
 }
 
-/// The program in them is cut short, so this machine's takes its place.
+/// The program in them is truncated, so this host's copy replaces it.
 #[test]
 fn containers_of_lxd_and_incus_start_here() {
     require!(facility::containers());

@@ -1,5 +1,5 @@
-//! Random faults under load: the leader or a follower is killed, or a node is cut off. After each round, no
-//! acknowledged write is lost, no container has stopped, every instance has exactly one home, the node is back, and
+//! Random faults under load: the leader or a follower is killed, or a node is partitioned. After each round, no
+//! acknowledged write is lost, no container has stopped, every instance has exactly one owner, the node is back, and
 //! nothing is orphaned. `CHAOS_ROUNDS` and `CHAOS_SEED` control the run; the seed is printed.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
@@ -173,7 +173,7 @@ fn rejoined(bed: &Testbed, node: &Node) -> Result<()> {
     })
 }
 
-/// Every instance has one home: all members report the same one, and no volume is on two hosts.
+/// Every instance has one owner: all members report the same one, and no volume is on two hosts.
 fn one_home(bed: &Testbed) -> Result<()> {
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     for node in &bed.nodes {
@@ -201,7 +201,7 @@ fn one_home(bed: &Testbed) -> Result<()> {
     })
 }
 
-/// Creates and deletes instances all the time, through all nodes in turn, and remembers what was acknowledged.
+/// Continuously creates and deletes instances, round-robin through all nodes, and records what was acknowledged.
 struct Churn {
     stop: Arc<AtomicBool>,
     made: Arc<AtomicU64>,

@@ -1,5 +1,5 @@
-//! Our own client, from fresh machines on: they become a cluster in the three ways of `init`, which is then inspected
-//! and taken apart. What the client does with instances is tested in `stock`, beside the other clients.
+//! Our own client, starting from uninitialised hosts: they form a cluster using the three modes of `init`, and it is
+//! then inspected and dismantled. The client's instance commands are tested in `stock`, with the other clients.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -164,7 +164,7 @@ fn exit_codes(bed: &Testbed) {
     assert!(output.status.code() == Some(1) && error.contains("Hint: is basaltd running"), "{error}");
 }
 
-/// The pool comes first. Once the machine can have one, `init` makes it and the rest.
+/// The pool comes first. Once the host supports one, `init` creates it and the rest.
 #[test]
 fn init_tells_why_there_is_no_zfs_pool() {
     require!(facility::testbed().or_else(facility::zfs));

@@ -376,7 +376,7 @@ fn a_member_without_a_vote_shows_what_was_just_written() {
         write(&writer, "n", &n.to_string()).unwrap();
         read(&reader, "n") != Some(n.to_string())
     };
-    // On a busy machine, the member may give up waiting now and then.
+    // On a busy host, the member may occasionally time out.
     let missed = (0..20).filter(is_missed).count();
     assert!(missed <= 2, "{missed} of 20 reads were old");
 }
@@ -429,7 +429,7 @@ fn a_full_disk_refuses_writes_and_recovers() {
     node.init().unwrap();
     let filler = node.dir.join("filler");
     fill(&filler);
-    // The log has allocated room ahead of need, but less than the whole disk.
+    // The log has preallocated space, but less than the whole disk.
     let (api, blob) = (node.api().timeout(10 * SECOND), "x".repeat(60_000));
     let refused = (0..(64 << 20) / blob.len()).find_map(|_| write(&api, "blob", &blob).err());
     let refused = format!("{:#}", refused.expect("a write is refused"));

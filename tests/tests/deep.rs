@@ -22,7 +22,7 @@ fn pools_conform_on_zfs_in_the_kernel_in_a_vm() {
     conforms(&["--exact", "conformance::zfs::conforms"]).unwrap();
 }
 
-/// Crashes, lack of space and changes by others there.
+/// Crashes, out-of-space conditions and external changes there.
 #[test]
 #[ignore = "takes ten minutes: make deep"]
 fn pools_survive_on_zfs_in_the_kernel_in_a_vm() {
@@ -114,7 +114,7 @@ const HARDWARE: &str = "
     -device bochs-display,addr=11.0,multifunction=on,romfile= -device intel-hda,addr=11.1
     -device qemu-xhci,addr=12 -device usb-storage,drive=usb,serial=stick";
 
-/// Runs one test of the suite in the machine.
+/// Runs one test of the suite in the VM.
 fn conforms(arguments: &[&str]) -> Result<()> {
     let suite = test_program("storage")?;
     let program = suite.file_name().context("a program has a name")?.to_string_lossy();

@@ -1,4 +1,4 @@
-//! The Debian packages and the Ansible collection, on machines with systemd. The scripts beside this file are the tests.
+//! The Debian packages and the Ansible collection, on hosts with systemd. The scripts next to this file are the tests.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -38,7 +38,7 @@ fn build(version: &str) -> TempDir {
 /// Runs a script. Those with the same `cache` need the same packages.
 fn run(script: &str, cache: &str, variables: &[(&str, &OsStr)]) {
     let debs = build("");
-    // A script may replace the root that the machines of others start from.
+    // A script may replace the root that other scripts' hosts start from.
     let _turn = host::lock(&format!("deploy-{cache}")).unwrap();
     let cache = host::target().unwrap().join("deploy").join(cache);
     let mut command = Command::new(format!("{TREE}/tests/tests/deploy/{script}"));

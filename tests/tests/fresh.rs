@@ -1,4 +1,4 @@
-//! The stock client of Incus sets up a fresh machine, waits for `basaltd` and stops it.
+//! The stock Incus client sets up an uninitialised host, waits for `basaltd` and stops it.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -26,7 +26,7 @@ fn incus_sets_up_waits_and_stops() {
     let bed = Testbed::start(&Options::fake(3)).unwrap();
     let [node, first, second] = &bed.nodes[..] else { panic!("three nodes") };
     let mut rows = Rows::of(Client::Incus);
-    // Not with the client of LXD 5.0: a machine without a cluster answers only that of Incus.
+    // Not with the LXD 5.0 client: a host without a cluster answers only the Incus client.
     rows.row("cluster: enable", || {
         incus(first, &format!("cluster enable {}", first.name));
         first.admit(second).unwrap();

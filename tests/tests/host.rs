@@ -82,7 +82,7 @@ fn container_lifecycle_on_three_nodes() {
         a.basalt(&["launch", "busybox", name, "--target", &node.name]).unwrap();
     }
     for name in ["c1", "c2", "c3"] {
-        // Through one member, whichever the container's home is.
+        // Through one member, regardless of the container's owner.
         assert_eq!(exec(b, name, "hostname"), name);
         let ip = address(&a.api(), name);
         assert!(exec(c, name, "ip -4 addr show eth0").contains(&ip));

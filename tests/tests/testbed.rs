@@ -278,6 +278,6 @@ fn the_init_of_the_images_shuts_down_cleanly_and_at_once() {
         assert_eq!(rest, "shutdown\nservice ended\n", "{signal}");
         took
     });
-    // The shortest one, as a busy machine may delay some. BusyBox's init takes two seconds at least.
+    // The shortest one, as a busy host may delay some. BusyBox's init takes at least two seconds.
     assert!(times.iter().any(|took| *took < Duration::from_secs(1)), "{times:?}");
 }

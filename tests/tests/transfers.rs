@@ -1,5 +1,5 @@
-//! Volumes on their way between real agents, of which either is killed (`kill -9`) or cut off in the middle: they arrive
-//! whole, and until then there is nothing of them.
+//! Volume transfers between real agents, either of which is killed (`kill -9`) or disconnected midway: volumes arrive
+//! complete, and do not exist until then.
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
@@ -72,7 +72,7 @@ enum Fault {
     CutOff,
 }
 
-/// A request that carries a volume from one node to another.
+/// A request that transfers a volume from one node to another.
 struct Step<'a> {
     name: &'a str,
     path: String,
@@ -83,7 +83,7 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// Sends the request through `api`, and lets the fault happen while the volume is on its way.
+    /// Sends the request through `api`, and injects the fault while the volume is in transit.
     fn run(&self, api: &Api, fault: Fault, while_down: impl Fn()) {
         let [from, to] = self.nodes;
         let answer = api.call("POST", &self.path, &self.body).unwrap();

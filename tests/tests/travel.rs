@@ -159,7 +159,7 @@ fn all(client: Client) {
     rows.done();
 }
 
-/// Gives `s1` a storage volume that is to move with it, and a snapshot `uno` that has the device, too.
+/// Gives `s1` a storage volume that should move along with it, and a snapshot `uno` that also has the device.
 fn give_volume(bed: &Testbed, cli: &Cli) {
     carried::attach(&bed.nodes[0], "s1", Kind::Container).unwrap();
     cli.run(&["start", "s1"]);
@@ -265,7 +265,7 @@ struct Step<'a> {
     done: &'a dyn Fn(&Api) -> anyhow::Result<bool>,
 }
 
-/// Changes `b`, and then refreshes it from `a`. While an interrupted refresh goes on, `b` cannot be changed.
+/// Changes `b`, and then refreshes it from `a`. While an interrupted refresh continues, `b` cannot be changed.
 fn refresh(api: &Api) -> anyhow::Result<Value> {
     if api.status("b")? == "Stopped" {
         write(api, "b", "scribble")?;

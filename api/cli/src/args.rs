@@ -11,7 +11,7 @@ use crate::cmd::Command;
 use crate::context::Selection;
 use crate::output;
 
-/// Command-line client of Basalt, a clustered hypervisor
+/// Command-line client for Basalt, a clustered hypervisor
 #[derive(Debug, Parser)]
 #[command(name = "basalt", version, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -34,8 +34,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
         "`basalt storage volume snapshot restore POOL VOLUME NAME` restores a volume from a snapshot",
     ),
     ("admin recover", "`basalt recover` finds volumes that the cluster does not know"),
-    ("admin", "`basalt init` creates a cluster on this machine, or joins one"),
-    ("cluster enable", "`basalt init` creates a cluster; a single machine is a cluster with one member"),
+    ("admin", "`basalt init` creates a cluster on this host, or joins one"),
+    ("cluster enable", "`basalt init` creates a cluster; a single host is a cluster with one member"),
     ("trust add", RESTRICTED),
     ("trust add-certificate", RESTRICTED),
     ("config trust add", RESTRICTED),

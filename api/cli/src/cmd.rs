@@ -50,12 +50,12 @@ use crate::context::Context;
 /// All commands, in the order of the help.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a cluster on this machine, or join one
+    /// Create a cluster on this host, or join one
     Init(init::Init),
-    /// Manage members of the cluster and their groups
+    /// Manage cluster members and groups
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Bring back instances and volumes of a lost cluster from the storage pools of the members
+    /// Recover instances and volumes of a lost cluster from the storage pools of the members
     Recover(recover::Recover),
     /// List instances
     #[command(visible_alias = "ls")]
@@ -87,24 +87,24 @@ pub(crate) enum Command {
     /// Move an instance to another member, pool, project or cluster, or rename it
     #[command(visible_alias = "mv")]
     Move(relocate::Move),
-    /// Manage moves of instances that are in progress
+    /// Manage instance moves in progress
     #[command(subcommand)]
     Migration(migration::Command),
     /// Replace the root disk of an instance with an image or an empty one; its data is lost
     Rebuild(rebuild::Rebuild),
-    /// Save an instance with its snapshots as a backup file
+    /// Export an instance and its snapshots to a backup file
     Export(export::Export),
     /// Create an instance from a backup file
     Import(import::Import),
-    /// Create an instance from a virtual machine of VMware, VirtualBox, Hyper-V or Proxmox, or from a disk
+    /// Create an instance from a VMware, VirtualBox, Hyper-V or Proxmox VM, or from a disk image
     ///
     /// For example, `basalt import-vm web.ova --plan` shows what would be created, and `basalt import-vm web.ova --network
     /// "VM Network=lan"` creates it, connected to the network lan.
     ImportVm(import_vm::ImportVm),
-    /// Manage snapshots of instances
+    /// Manage instance snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Keep encrypted backups in another place, by schedule
+    /// Manage scheduled, encrypted backups to external storage
     ///
     /// A target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
     /// Instances and storage volumes go to the one that their key backups.target names. The
@@ -156,20 +156,20 @@ pub(crate) enum Command {
     /// Manage running operations
     #[command(subcommand)]
     Operation(operation::Command),
-    /// Manage warnings about problems in the cluster
+    /// Manage cluster warnings
     #[command(subcommand)]
     Warning(warning::Command),
     /// Print events as they happen
     Monitor(monitor::Monitor),
     /// Show the live resource usage of members and instances
     Top(top::Top),
-    /// Manage the clusters and image servers that this client knows
+    /// Manage remotes: clusters and image servers
     #[command(subcommand)]
     Remote(remote::Command),
-    /// Manage the clients that the cluster trusts
+    /// Manage trusted clients
     #[command(subcommand)]
     Trust(trust::Command),
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     ///
     /// For bash, add this line to ~/.bashrc: source <(basalt completion bash)
     Completion(completion::Completion),
@@ -178,7 +178,7 @@ pub(crate) enum Command {
     Manpage(manpage::Manpage),
     /// Send a request to the API
     Query(query::Query),
-    /// Show the versions of client and server
+    /// Show the client and server versions
     Version(version::Version),
 }
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Identity, Observer};
 use serde::{Deserialize, Serialize};
 
-/// The remote for this machine.
+/// The remote for this host.
 pub(crate) const LOCAL: &str = "local";
 /// The protocol of plain image servers.
 pub(crate) const SIMPLESTREAMS: &str = "simplestreams";
@@ -46,7 +46,7 @@ impl Environment {
         }
     }
 
-    /// The socket of the member on this machine.
+    /// The socket of the member on this host.
     pub(crate) fn socket(&self) -> PathBuf {
         self.socket
             .clone()
@@ -77,7 +77,7 @@ pub(crate) struct Remotes {
     /// The remote to use when the user names none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) default: Option<String>,
-    /// The default project of the cluster on this machine.
+    /// The default project of the cluster on this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) project: Option<String>,
     #[serde(default)]
@@ -185,7 +185,7 @@ impl Conf {
         Ok(self.client_at(&known.address, &known.fingerprint)?.in_project(known.project.as_deref()))
     }
 
-    /// A client of the member on this machine, independent of the default remote.
+    /// A client of the member on this host, independent of the default remote.
     pub(crate) fn local(&self) -> Client {
         self.watched(Client::unix(&self.socket))
     }

@@ -26,7 +26,7 @@ pub(crate) struct Selection {
     /// Print only errors and requested data
     #[arg(short, long, global = true)]
     quiet: bool,
-    /// Print each request to the API on standard error, with its status and time
+    /// Log each API request to standard error, with its status and duration
     #[arg(long, global = true)]
     debug: bool,
 }

@@ -52,7 +52,7 @@ pub(crate) fn described<T: Serialize + DeserializeOwned + Default>(shown: &impl 
         return Ok(T::default());
     }
     if !is_ready()? {
-        output::note("Standard input is open but empty: going on without it. Use </dev/null to avoid this wait.");
+        output::note("Standard input is open but empty: continuing without it. Use </dev/null to avoid this wait.");
         return Ok(T::default());
     }
     given(shown)
@@ -144,7 +144,7 @@ impl Drop for Draft {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "an editor runs on the user's terminal and is no host command")]
+#[allow(clippy::disallowed_methods, reason = "an editor runs on the user's terminal and is not a host command")]
 fn run(editor: &str, path: &Path) -> Result<()> {
     let mut words = editor.split_whitespace();
     let program = words.next().unwrap_or("vi");

@@ -12,9 +12,9 @@ pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
     let parsed = with_unit("ms", 1.0).or_else(|| with_unit("s", 1000.0));
     let parsed = parsed.and_then(|(number, factor)| Some((number.trim().parse::<f64>().ok()? * factor).round()));
     match parsed.filter(|time| (1.0..=86_400_000.0).contains(time)) {
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is in this range")]
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range was checked above")]
         Some(time) => Ok(time as u64),
-        None => Err("must be a time with its unit, from 1ms to a day, such as 2s or 500ms".to_owned()),
+        None => Err("must be a duration with a unit, from 1ms to one day, such as 2s or 500ms".to_owned()),
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn devices(texts: &[String]) -> Result<Devices> {
         let mut fields = text.split(',');
         let name = fields.next().unwrap_or_default();
         if name.is_empty() || name.contains('=') {
-            bail!("{text:?} is not a device: give NAME,KEY=VALUE[,KEY=VALUE...]");
+            bail!("{text:?} is not a device: expected NAME,KEY=VALUE[,KEY=VALUE...]");
         }
         let device = devices.entry(name.to_owned()).or_default();
         for field in fields {

@@ -54,7 +54,7 @@ pub enum Submitted {
 }
 
 impl Client {
-    /// A client of the member on this machine, over its unix socket. Connects on first use.
+    /// A client of the member on this host, over its unix socket. Connects on first use.
     pub fn unix(socket: &FilePath) -> Self {
         Self::over(Endpoint::unix(socket))
     }

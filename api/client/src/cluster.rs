@@ -43,14 +43,14 @@ impl Client {
         self.get(Path::of("cluster")).await
     }
 
-    /// Creates a cluster with this machine as its only member. Only over its unix socket.
+    /// Creates a cluster with this host as its only member. Only over its unix socket.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<Operation> {
         let wanted =
             Put { server_name: name.to_owned(), server_address: address.to_owned(), enabled: true, ..Put::default() };
         self.start(Method::PUT, Path::of("cluster"), Some(&wanted)).await
     }
 
-    /// Joins this machine to the cluster of `token`. Only over its unix socket.
+    /// Joins this host to the cluster of `token`. Only over its unix socket.
     pub async fn join(&self, token: &JoinToken, address: &str) -> Result<Operation> {
         let wanted = Put {
             server_name: token.server_name.clone(),
@@ -62,7 +62,7 @@ impl Client {
         self.start(Method::PUT, Path::of("cluster"), Some(&wanted)).await
     }
 
-    /// Creates a token with which one machine can join under this name.
+    /// Creates a token with which one host can join under this name.
     pub async fn join_token(&self, name: &str) -> Result<JoinToken> {
         let body = MemberName { server_name: name.to_owned() };
         token::join_token(&self.start(Method::POST, members(), Some(&body)).await?)

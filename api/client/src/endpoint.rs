@@ -126,7 +126,8 @@ impl std::str::FromStr for Address {
 
     /// Accepts `host`, `host:port`, `[v6]:port`, a bare IPv6 address, each with or without `https://` before it.
     fn from_str(text: &str) -> Result<Self> {
-        let bad = || Error::Invalid(format!("{text:?} is not an address: give HOST, HOST:PORT or https://HOST:PORT"));
+        let bad =
+            || Error::Invalid(format!("{text:?} is not an address: expected HOST, HOST:PORT or https://HOST:PORT"));
         let rest = text.strip_prefix("https://").unwrap_or(text).trim_end_matches('/');
         let (host, port) = if let Some(inner) = rest.strip_prefix('[') {
             let (host, after) = inner.split_once(']').ok_or_else(bad)?;

@@ -59,8 +59,11 @@ impl Error {
     pub(crate) fn transport(doing: impl Into<String>, source: impl Into<Cause>) -> Self {
         let source: Cause = source.into();
         // The TLS library explains this to programmers.
-        let source: Cause =
-            if is_cut_off(&*source) { "the server closed it, as when it restarts".into() } else { source };
+        let source: Cause = if is_cut_off(&*source) {
+            "the server closed the connection, possibly for a restart".into()
+        } else {
+            source
+        };
         Self::Transport { doing: doing.into(), source }
     }
 
@@ -101,8 +104,8 @@ impl Error {
                 Some("the cluster may be electing a leader: try again, or check `basalt cluster list`".to_owned())
             }
             Self::Forgotten | Self::Transport { .. } | Self::Deadline { .. } => Some(
-                "the change may have been made, or still go on: check `basalt operation list`, and the instance, volume or \
-                 copy itself, before you try again"
+                "the change may have been made, or may still be in progress: check `basalt operation list` and \
+                 the instance, volume or copy itself before trying again"
                     .to_owned(),
             ),
             Self::Api { .. } | Self::Operation(_) | Self::Protocol { .. } | Self::Io { .. } | Self::Invalid(_) => None,
@@ -126,7 +129,7 @@ fn connect_hint(target: &str, source: &io::Error) -> String {
     let socket = target.starts_with("unix:");
     match source.kind() {
         io::ErrorKind::NotFound if socket => {
-            "is basaltd running on this machine? Start it, or set BASALT_SOCKET or BASALT_DIR if it uses another path"
+            "is basaltd running on this host? Start it, or set BASALT_SOCKET or BASALT_DIR if it uses another path"
                 .to_owned()
         }
         io::ErrorKind::PermissionDenied if socket => {
@@ -166,7 +169,7 @@ mod tests {
             let source = io::Error::new(kind, "without close_notify");
             Error::transport("POST /1.0", source).source().unwrap().to_string()
         };
-        assert_eq!(told(io::ErrorKind::UnexpectedEof), "the server closed it, as when it restarts");
+        assert_eq!(told(io::ErrorKind::UnexpectedEof), "the server closed the connection, possibly for a restart");
         assert_eq!(told(io::ErrorKind::ConnectionReset), "without close_notify");
     }
 }

@@ -95,7 +95,7 @@ pub enum Source {
     /// A symlink with this target.
     Symlink(String),
     Bytes(Vec<u8>),
-    /// A file of this machine.
+    /// A file on this host.
     File(PathBuf),
     /// Everything that can be read from this.
     Reader(Box<dyn AsyncRead + Send + Unpin>),

@@ -110,7 +110,7 @@ mod tests {
             let headers: HeaderMap = values.iter().map(|value| (WARNING, value.parse().unwrap())).collect();
             warnings(&headers)
         };
-        assert_eq!(texts(&[r#"199 basalt "not in force yet on n2 (offline)""#]), ["not in force yet on n2 (offline)"]);
+        assert_eq!(texts(&[r#"199 basalt "not yet applied on n2 (offline)""#]), ["not yet applied on n2 (offline)"]);
         let dated = r#"199 - "a \"b\", c" "Wed, 21 Oct 2026 07:28:00 GMT", 110 basalt "d""#;
         assert_eq!(texts(&[dated, r#"199 basalt "e"#]), [r#"a "b", c"#, "d", "e"]);
         assert_eq!(texts(&["199 basalt"]), [""; 0]);

@@ -21,7 +21,7 @@ const ROUND: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(30);
 /// Wait requests that may fail in a row.
 const TRIES: u32 = 5;
-/// How Incus 6.0 ends a wait request while the operation goes on.
+/// How Incus 6.0 ends a wait request while the operation is still running.
 const ROUND_OVER: &str = "context deadline exceeded";
 
 impl Client {

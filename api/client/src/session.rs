@@ -53,7 +53,7 @@ impl Session {
             Ok(sockets) => sockets.into_iter(),
             Err(error) => return Err(reason(&client, &operation, error).await),
         };
-        let mut next = || sockets.next().expect("as many sockets as names");
+        let mut next = || sockets.next().expect("one socket per name");
         let control = next();
         let streams = if terminal {
             Streams::Terminal(Box::new(next()))
@@ -68,8 +68,8 @@ impl Session {
         &self.operation
     }
 
-    /// Copies the streams until the program has ended, and returns its final operation. A terminal has no separate
-    /// error output. `wanted` carries signals and changes of the terminal size.
+    /// Copies the streams until the program exits, and returns its final operation. A terminal has no separate stderr.
+    /// `wanted` delivers signals and terminal size changes.
     pub async fn run<I, O, E>(self, input: I, output: O, error: E, wanted: mpsc::Receiver<Control>) -> Result<Operation>
     where
         I: AsyncRead + Unpin,

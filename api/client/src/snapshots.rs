@@ -51,8 +51,8 @@ impl Client {
         self.start(Method::DELETE, path(instance).segment(name), None::<&()>).await
     }
 
-    /// Restores the instance and its configuration. A running instance is stopped for it and started again. If it is
-    /// `stateful`, a virtual machine goes on with the memory in the snapshot.
+    /// Restores the instance and its configuration. A running instance is stopped first and restarted afterwards. With
+    /// `stateful`, a VM resumes from the memory in the snapshot.
     pub async fn restore_snapshot(&self, instance: &str, name: &str, stateful: bool) -> Result<Operation> {
         let wanted = Put { restore: Some(name.to_owned()), stateful: Some(stateful), ..Put::default() };
         self.start(Method::PUT, Path::of("instances").segment(instance), Some(&wanted)).await

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 const EXEC: &str = "11111111-1111-8111-8111-111111111111";
 const TASK: &str = "22222222-2222-8222-8222-222222222222";
 const LOST: &str = "33333333-3333-8333-8333-333333333333";
-const LATE: &str = "199 basalt \"not in force yet on n2 (offline)\"";
+const LATE: &str = "199 basalt \"not yet applied on n2 (offline)\"";
 
 #[derive(Clone)]
 struct Server {
@@ -440,7 +440,7 @@ async fn warnings_of_members_reach_the_observer() {
     client.delete::<Network>("lan").await.unwrap();
     let begun: Operation = serde_json::from_value(operation(TASK, 103, json!({}))).unwrap();
     client.wait(&begun).await.unwrap();
-    assert_eq!(*ear.0.lock().unwrap(), ["not in force yet on n2 (offline)", "n3 has no copy"]);
+    assert_eq!(*ear.0.lock().unwrap(), ["not yet applied on n2 (offline)", "n3 has no copy"]);
 }
 
 #[tokio::test]

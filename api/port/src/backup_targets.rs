@@ -37,8 +37,8 @@ pub trait BackupTargets: Send + Sync {
     async fn begin(&self, backup_target: &BackupTarget) -> Result<(), PortError>;
     /// Returns what a target holds.
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError>;
-    /// Opens a backup, to make an instance or a volume of it on this member. With `check`, that fails unless the result is
-    /// what was saved, as far as the target can tell.
+    /// Opens a backup, to create an instance or a volume from it on this member. With `check`, that fails unless the
+    /// result matches what was saved, as far as the target can verify.
     async fn open(
         &self,
         backup_target: &BackupTargetName,

@@ -44,7 +44,7 @@ pub struct Growth {
     pub raised: oneshot::Sender<u64>,
 }
 
-/// A backup file that is being received. Its index has been read, the rest is still on its way.
+/// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub trait BackupFile: Send {
     /// The index, in the form that this program writes, whichever release of LXD or Incus has made it.
     fn index(&self) -> &Index;
@@ -52,7 +52,7 @@ pub trait BackupFile: Send {
     fn restore(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, growth: Growth) -> Box<dyn IncomingVolume>;
 }
 
-/// Access to backup files. The API calls it only on the home of a volume.
+/// Access to backup files. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Backups: Send + Sync {
     /// Begins to make a file. Returns once there is a first piece of it.

@@ -22,9 +22,9 @@ pub struct Bound {
 /// Path of traffic through a network. Chassis have their OVN names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// Chassis that may carry traffic leaving through the uplink, in order of priority.
+    /// Chassis that may handle traffic leaving through the uplink, in order of priority.
     pub gateways: Vec<String>,
-    /// Chassis that carries this traffic now.
+    /// Chassis that currently handles this traffic.
     pub active: Option<String>,
     /// Logical ports by name.
     pub ports: BTreeMap<String, Bound>,

@@ -147,7 +147,7 @@ pub trait OpenDir: Send + Sync {
     async fn next(&mut self, count: usize) -> Result<Vec<FileEntry>, FileError>;
 }
 
-/// Files of this member's guests and volumes. The API calls it only on the home of either.
+/// Files of this member's guests and volumes. The API calls it only on their owner.
 ///
 /// Paths without a leading `/` also start at the top. Links in the middle of a path are resolved as inside the guest. A link in the last component is followed only by `open`, `open_dir`, `set_attributes`, and `stat` on request.
 #[async_trait]

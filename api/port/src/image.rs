@@ -59,9 +59,9 @@ pub struct Publish {
 /// Image files of this member.
 #[async_trait]
 pub trait Images: Send + Sync {
-    /// Creates an image from an instance whose home is this member, and stores its files. Returns
-    /// [`PortError::Conflict`] if the instance is running, even if it was started meanwhile. Calls `say` from time to
-    /// time with the number of bytes done.
+    /// Creates an image from an instance that this member owns, and stores its files. Returns [`PortError::Conflict`]
+    /// if the instance is running, even if it was started meanwhile. Calls `say` periodically with the number of bytes
+    /// processed.
     async fn publish(&self, wanted: Publish, say: &(dyn Fn(u64) + Send + Sync)) -> Result<ImageFacts, PortError>;
     async fn begin(&self) -> Result<Box<dyn ImageUpload>, PortError>;
     /// Makes sure that this member has the files of an image, and keeps them until another project has the image too.

@@ -66,7 +66,7 @@ pub trait GuestProcess: Send + Sync {
     async fn wait(&mut self) -> Result<i32, PortError>;
 }
 
-/// Access to guests on this member. The API calls it only on the instance's home member.
+/// Access to guests on this member. The API calls it only on the instance's owner.
 #[async_trait]
 pub trait Guests: Send + Sync {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), PortError>;
@@ -197,7 +197,7 @@ pub struct LiveState {
     /// I/O by block device of the host, or by disk of a virtual machine; empty if not counted.
     #[serde(default)]
     pub disks: BTreeMap<String, LiveDisk>,
-    /// If the guest tells of them.
+    /// If the guest reports them.
     #[serde(default)]
     pub file_systems: Vec<LiveFileSystem>,
     pub interfaces: Vec<LiveInterface>,
@@ -238,16 +238,16 @@ impl HostPart {
 /// Live state of guests, updated by events and a sampler.
 #[async_trait]
 pub trait Telemetry: Send + Sync {
-    /// Returns live states of running guests in the whole cluster, as far as this member knows them: its own from
-    /// memory, others as last reported by their home members. Guests that are not running have none.
+    /// Returns the live states of running guests in the whole cluster, as far as this member knows them: its own from
+    /// memory, others as last reported by their owners. Guests that are not running have none.
     async fn live(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Returns live states of this member's own guests from memory, without asking other members.
     fn here(&self) -> BTreeMap<InstanceId, LiveState>;
     /// Measures one guest of this member now.
     async fn measure(&self, id: InstanceId) -> Option<LiveState>;
-    /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as they tell.
+    /// Returns the members that have a standby copy of each instance, each with its age in seconds, as far as reported.
     async fn standby_copies(&self) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
-    /// Returns how old the newest standby copy of each instance is, in seconds, as far as members tell.
+    /// Returns the age in seconds of each instance's newest standby copy, as far as members report it.
     async fn standby_ages(&self) -> BTreeMap<InstanceId, u64>;
     /// Returns free and total bytes of this member's share of each pool.
     fn pool_space(&self) -> BTreeMap<String, (u64, u64)>;

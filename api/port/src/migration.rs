@@ -1,4 +1,4 @@
-//! Instances and storage volumes on their way to another server, or from one: of Basalt, LXD or Incus.
+//! Instances and storage volumes in transit to or from another Basalt, LXD or Incus server.
 //!
 //! ```text
 //!  source: handler --Parcel--> send ~~~~~~~~~ two websockets ~~~~~~~~~ open --> Incoming: what there is
@@ -17,7 +17,7 @@ use crate::error::PortError;
 use crate::remote::Tell;
 use crate::volumes::IncomingVolume;
 
-/// What travels.
+/// What is transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PayloadKind {
     /// The root volume of a container.
@@ -84,16 +84,16 @@ pub trait Incoming: Send {
     /// Asks for the snapshots of these names. `refresh` says that there is an earlier copy here. Returns their
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
-    /// Makes the content that of volume `id`, and its snapshots those that were chosen. Tells how far that is.
+    /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
     fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume>;
-    /// Tells the other server why nothing comes of it.
+    /// Notifies the other server why the transfer is refused.
     async fn refuse(self: Box<Self>, why: &str);
 }
 
 /// Takes progress texts for as long as a transfer lasts.
 pub type Telling = dyn Fn(String) + Send + Sync;
 
-/// Copies between servers. The API calls it only on the home of a volume.
+/// Copies between servers. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.

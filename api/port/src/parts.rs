@@ -9,7 +9,7 @@ use crate::error::PortError;
 /// Largest template, in bytes.
 pub const MAX_TEMPLATE: usize = 1 << 20;
 
-/// Image parts of instances. The API calls it only on the instance's home member.
+/// Image parts of instances. The API calls it only on the instance's owner.
 #[async_trait]
 pub trait ImageParts: Send + Sync {
     /// Returns the metadata of the image; empty for an instance that was not created from an image.

@@ -12,7 +12,7 @@ pub fn text(what: &str, done: u64, total: Option<u64>, took: Duration) -> String
     }
 }
 
-/// Says how long the rest takes if it goes on like this; `None` if that cannot be told yet.
+/// Estimates the remaining time at the current rate; `None` if there is no estimate yet.
 pub fn left(done: u64, total: u64, took: Duration) -> Option<String> {
     if done == 0 || total == 0 {
         return None;

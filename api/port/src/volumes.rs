@@ -26,7 +26,7 @@ pub struct VolumeUsage {
 /// Content from outside for one new volume. Dropping it discards it.
 #[async_trait]
 pub trait IncomingVolume: Send {
-    /// Makes it the content of its volume, whose record exists and names this member as the home. Returns once the
+    /// Stores it as the content of its volume, whose record exists and names this member as the owner. Returns once the
     /// volume is complete.
     async fn deliver(self: Box<Self>) -> Result<(), PortError>;
 }
@@ -40,7 +40,7 @@ pub trait VolumeUpload: Send {
     async fn finish(self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError>;
 }
 
-/// Storage volumes of this member. The API calls it only on the home of a volume.
+/// Storage volumes of this member. The API calls it only on the volume's owner.
 #[async_trait]
 pub trait Volumes: Send + Sync {
     /// Measures a volume, which may be the root volume of an instance. This may take seconds. `None` if it is not
@@ -48,7 +48,7 @@ pub trait Volumes: Send + Sync {
     async fn usage(&self, id: VolumeId) -> Result<Option<VolumeUsage>, PortError>;
     /// Whether the pool can limit the size of file systems here. Disks always have a size.
     fn limits_files(&self, pool: &PoolName) -> bool;
-    /// Begins to receive an ISO image, which is to be this volume. There is no record of it yet.
+    /// Starts receiving an ISO image that will become this volume. It has no record yet.
     async fn receive(&self, volume: &Volume) -> Result<Box<dyn VolumeUpload>, PortError>;
     /// Returns the images that are unpacked in `pool` here.
     async fn images(&self, pool: &PoolName) -> Vec<Fingerprint>;

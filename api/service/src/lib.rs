@@ -1,4 +1,4 @@
-//! Long-running work of a member: image downloads, and waits for the home of an instance to finish a request.
+//! Long-running work of a member: image downloads, and waits for an instance's owner to finish a request.
 //!
 //! ```text
 //!   basalt_api (handlers) ----.                    .--> Cluster port (propose, view)

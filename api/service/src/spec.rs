@@ -96,7 +96,7 @@ pub fn changed_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bo
 /// Names the key.
 pub fn keep_volatile(present: &Map, given: &Map, may_set: impl Fn(&str) -> bool) -> Result<(), Error> {
     match changed_volatile(present, given, may_set).first() {
-        Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: Basalt sets it itself")),
+        Some(key) => Err(Error::invalid(format!("config.{key}"), "cannot be set here: it is managed by Basalt")),
         None => Ok(()),
     }
 }
@@ -158,7 +158,7 @@ pub fn devices(state: &ClusterState, mut given: Devices, present: &Devices) -> R
             && name.len() <= 63
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'));
         if !good {
-            let why = "is not a device name: give one of at most 63 letters, digits, dots, dashes and underscores";
+            let why = "is not a valid device name: use at most 63 letters, digits, dots, dashes and underscores";
             return Err(Error::invalid("devices", format!("{name:?} {why}")));
         }
         plain_text(&format!("devices.{name}"), properties)?;
@@ -201,7 +201,7 @@ fn place(device: Device) -> Option<(&'static str, String)> {
         Device::Mount(mount) => Some((keys::disk::PATH.name(), mount.path.trim_end_matches('/').to_owned())),
         Device::Volume(disk) => Some(match disk.path {
             Some(path) => (keys::disk::PATH.name(), path.trim_end_matches('/').to_owned()),
-            // A machine would take them for two disks.
+            // A VM would treat them as two disks.
             None => (keys::disk::SOURCE.name(), format!("{}/{}", disk.pool, disk.volume)),
         }),
         Device::Unix(file) => Some((keys::unix::PATH.name(), file.path)),

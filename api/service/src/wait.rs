@@ -1,4 +1,4 @@
-//! Waits until the home of an instance has carried out a request, as the replicated state shows.
+//! Waits until the replicated state shows that an instance's owner has executed a request.
 
 pub mod backup;
 pub mod backup_target;
@@ -64,7 +64,7 @@ async fn until<T>(
     }
 }
 
-/// Returns an error if the home of an instance is offline.
+/// Returns an error if the instance's owner is offline.
 pub fn lost_home(view: &StateView, instance: &Instance) -> Option<Error> {
     let (node, _) = instance.placement.home()?;
     let member = view.members.get(&node)?;
@@ -73,7 +73,7 @@ pub fn lost_home(view: &StateView, instance: &Instance) -> Option<Error> {
     })
 }
 
-/// Like [`lost_home`], for a request that is stored and will therefore be carried out later.
+/// Like [`lost_home`], for a request that is stored and will therefore be executed later.
 fn put_off(view: &StateView, instance: &Instance) -> Option<Error> {
     lost_home(view, instance)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
@@ -174,15 +174,15 @@ async fn unprotect(tasks: &TaskContext, id: InstanceId) {
     if spec.config.remove(SECURITY_PROTECTION_DELETE.name()).is_some() {
         let update = InstanceCommand::UpdateSpec { id, expect: None, spec: Box::new(spec) };
         if let Err(error) = tasks.propose(Command::Instance(update)).await {
-            tracing::warn!(instance = %id, %error, "cannot end the protection of a failed instance creation");
+            tracing::warn!(instance = %id, %error, "cannot remove delete protection after a failed instance creation");
         }
     }
 }
 
-/// Waits until the home has settled request number `request`.
+/// Waits until the owner has settled request number `request`.
 ///
 /// # Errors
-/// The home refused the request, could not carry it out, or is offline.
+/// The owner refused the request, could not execute it, or is offline.
 pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
@@ -213,7 +213,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, wanted: 
 /// Waits until a deleted instance is gone.
 ///
 /// # Errors
-/// The home could not delete the instance, or is offline.
+/// The owner could not delete the instance, or is offline.
 pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
@@ -226,7 +226,7 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
     .await
 }
 
-/// Waits until an order to evacuate or restore a member is carried out.
+/// Waits until an order to evacuate or restore a member has been executed.
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.
@@ -257,7 +257,7 @@ pub async fn carried_out(tasks: &TaskContext, node: NodeId, order: Order, handle
     .await
 }
 
-/// Returns the error for an order that could not be carried out for some instances.
+/// Returns the error for an order that failed for some instances.
 fn incomplete(member: &Member, order: Order, why: String) -> Error {
     Error::Refused(match order.task {
         Task::Evacuate(_) => why,
@@ -265,10 +265,10 @@ fn incomplete(member: &Member, order: Order, why: String) -> Error {
     })
 }
 
-/// Waits until the home has taken a snapshot. Removes the record if the snapshot could not be taken.
+/// Waits until the owner has taken a snapshot. Removes the record if the snapshot could not be taken.
 ///
 /// # Errors
-/// The home could not take the snapshot, or is offline.
+/// The owner could not take the snapshot, or is offline.
 pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
@@ -295,10 +295,10 @@ pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: Snaps
     outcome
 }
 
-/// Waits until the home has removed a snapshot.
+/// Waits until the owner has removed a snapshot.
 ///
 /// # Errors
-/// The home is offline.
+/// The owner is offline.
 pub async fn snapshot_gone(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| {
         let home = view.instances.get(&instance).filter(|_| view.snapshots.contains_key(&(instance, id)));

@@ -62,7 +62,7 @@ where
     }
     let version = wire::init(&packet).map_err(bad)?;
     if version < wire::VERSION {
-        return Err(bad(format!("the client speaks only version {version}")));
+        return Err(bad(format!("the client supports only version {version}")));
     }
     link.answers.version();
     let mut session = Session { files, tree, handles: BTreeMap::new(), last: 0 };
@@ -153,7 +153,7 @@ impl Session {
     async fn answer(&mut self, packet: &[u8], answers: &mut Packets) {
         let (id, request) = wire::decode(packet);
         let Some(id) = id else {
-            // Without an id, the client cannot tell which request was refused.
+            // Without an id, the client cannot identify which request was refused.
             answers.status(0, Code::BadMessage, "malformed packet");
             return;
         };

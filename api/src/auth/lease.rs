@@ -30,7 +30,7 @@ impl Lease {
     /// removed, has expired, or has lost a project.
     pub(crate) async fn ended(&self) {
         match self.caller.protocol {
-            // Callers on the machine itself have no certificate that could be withdrawn.
+            // Callers on the host itself have no certificate that could be revoked.
             Protocol::Unix => return std::future::pending().await,
             Protocol::Tls | Protocol::Cluster => {}
         }

@@ -1,5 +1,5 @@
-//! Running instances: their homes report whether the guest follows a change of its configuration. A change that it
-//! cannot follow is taken back.
+//! Running instances: their owners report whether a configuration change was applied to the guest. A change that cannot
+//! be applied is reverted.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::Instance;
@@ -36,15 +36,15 @@ impl Call {
                 Outcome::Refused(why) => Err(Error::Internal(if call.take_back(&before, generation, &whole).await {
                     format!("{why}; the change was not saved")
                 } else {
-                    format!("saved, but not in force: {why}")
+                    format!("saved, but not applied: {why}")
                 })),
             }
         })
         .await
     }
 
-    /// Gives an instance the configuration of `before` again if it still has `generation`, which its home has answered
-    /// with this `outcome`. Returns whether it has done so.
+    /// Reverts an instance to the configuration of `before` if it is still at `generation`, for which its owner
+    /// reported this `outcome`. Returns whether it did.
     async fn take_back(&self, before: &Instance, generation: Generation, outcome: &Outcome) -> bool {
         let Outcome::Refused(why) = outcome else { return false };
         // Otherwise another change lies between, and would be lost.
@@ -63,11 +63,11 @@ impl Call {
         // The client may look at the guest, or change it, right after the response.
         let taken_back = generation.next();
         match wait::configured(&self.api.tasks, before.id, taken_back).await {
-            // An earlier change is to blame, which the home had not applied yet when this one was made.
+            // The cause is an earlier change, which the owner had not yet applied when this one was made.
             Ok(Outcome::Refused(still)) if still == *why => !self.replace(before, taken_back, changed).await,
             Ok(Outcome::AppliedVersions | Outcome::Late(_) | Outcome::Refused(_)) => true,
             Err(error) => {
-                tracing::warn!(instance = %before.name, %error, "cannot tell whether its guest is as it was");
+                tracing::warn!(instance = %before.name, %error, "cannot determine whether the guest was reverted");
                 true
             }
         }
@@ -77,12 +77,12 @@ impl Call {
     /// whether it has done so.
     async fn replace(&self, present: &Instance, generation: Generation, wanted: &Instance) -> bool {
         let mut spec = wanted.spec.clone();
-        // The cluster keeps the other keys, which the home may have set since. Only those of an interface went with it,
-        // and come back with it: the running guest has it under its old name.
+        // The cluster keeps the other keys, which the owner may have set since. Only an interface's keys were removed
+        // with it, and are restored with it: the running guest has it under its old name.
         spec.config.retain(|key, _| is_editable(key) || !present.spec.config.contains_key(key));
         let update = InstanceCommand::UpdateSpec { id: wanted.id, expect: Some(generation), spec: Box::new(spec) };
         if let Err(error) = self.propose(Command::Instance(update)).await {
-            tracing::warn!(instance = %wanted.name, %error, "cannot take back a change that its guest does not follow");
+            tracing::warn!(instance = %wanted.name, %error, "cannot roll back a change that was not applied to the guest");
             return false;
         }
         self.happened("instance-updated", format!("/1.0/instances/{}", wanted.name), Some(&wanted.project));

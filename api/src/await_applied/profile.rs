@@ -1,4 +1,5 @@
-//! Profiles: the homes of the running guests that use a profile are asked when these follow a change of it.
+//! Profiles: the owners of the running guests that use a profile are asked when a change to it is applied to those
+//! guests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +51,7 @@ impl Call {
         if !failed.is_empty() {
             // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
             let failed = self.instances(&failed);
-            return Err(Error::Internal(format!("the profile is saved, but not in force on: {failed}")));
+            return Err(Error::Internal(format!("the profile is saved, but not applied on: {failed}")));
         }
         if !waiting.is_empty() {
             late.0.push(self.instances(&waiting));

@@ -1,4 +1,4 @@
-//! What a guest is told while it listens: changes of its keys and devices.
+//! Notifications for a listening guest: changes to its keys and devices.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;

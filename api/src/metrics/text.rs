@@ -268,7 +268,7 @@ const FILE_SYSTEM: &[SizeOf] = &[
     ("filesystem_size_bytes", "The size of the filesystem in bytes.", |f| f.size),
 ];
 
-/// Returns the file systems of an instance. If it does not tell of any, its root volume stands for them.
+/// Returns the file systems of an instance. If it reports none, its root volume is used instead.
 fn file_systems(live: &LiveState) -> Vec<LiveFileSystem> {
     if !live.file_systems.is_empty() || live.disk_total == 0 {
         return live.file_systems.clone();

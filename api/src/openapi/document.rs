@@ -97,8 +97,8 @@ pub(super) fn document() -> Value {
         "info": {
             "title": "Basalt",
             "version": "1.0",
-            "description": "The `/1.0` API of a Basalt cluster, in the shapes of LXD 5.0 and Incus 6.0. Any member \
-                answers any request. Fields and parameters that are not known are ignored.",
+            "description": "The `/1.0` API of a Basalt cluster, in the formats of LXD 5.0 and Incus 6.0. Any member can serve \
+                 any request. Unknown fields and parameters are ignored.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
@@ -150,7 +150,7 @@ fn envelopes() -> Map<String, Value> {
 
 fn refused() -> Value {
     json!({
-        "description": "Refused: `error` says why, and names the field or the limit.",
+        "description": "Refused: `error` gives the reason and names the field or limit.",
         "content": {"application/json": {"schema": {"$ref": format!("{SCHEMAS}Refusal")}}},
     })
 }
@@ -207,7 +207,7 @@ fn parameters(route: &Route) -> Vec<Value> {
     if route.description.guarded {
         all.push(json!({
             "name": "If-Match", "in": "header", "required": false, "schema": {"type": "string"},
-            "description": "The ETag of the object as the caller knows it.",
+            "description": "The ETag of the object as last seen by the caller.",
         }));
     }
     all
@@ -216,25 +216,29 @@ fn parameters(route: &Route) -> Vec<Value> {
 fn in_query(parameter: Parameter) -> Value {
     let text = || json!({"type": "string"});
     let (name, schema, description) = match parameter {
-        Parameter::Address => ("address", text(), "Where the packet is to go: an IP address."),
-        Parameter::Device => ("device", text(), "The interface; the first on a logical network when absent."),
-        Parameter::Instance => ("instance", text(), "The instance that sends it."),
+        Parameter::Address => ("address", text(), "Destination IP address of the packet."),
+        Parameter::Device => ("device", text(), "The interface; defaults to the first on a logical network."),
+        Parameter::Instance => ("instance", text(), "The sending instance."),
         Parameter::Port => ("port", json!({"type": "integer", "minimum": 1, "maximum": 65535}), "Of tcp and udp."),
         Parameter::Protocol => ("protocol", json!({"enum": ["icmp", "tcp", "udp"]}), "icmp when absent."),
-        Parameter::AllProjects => ("all-projects", json!({"type": "boolean"}), "Cover all projects that one may see."),
-        Parameter::Console => ("type", json!({"enum": ["console", "vga"]}), "The text console when absent."),
-        Parameter::Filter => ("filter", text(), "`field op value [and|or …]`, op being eq or ne."),
-        Parameter::Force => ("force", json!({"enum": ["0", "1"]}), "Also when it costs something."),
-        Parameter::Format => {
-            ("format", json!({"enum": ["basalt", "incus", "lxd"]}), "Whose names; by the user agent when absent.")
+        Parameter::AllProjects => {
+            ("all-projects", json!({"type": "boolean"}), "Include all projects visible to the caller.")
         }
+        Parameter::Console => ("type", json!({"enum": ["console", "vga"]}), "Defaults to the text console."),
+        Parameter::Filter => ("filter", text(), "`field op value [and|or …]`, where op is eq or ne."),
+        Parameter::Force => ("force", json!({"enum": ["0", "1"]}), "Force the operation despite adverse effects."),
+        Parameter::Format => (
+            "format",
+            json!({"enum": ["basalt", "incus", "lxd"]}),
+            "Naming convention; by default chosen by the user agent.",
+        ),
         Parameter::Path => ("path", text(), "Path in the guest, or name of a template."),
         Parameter::Project => ("project", text(), "The project; `default` when absent."),
         Parameter::Recursion => ("recursion", json!({"type": "integer", "minimum": 0, "maximum": 2}), "How much."),
-        Parameter::Secret => ("secret", text(), "What gives access without a trusted certificate."),
-        Parameter::Target => ("target", text(), "The member that is meant."),
+        Parameter::Secret => ("secret", text(), "Secret that grants access without a trusted certificate."),
+        Parameter::Target => ("target", text(), "The target member."),
         Parameter::Template => ("path", text(), "Name of a template."),
-        Parameter::Timeout => ("timeout", json!({"type": "integer"}), "Seconds; negative waits for ever."),
+        Parameter::Timeout => ("timeout", json!({"type": "integer"}), "Seconds; a negative value waits indefinitely."),
         Parameter::Type => ("type", text(), "Comma-separated types."),
     };
     let required = matches!(parameter, Parameter::Address | Parameter::Instance | Parameter::Path);
@@ -284,7 +288,7 @@ fn response(answer: &Answer, schemas: &mut Schemas) -> (&'static str, Value) {
             let schema = sync(&json!((shape.schema)(&mut schemas.answers)));
             let mut response = json!({"description": "The object.", "content": json_content(schema)});
             if *editable {
-                response["headers"] = json!({"ETag": header("Changes with what can be edited of the object.")});
+                response["headers"] = json!({"ETag": header("Changes when the editable fields of the object change.")});
             }
             ("200", response)
         }
@@ -300,7 +304,7 @@ fn response(answer: &Answer, schemas: &mut Schemas) -> (&'static str, Value) {
             ("200", json!({"description": "Done.", "content": json_content(schema)}))
         }
         Answer::Created => {
-            let headers = json!({"Location": header("Path of what was made.")});
+            let headers = json!({"Location": header("Path of the resource that was made.")});
             let schema = sync(&json!({"type": "null"}));
             ("201", json!({"description": "Made.", "headers": headers, "content": json_content(schema)}))
         }

@@ -126,7 +126,7 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     };
     let pool = owner.pool(view).ok()?;
     let mut index = index::of(view, &owner, backup, &pool).0;
-    // It tells volumes of the same name apart, also when they are gone.
+    // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
         && let Some(home) = view.members.get(&found.home)
     {
@@ -197,7 +197,7 @@ pub(super) async fn create(call: Call, owner: Owner, body: wire::Post) -> Reply 
         Ok(Map::new())
     });
     let warning = (body.optimized_storage && !options.optimized)
-        .then(|| "the file holds plain files: only instances in pools on Btrfs have an optimized format".to_owned());
+        .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
     reply::warned(reply::operation(&operation), warning)
 }
 
@@ -258,7 +258,7 @@ pub(super) async fn delete(call: Call, owner: Owner, name: &str) -> Reply {
     reply::operation(&operation)
 }
 
-/// Sends the file. This member is the home of the volume.
+/// Sends the file. This member owns the volume.
 pub(super) async fn export(mut call: Call, owner: Owner, name: &str) -> Reply {
     if find(&call.view, &owner, name).is_err() {
         // It may just have been made through another member.

@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "",
             Access::Admin,
             create,
-            "Creates a backup target: a directory of a member, or a bucket of a store.",
+            "Creates a backup target: a directory on a member, or an object store bucket.",
         )
         .at_member()
         .takes::<wire::Post>()
@@ -46,7 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes::<Put>()
             .edits(),
         Route::patch("/{name}", Access::Admin, patch, "Changes a backup target.").takes::<Put>().edits(),
-        Route::delete("/{name}", Access::Admin, delete, "Forgets a backup target. What it holds stays there.")
+        Route::delete("/{name}", Access::Admin, delete, "Removes a backup target. Its contents are kept.")
             .returns_nothing(),
     ];
     own.into_iter().chain(stored::routes()).chain(verify::routes()).map(|route| route.under(ROOT)).collect()
@@ -123,7 +123,8 @@ fn checked(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
-/// The member that answers is the home of the directory, so another target gets the whole request.
+/// The member that handles the request owns the directory, so the whole request is forwarded if the target is another
+/// member.
 async fn create(call: Call, request: Request) -> Reply {
     let request = match call.to_target(request).await? {
         Ok(answer) => return Ok(answer),

@@ -103,14 +103,17 @@ fn new(description: &'static str) -> New {
     New { class: Class::Task, description, ..New::default() }
 }
 
-/// Checks the address that this machine has found for itself before it joins a cluster.
+/// Checks the address that this host has detected for itself before it joins a cluster.
 ///
 /// # Errors
 /// The other members could not reach it there.
 fn reachable(listen: SocketAddr, own: String) -> Result<String, Error> {
     let loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
     if listen.ip().is_unspecified() && loopback {
-        Err(Error::invalid("server_address", "is missing: name an address where other members reach this one"))
+        Err(Error::invalid(
+            "server_address",
+            "is missing: specify an address at which other members can reach this one",
+        ))
     } else {
         Ok(own)
     }

@@ -67,7 +67,7 @@ fn below_root() -> Vec<Route> {
             "",
             Access::Projects,
             list,
-            "Instances. `recursion` may end in `;fields=state.disk,state.network` to ask for costly fields.",
+            "Instances. `recursion` may end in `;fields=state.disk,state.network` to request expensive fields.",
         )
         .with(&[Parameter::AllProjects, Parameter::Filter])
         .lists_both::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
@@ -86,7 +86,7 @@ fn below_root() -> Vec<Route> {
             "/{name}",
             Access::Projects,
             delete::delete,
-            "Deletes an instance. With `force`, its member may be offline, and deletes it later.",
+            "Deletes an instance. With `force`, its member may be offline and deletes it later.",
         )
         .with(&[Parameter::Force])
         .starts_operation(),

@@ -60,7 +60,7 @@ pub(super) async fn permitted<T>(
 ) -> Result<T, PortError> {
     tokio::select! {
         done = work => done,
-        () = lease.ended() => Err(PortError::Unavailable("the rights of whoever asked for the copy have changed".into())),
+        () = lease.ended() => Err(PortError::Unavailable("the permissions of the client that requested the copy have changed".into())),
     }
 }
 
@@ -109,7 +109,7 @@ impl Mode {
     }
 }
 
-/// Tells the other server if the records of what it sends could not be made.
+/// Notifies the other server if the records for what it sends could not be created.
 pub(super) async fn or_refuse<T>(
     incoming: Box<dyn Incoming>,
     begun: Result<T, Error>,

@@ -19,12 +19,17 @@ const ROOT: &str = "/1.0/migrations";
 
 pub(crate) fn routes() -> Vec<Route> {
     let own = vec![
-        Route::get("", Access::Projects, list, "Moves of instances that are in progress.")
+        Route::get("", Access::Projects, list, "Instance moves in progress.")
             .with(&[Parameter::AllProjects])
             .lists::<Migration>(),
         Route::get("/{name}", Access::Projects, get, "The move of an instance.").returns::<Migration>(),
-        Route::delete("/{name}", Access::Projects, delete, "Ends the move of an instance, which stays where it is.")
-            .returns_nothing(),
+        Route::delete(
+            "/{name}",
+            Access::Projects,
+            delete,
+            "Cancels the move of an instance, which stays on its member.",
+        )
+        .returns_nothing(),
     ];
     own.into_iter().map(|route| route.under(ROOT).in_project()).collect()
 }
@@ -49,11 +54,11 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
 async fn delete(call: Call, Segment(name): Segment<String>) -> Reply {
     let (instance, moving) = find(&call, &name)?;
     if moving.stage().is_some_and(|stage| stage != LiveStage::Copying) {
-        let why = format!("Instance {name} is already down for its last changes: move it back once it runs");
+        let why = format!("Instance {name} is already down for cutover: move it back once it runs");
         return Err(Error::Refused(why));
     }
     if instance.pending.evacuation.as_ref().is_some_and(Evacuation::under_way) && !call.who.full() {
-        return Err(Error::Forbidden("its member is being evacuated: ask the administrators of the cluster".into()));
+        return Err(Error::Forbidden("its member is being evacuated: contact the cluster administrators".into()));
     }
     call.propose(Command::Instance(migrate::abort(instance.id, moving.target_epoch))).await?;
     reply::empty()

@@ -245,7 +245,7 @@ async fn create(call: Call, Json(body): Json<wire::Post>) -> Reply {
     let location = url(&id);
     if let Some(member) = call.query("target") {
         if !id.project.is_default() {
-            return Err(Error::invalid("target", "must be left out for networks in projects"));
+            return Err(Error::invalid("target", "must be omitted for networks in projects"));
         }
         let member = call.view.members.values().find(|m| m.name.as_str() == member);
         let node = member.ok_or_else(|| Error::NotFound("Cluster member".into()))?.id;

@@ -36,7 +36,7 @@ use crate::{etag, reference, token, uninitialized};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/", Access::Public, versions, "Versions of the API.").without_cluster().returns::<Vec<String>>(),
-        Route::get("/1.0", Access::Public, get, "The server, its configuration and what it can do.")
+        Route::get("/1.0", Access::Public, get, "The server, its configuration and its capabilities.")
             .without_cluster()
             .in_project()
             .at_member()

@@ -1,5 +1,5 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer tells whose connection it passes on, in a header before the
-//! client's first byte.
+//! The PROXY protocol, versions 1 and 2: a load balancer identifies the client whose connection it forwards, in a
+//! header before the client's first byte.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,7 +12,7 @@ const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 const LONGEST: usize = 107;
 
 /// Reads the header, if the connection begins with one. Returns the client's address; `None` if the load balancer does
-/// not tell it, or speaks for itself.
+/// not report it, or the connection is its own.
 pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
     let mut first = [0];
     stream.peek(&mut first).await?;

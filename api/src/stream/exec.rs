@@ -67,14 +67,14 @@ impl Controlled {
     }
 }
 
-/// Carries out a command from a control socket. Failures are only logged.
+/// Executes a command from a control socket. Failures are only logged.
 pub(crate) fn obey(process: &dyn GuestProcess, order: Order) {
     let done = match order {
         Order::Resize(columns, rows) => process.resize(columns, rows),
         Order::Signal(signal) => process.signal(signal),
     };
     if let Err(error) = done {
-        tracing::debug!(%error, ?order, "cannot carry out a control command");
+        tracing::debug!(%error, ?order, "cannot execute a control command");
     }
 }
 
@@ -135,7 +135,7 @@ async fn supervise(
 ) -> Result<i32, Error> {
     let mut orders = Controlled::new(orders);
     loop {
-        // `wait` is cancel-safe by contract, so dropping it to carry out a command loses nothing.
+        // `wait` is cancel-safe by contract, so dropping it to execute a command loses nothing.
         tokio::select! {
             code = process.wait() => return Ok(code?),
             order = orders.next() => obey(process.as_ref(), order),

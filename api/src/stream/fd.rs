@@ -24,7 +24,10 @@ impl Fd {
             (false, true) => Interest::WRITABLE,
             (_, false) => Interest::READABLE,
         };
-        #[expect(deprecated, reason = "the sound one is unsafe to call; an OwnedFd keeps its number and stays open")]
+        #[expect(
+            deprecated,
+            reason = "the sound alternative is unsafe to call; an OwnedFd keeps its number and stays open"
+        )]
         AsyncFd::with_interest(fd, interest).map(Fd)
     }
 
@@ -52,7 +55,7 @@ impl Fd {
     }
 }
 
-/// A terminal tells its end with `EIO`. After any other error, output is missing.
+/// A terminal indicates EOF with `EIO`. After any other error, output is missing.
 fn or_end(read: io::Result<usize>) -> io::Result<usize> {
     match read {
         Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => Ok(0),

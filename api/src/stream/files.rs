@@ -148,7 +148,7 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
         };
         let served = tokio::select! {
             served = session => served,
-            () = withdrawn => Err(io::Error::other("the client may no longer use it")),
+            () = withdrawn => Err(io::Error::other("the client no longer has access")),
         };
         if let Err(error) = served {
             tracing::debug!(?tree, %error, "SFTP session failed");
@@ -237,7 +237,7 @@ async fn names(files: &dyn Files, tree: Tree, path: &Path, most: usize) -> Resul
             names.push(name);
         }
         if bytes > most {
-            return Err(FileError::Other("the directory has too many entries for one answer; use SFTP".into()));
+            return Err(FileError::Other("the directory has too many entries for one response; use SFTP".into()));
         }
     }
 }

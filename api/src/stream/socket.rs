@@ -148,7 +148,7 @@ async fn drain(from: &mut Stream) -> Ended {
     Ended::Lost
 }
 
-/// Waits until the client has closed a socket that carries no data. Pings tell when the client is gone.
+/// Waits until the client has closed a socket that transfers no data. Pings detect when the client is gone.
 pub(crate) async fn closed(socket: WebSocket) {
     let (mut sink, mut stream) = split(socket);
     let closed = drain(&mut stream);

@@ -400,7 +400,8 @@ async fn clients_renew_their_own_certificate() {
     );
 }
 
-/// A member of a later release may know more protocols. This one could not tell when such a caller loses its rights.
+/// A member of a later release may support more protocols. This one could not detect when such a caller loses its
+/// permissions.
 #[tokio::test]
 async fn a_forwarded_caller_with_an_unknown_protocol_is_not_trusted() {
     let world = World::of(2).await;

@@ -1,4 +1,4 @@
-//! Backup files of members that only exist as records: their port, and what the homes report on backups.
+//! Backup files of members that only exist as records: their port, and what the owners report on backups.
 //!
 //! Such a file is its index as one line of JSON, and then the names of its states, one in a line.
 
@@ -20,7 +20,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 
 use crate::world::LocalCluster;
 
-/// Returns what the homes report next on backups. Those called `full…` fail.
+/// Returns the owners' next reports on backups. Those named `full…` fail.
 pub(crate) fn reports(view: &StateView) -> Vec<Command> {
     view.backups.values().filter_map(|backup| report(view, backup)).collect()
 }

@@ -49,7 +49,7 @@ async fn each_engine_refuses_what_it_cannot_do() {
     }
 }
 
-/// The root user of a machine is that of its member there.
+/// There, the root user of a VM is the root user of its member.
 #[tokio::test]
 async fn vms_of_restricted_projects_get_directories_only_with_low_level_access() {
     let world = World::of(1).await;

@@ -132,7 +132,7 @@ impl Migrations for FakeMigrations {
     }
 }
 
-/// Something that is on its way here.
+/// An incoming transfer.
 struct Crate {
     control: Link,
     files: Link,

@@ -13,7 +13,7 @@ use crate::world::{World, eventually};
 
 const A: &str = "/1.0/instances/a";
 
-/// Serves the guest API of an instance, as its home does, on a socket of its own.
+/// Serves the guest API of an instance on a dedicated socket, as its owner does.
 fn serve(world: &World, name: &str, places: usize) -> Client {
     let id = world.state().instances.values().find(|i| i.name.as_str() == name).unwrap().id;
     let socket = world.directory.path().join(format!("{name}.guest"));

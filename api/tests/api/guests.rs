@@ -1,4 +1,4 @@
-//! Guests that are processes on this machine, with real pipes, terminals and signals.
+//! Guests that are processes on this host, with real pipes, terminals and signals.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -172,7 +172,7 @@ async fn the_life_of_a_guest() {
     assert_eq!(client.get("/1.0/instances/c2").await.ok()["name"], "c2");
 }
 
-/// Like one whose host has booted, and that lacks a disk which comes later.
+/// Like one whose host has booted, and that is missing a disk that appears later.
 #[tokio::test]
 async fn an_instance_that_starts_by_itself_can_be_stopped() {
     let world = World::of(1).await;
@@ -340,7 +340,7 @@ async fn live_states_and_filters() {
     );
     assert_eq!(names("/1.0/instances?recursion=2&filter=name+eq+(%5Ec2%24%7C%5Ec2.*)").await, ["c2"]);
     assert_eq!(names("/1.0/instances?recursion=1&filter=location+eq+node2").await, ["c2"]);
-    // The state of one guest comes from its home member, whichever member receives the request.
+    // A guest's state comes from its owner, whichever member receives the request.
     let state = world.nodes[1].client.get("/1.0/instances/c1/state").await.ok();
     assert_eq!(state["status"], "Running");
     assert_eq!(state["pid"], 42);
@@ -405,7 +405,7 @@ async fn files_are_asked_of_the_home() {
 #[tokio::test]
 async fn metadata_and_templates() {
     let world = World::of(2).await;
-    // Through a member other than the home.
+    // Through a member other than the owner.
     let client = &world.nodes[1].client;
     world.create_on("c1", false, "?target=node1").await;
     let root = "/1.0/instances/c1/metadata";

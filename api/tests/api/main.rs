@@ -1,5 +1,5 @@
 //! Tests of the API on in-memory ports. The router, sockets and pipes are real; the cluster has no consensus, and
-//! guests are processes on this machine.
+//! guests are processes on this host.
 
 #![allow(clippy::disallowed_methods)] // tests spawn their own tasks and processes
 #![allow(clippy::unwrap_used)] // test helpers also fail by panicking

@@ -1,5 +1,5 @@
 //! Calls every path and verb of the OpenAPI document as every kind of caller. Access must match the document, and a
-//! restricted certificate must neither see objects in projects of others nor be able to tell that they exist.
+//! restricted certificate must neither see objects in other projects nor be able to detect that they exist.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ const CALLERS: &[(&str, &str)] = &[
     ("public", "umrc"),
     ("metrics", "mrc"),
     ("projects", "rc"),
-    // Untrusted callers need a secret, which these requests lack.
+    // Untrusted callers need a secret, which these requests do not have.
     ("projects-or-secret", "rc"),
     ("owner-of-images", "c"),
     ("owner-of-networks", "c"),

@@ -18,7 +18,7 @@ use crate::world::{World, eventually, offline};
 
 const MOVE: &str = "/1.0/migrations/heavy1";
 
-/// Begins a move that goes on until somebody ends it.
+/// Starts a move that continues until it is explicitly ended.
 async fn begun(world: &World) -> Answer {
     world.create_on("heavy1", true, "?target=node1").await;
     let moving = world.client().post("/1.0/instances/heavy1?target=node2", json!({"migration": true})).await;
@@ -109,7 +109,7 @@ async fn a_plan_says_what_the_move_would_do() {
                       "reason": "it is the target", "guest": "restarts"});
     assert_eq!(ask("a/plan?target=node2", moves()).await.ok(), plan);
 
-    let why = "device srv is of its member alone";
+    let why = "device srv is tied to this member";
     let shown = ask("bound/plan?target=node2", moves()).await.ok();
     assert_eq!((&shown["to"], &shown["guest"], &shown["obstacles"]), (&json!("node2"), &json!("stops"), &json!([why])));
     assert!(ask("bound?target=node2", moves()).await.error(400).contains(why));

@@ -46,7 +46,7 @@ use crate::world::{LocalCluster, member};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RouterPeers {
     routers: Arc<Mutex<BTreeMap<NodeId, Router>>>,
-    /// Whether members behave like those of older releases, which do not tell the version that they have applied.
+    /// Whether members behave like those of older releases, which do not report their applied version.
     pub(crate) old: Arc<AtomicBool>,
     me: NodeId,
 }
@@ -152,7 +152,7 @@ impl HostDiagnostics for FakeDiagnostics {
 pub(crate) struct FakeTelemetry(
     pub(crate) Mutex<BTreeMap<InstanceId, LiveState>>,
     AtomicUsize,
-    /// What members were asked to have in force.
+    /// What members were asked to have applied.
     pub(crate) Mutex<Vec<(HostPart, Version)>>,
     /// Whether the northbound database is out of reach.
     pub(crate) AtomicBool,

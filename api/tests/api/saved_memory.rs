@@ -20,7 +20,7 @@ fn found(world: &World) -> Instance {
     world.state().instances.values().find(|found| found.name.as_str() == "v1").unwrap().clone()
 }
 
-/// Changes the machine's state. Returns what becomes of its memory.
+/// Changes the VM's state. Returns what happens to its memory.
 async fn change(world: &World, body: Value) -> Memory {
     world.client().done(world.client().put(&format!("{URL}/state"), body).await).await;
     found(world).run.memory
@@ -51,7 +51,7 @@ async fn a_vm_goes_on_with_its_memory_if_clients_say_so() {
     let client = world.client();
     start(&world, json!({"migration.stateful": "true"})).await;
     assert_eq!(change(&world, json!({"action": "stop", "stateful": true})).await, Memory::Save);
-    // Its home says that there is some.
+    // Its owner reports that there is saved memory.
     let (key, name) = ("volatile.last_state.memory", "0189f7ea-0b5c-7c3e-8f00-000000000001");
     let (id, epoch) = (found(&world).id, found(&world).placement.home().unwrap().1);
     let set = [(key.to_owned(), Some(name.to_owned()))].into();

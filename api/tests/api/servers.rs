@@ -182,7 +182,7 @@ async fn what_cannot_be_copied_is_refused_on_both_sides() {
     target.post(INSTANCES, taken("sideways")).await.error(400);
     target.post(VOLUMES, json!({"name": "a/b", "source": {"type": "migration", "mode": "push"}})).await.error(400);
 
-    // The project has no room. The other server learns why.
+    // The project has no capacity left. The other server receives the reason.
     target.patch("/1.0/projects/default", json!({"config": {"limits.instances": "1"}})).await.ok();
     let post = |mode: &str| json!({"name": "more", "source": {"type": "migration", "mode": mode}});
     target.post(INSTANCES, post("push")).await.error(400);

@@ -1,4 +1,4 @@
-//! Storage volumes of members that only exist as records: their port, and what their homes report.
+//! Storage volumes of members that only exist as records: their port, and what their owners report.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::world::LocalCluster;
 
-/// Returns what the homes of volumes report next. Volumes and snapshots called `full…` fail, and so does any work on such
-/// a volume.
+/// Returns the volume owners' next reports. Volumes and snapshots named `full…` fail, and so does any work on such a
+/// volume.
 pub(crate) fn reports(view: &StateView) -> Vec<Command> {
     let volumes = view.volumes.values().filter(|volume| view.online(volume.home));
     let volumes = volumes.filter_map(|volume| Some((volume, of_volume(volume)?)));

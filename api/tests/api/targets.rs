@@ -1,4 +1,5 @@
-//! Backup targets of members that only exist as records: what they hold, and what the homes report on the way there.
+//! Backup targets of members that only exist as records: what they contain, and what the owners report while sending to
+//! them.
 //!
 //! Targets called `crowded…` take nothing, and those called `locked…` have another key. Backups of `damaged…` cannot be tried.
 
@@ -25,7 +26,7 @@ pub(crate) struct FakeBackupTargets {
     held: Arc<Mutex<Held>>,
 }
 
-/// Returns what the homes report next on scheduled backups, and stores these.
+/// Returns the owners' next reports on scheduled backups, and stores those backups.
 pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
     let mut held = held.lock().unwrap();
     let report = |((volume, backup_target), id): ((VolumeId, BackupTargetName), SnapshotId)| {

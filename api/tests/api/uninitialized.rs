@@ -1,4 +1,4 @@
-//! A machine without a cluster, set up by the stock client of Incus, and what that client takes for granted.
+//! A host without a cluster, set up by the stock Incus client, and that client's assumptions.
 
 use std::process::Stdio;
 

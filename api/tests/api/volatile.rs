@@ -25,7 +25,7 @@ async fn config(client: &Client, path: &str) -> Value {
     client.get(path).await.ok()["config"].clone()
 }
 
-/// Sets or removes a key of an instance as its home does.
+/// Sets or removes a key of an instance as its owner does.
 async fn set<'a>(world: &World, name: &str, key: &str, value: impl Into<Option<&'a str>>) {
     let id = world.state().instances.values().find(|i| i.name.as_str() == name).unwrap().id;
     let set = [(key.to_owned(), value.into().map(str::to_owned))].into();

@@ -101,7 +101,7 @@ async fn what_cannot_be_made_leaves_nothing_behind() {
     client.post("/1.0/storage-pools/default/volumes/image", json!({"name": "a"})).await.error(400);
     client.post("/1.0/storage-pools/default/volumes", json!({"name": "a", "type": "container"})).await.error(400);
     assert_eq!(client.get(URL).await.ok(), json!([]));
-    // The name is free again, whatever its home still has to remove.
+    // The name is free again, whatever its owner still has to remove.
     assert!(client.post(URL, json!({"name": "full"})).await.error(400).contains("no space"));
 }
 

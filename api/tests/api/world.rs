@@ -1,5 +1,5 @@
 //! In-memory cluster: one state, applied by the real model and seen by every member, and an agent that only reports
-//! what home members would do.
+//! what owners would do.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -312,7 +312,7 @@ fn trail(original: &watch::Sender<StateView>, late: Duration) -> watch::Sender<S
     copy
 }
 
-/// Places every instance and reports as its home member would. Names choose the failures: see [`fate`].
+/// Places every instance and reports as its owner would. Names select the failures: see [`fate`].
 async fn homes(cluster: LocalCluster, held: Arc<Mutex<Held>>, shutdown: CancellationToken) {
     let mut view = cluster.view();
     loop {

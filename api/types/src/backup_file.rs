@@ -60,7 +60,7 @@ impl Index {
             }
         };
         if names.difference(&described).count().saturating_mul(whole) > MAX_REPEATED {
-            Err("says too little of its snapshots, and too much of the rest")
+            Err("has too many undescribed snapshots for its size")
         } else {
             Ok(())
         }

@@ -94,7 +94,9 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
         Value::Null => Ok(String::new()),
         Value::Bool(value) => Ok(value.to_string()),
         Value::Number(value) => Ok(value.to_string()),
-        Value::Array(_) | Value::Object(_) => Err(serde::de::Error::custom("every value of properties must be text")),
+        Value::Array(_) | Value::Object(_) => {
+            Err(serde::de::Error::custom("every value in properties must be a string"))
+        }
     };
     given.into_iter().map(|(key, value)| Ok((key, text(value)?))).collect()
 }

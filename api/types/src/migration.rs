@@ -30,7 +30,7 @@ pub struct Migration {
 pub enum Guest {
     /// It runs on.
     Runs,
-    /// It runs until its last changes are copied, and starts anew at its new home.
+    /// It runs until its last changes are copied, and restarts on the target.
     Restarts,
     /// It has to be stopped, or was lost with its member.
     Stops,

@@ -101,7 +101,7 @@ pub struct Devices {
     pub total: u64,
 }
 
-/// The machine.
+/// The host.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "HostSystem"))]
 #[serde(default)]

@@ -7,7 +7,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_transfer::volume::VolumeSender;
 use basalt_transfer::{Library, Refusal, Request, VolumeExport};
 
-/// Lends what was offered, and nothing else: whoever asks is not a member.
+/// Exports only what was offered: the requester is not a member.
 #[derive(Debug)]
 pub(super) struct Offered {
     pub(super) sender: Arc<VolumeSender>,

@@ -73,7 +73,7 @@ pub(super) fn read(text: &[u8]) -> Result<Config, PortError> {
 }
 
 fn unreadable(error: &serde_json::Error) -> PortError {
-    PortError::Invalid(format!("what the other server says of it cannot be read: {error}"))
+    PortError::Invalid(format!("the other server's description of it cannot be parsed: {error}"))
 }
 
 /// Leaves out what is `null`: an empty list or map, for example.

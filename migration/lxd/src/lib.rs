@@ -6,10 +6,10 @@
 //!                                          '---> rsync and disks
 //!  API <-Incoming- receive: headers, index ---> Arrivals --agent--> Build: state by state
 //! ```
-//! **Invariants.** Addresses that users name are checked like those of image servers. The other server is not trusted, and
-//! neither is rsync, which does what that server says: see [`confined`]. Another cluster gets the one volume that it was
-//! offered. **Failure.** Whichever side fails tells the other one why. Nothing of a volume is visible before all of it has
-//! come.
+//! **Invariants.** User-supplied addresses are checked like those of image servers. The other server is not trusted,
+//! and neither is rsync, which that server controls: see [`confined`]. Another cluster gets only the volume that it was
+//! offered. **Failure.** The side that fails reports the reason to the other. No part of a volume is visible until all
+//! of it has been received.
 
 mod confined;
 mod export;
@@ -82,5 +82,5 @@ fn rsync_failed(error: &ExecError) -> String {
 
 /// The other server is gone, or does not keep to the protocol.
 fn lost(error: std::io::Error) -> PortError {
-    PortError::Unavailable(format!("the copy to or from the other server has failed: {error}"))
+    PortError::Unavailable(format!("the copy to or from the other server failed: {error}"))
 }

@@ -128,7 +128,7 @@ impl Incoming for Transfer {
 }
 
 impl Transfer {
-    /// Tells the other side how it went, and gives it time to close the connection.
+    /// Reports the result to the other side, and gives it time to close the connection.
     async fn end(&mut self, verdict: &Verdict) {
         let control = &mut self.sockets.control;
         if header::send(control, verdict).await.is_ok() {
@@ -244,14 +244,14 @@ impl Landing {
                 Err(error) => error.to_string(),
             },
         };
-        Err(StepError::PeerGone(format!("the other cluster has stopped sending the volume: {lost}")))
+        Err(StepError::PeerGone(format!("the other cluster stopped sending the volume: {lost}")))
     }
 
     /// Receives the snapshots and the volume, each into a state that begins with the one before.
     async fn states(&mut self, build: &mut dyn Build, to: &NewVolume, refresh: bool) -> Result<(), StepError> {
         let (main, of_snapshots) = self.transfer.owners().map_err(|error| StepError::Refused(error.to_string()))?;
         if of_snapshots.len() != self.snapshots.len() {
-            return Err("the other server has other snapshots than it has offered".into());
+            return Err("the other server's snapshots differ from those it offered".into());
         }
         let mut keep = refresh;
         for (snapshot, ids) in self.snapshots.clone().into_iter().zip(of_snapshots) {
@@ -275,7 +275,8 @@ impl Landing {
         if let (Some(size), Some(most)) = (size, to.size)
             && size > most.saturating_add(ROUNDED)
         {
-            let why = format!("its disk has {size} bytes, and the volume is to have {most}: give it that size");
+            let why =
+                format!("its disk is {size} bytes, but the requested volume size is {most}: use the size of the disk");
             return Err(StepError::Refused(why));
         }
         // Disks come as a whole.
@@ -308,7 +309,7 @@ impl Landing {
 }
 
 fn wrong<E>(_: E) -> StepError {
-    "the other cluster offers something that makes no sense".into()
+    "the other cluster sent an invalid offer".into()
 }
 
 /// The connection to another cluster. There is no second one: only its client could open that.
@@ -321,7 +322,7 @@ impl Link for Once {
         let connection = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         match connection {
             Some(connection) => Ok(Box::new(connection)),
-            None => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other cluster has gone")),
+            None => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the other cluster disconnected")),
         }
     }
 

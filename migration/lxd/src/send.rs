@@ -35,7 +35,7 @@ const BUFFER: usize = 1 << 20;
 /// What an instance has besides its root.
 const SURROUNDINGS: [&str; 2] = ["metadata.yaml", "templates"];
 
-/// Sends a volume. Tells the other side if that fails.
+/// Sends a volume. Notifies the other side on failure.
 pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
@@ -142,15 +142,15 @@ impl Source<'_> {
         let all = wanted.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(again);
         let main = shift(&self.view(store, point).await?);
         if self.payload.payload_kind == PayloadKind::Files && !main.is_empty() {
-            let why = "the pool stores its files with the owners of a container, which the other server cannot know: copy it \
-                       to another pool first";
+            let why = "the pool stores its files with a container's shifted IDs, which the other server cannot know: copy \
+                 it to another pool first";
             return Err(PortError::Invalid(why.into()));
         }
         for point in all {
             let view = self.view(store, point).await?;
             if shift(&view) != main {
-                let why = "a snapshot has other owners on disk than the present files, which the other server cannot know: \
-                           copy it without snapshots";
+                let why = "a snapshot uses a different ID mapping on disk than the current files, which the other server \
+                     cannot know: copy it without snapshots";
                 return Err(PortError::Invalid(why.into()));
             }
             self.state(&view, (form, answer.features(form)), files).await?;
@@ -190,7 +190,7 @@ impl Source<'_> {
         features: Features,
         files: &mut Socket,
     ) -> Result<(), PortError> {
-        // An instance without an image lacks some of them.
+        // Some of them are missing in an instance without an image.
         parts.retain(|(_, path)| path.symlink_metadata().is_ok_and(|found| !found.is_symlink()));
         let mut arguments = files::sender(features, VOLUME);
         let view = self.node.sender.cluster.view();
@@ -224,7 +224,7 @@ async fn supervised(control: &mut Socket, work: impl Future<Output = Result<(), 
         verdict = header::verdict(control) => verdict.map_err(lost)?,
     };
     judged(verdict)?;
-    let late = || PortError::Unavailable("the other server has closed the connection too early".into());
+    let late = || PortError::Unavailable("the other server closed the connection prematurely".into());
     tokio::time::timeout(LAST, work).await.map_err(|_| late())?
 }
 
@@ -232,7 +232,7 @@ async fn supervised(control: &mut Socket, work: impl Future<Output = Result<(), 
 fn judged(verdict: Option<Verdict>) -> Result<(), PortError> {
     match verdict {
         Some(Verdict { success: false, why }) => {
-            Err(PortError::Invalid(format!("the other server could not take it: {}", why.unwrap_or_default())))
+            Err(PortError::Invalid(format!("the other server could not receive it: {}", why.unwrap_or_default())))
         }
         Some(_) | None => Ok(()),
     }

@@ -50,7 +50,7 @@ impl Guarded {
     }
 }
 
-/// Whether another member is to take over the instance, and could: to end its guest would only do harm otherwise.
+/// Whether another member should and could take over the instance: otherwise, killing its guest would only do harm.
 fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
     let is_deleted = instance.run.intent == Intent::Deleted;
     // This comes first because it is asked of all instances, and takes far less time than a look at their configuration.
@@ -114,7 +114,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
     }
 }
 
-/// Tells the cluster which guests end with the lease. Ends at shutdown.
+/// Reports to the cluster which guests are killed when the lease expires. Ends at shutdown.
 pub async fn tell(agent: Arc<dyn Agent>) {
     let (ctx, mut told, mut ran) = (agent.migration(), None, false);
     loop {

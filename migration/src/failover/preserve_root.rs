@@ -1,5 +1,5 @@
-//! Root volumes that this member had when it was lost. Another one went on from a standby copy, which may lack the last changes:
-//! so they become storage volumes, in which users can look for these.
+//! Root volumes that this member had when it was lost. Another member continued from a standby copy, which may be
+//! missing the latest changes, so they become storage volumes in which users can look for those changes.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub async fn set(ctx: &Context, view: &ClusterState, instance: &Instance) -> Res
         return Ok(());
     }
     for (pool, store) in ctx.pools.open() {
-        // What a pool does not tell now may be removed a moment later.
+        // What a pool fails to report now may be removed a moment later.
         let Some(found) = store.volumes.find(instance.id.into()).await? else { continue };
         let id = VolumeId::abandoned(instance.id, found.epoch);
         let is_lost = found.complete && instance.pending.abandoned.contains(&found.epoch);
@@ -43,14 +43,14 @@ pub async fn set(ctx: &Context, view: &ClusterState, instance: &Instance) -> Res
             epoch: Epoch(1),
             content,
             origin: Origin::Abandoned,
-            description: format!("Disk of {} when {member} was lost: delete it if nothing is missing", instance.name),
+            description: format!("Disk of {} when {member} was lost: delete it if no data is missing", instance.name),
             config: size.map(|size| ("size".to_owned(), size.to_string())).into_iter().collect::<BTreeMap<_, _>>(),
             created_at: ctx.clock.now(),
             generation: Generation(1),
             stage: Stage::Pending,
             job: Job::default(),
         };
-        tracing::warn!(instance = %instance.name, volume = %volume.name, "keeping what this member had when it was lost");
+        tracing::warn!(instance = %instance.name, volume = %volume.name, "preserving this member's data from when it was lost");
         let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
         ctx.cluster.propose(Command::Volume(create)).await?;
     }

@@ -8,7 +8,7 @@ use basalt_step::StepError;
 
 use crate::context::Context;
 
-/// Returns the command that makes this member the home.
+/// Returns the command that makes this member the owner.
 pub(crate) async fn complete(
     ctx: &Context,
     view: &ClusterState,

@@ -45,7 +45,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one attempt to kill a guest may take, and time between the first ones. Later ones are rarer.
 const ATTEMPT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the process goes on killing without an agent: a guest whose start was under way comes up later.
+/// How long the process keeps killing guests without an agent: a guest that was starting comes up later.
 const AFTERMATH: Duration = Duration::from_secs(60);
 
 /// What the process needs to find the guests.
@@ -86,7 +86,7 @@ impl Guard {
         is_alive(&self.settings.state_dir)
     }
 
-    /// Tells the process when to kill these guests. Starts it if necessary; without guests, it ends.
+    /// Notifies the process when to kill these guests. Starts it if necessary; without guests, it exits.
     ///
     /// # Errors
     /// There is no such process, and none can be started.
@@ -131,7 +131,9 @@ impl Guard {
         let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();
         match timeout(TIMEOUT, answer.next_line()).await?? {
             Some(line) if line == READY.trim_end() => Ok(sender),
-            Some(_) | None => Err(io::Error::other("its process ended at once: see guard.log in the state directory")),
+            Some(_) | None => {
+                Err(io::Error::other("its process exited immediately: see guard.log in the state directory"))
+            }
         }
     }
 }
@@ -144,7 +146,7 @@ pub fn is_alive(state_dir: &Path) -> bool {
 /// Ends that process: the guests are not guarded any more.
 pub fn end(state_dir: &Path) {
     if let Some(Err(error)) = read(&state_dir.join(RECORD)).map(Process::kill) {
-        tracing::error!(%error, "cannot end the guard process, which kills the guests that others could take over");
+        tracing::error!(%error, "cannot terminate the guard process, which kills the guests that others could take over");
     }
 }
 
@@ -152,7 +154,7 @@ fn read(record: &Path) -> Option<Process> {
     serde_json::from_slice(&std::fs::read(record).ok()?).ok()
 }
 
-/// Runs the process: carries out the orders on stdin until there is nothing left to guard.
+/// Runs the process: executes the commands on stdin until there is nothing left to guard.
 ///
 /// # Errors
 /// An order cannot be read, or the process cannot leave its record.
@@ -231,7 +233,7 @@ async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>) {
         match timeout(ATTEMPT, killed).await {
             Ok(Ok(()) | Err(Error::NotFound { .. })) => {}
             Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot kill the guest; trying again"),
-            Err(_) => tracing::error!(instance = %id, "killing the guest takes too long; trying again"),
+            Err(_) => tracing::error!(instance = %id, "killing the guest is taking too long; trying again"),
         }
     });
     join_all(ends).await;

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 /// Longest lease.
 pub const LONGEST: Duration = Duration::from_secs(20);
 
-/// Clocks of different machines do not run at quite the same rate, and a guest does not end at once.
+/// Clocks of different hosts run at slightly different rates, and a guest does not terminate instantly.
 const MARGIN: Duration = Duration::from_millis(500);
 
 /// Returns how long leases last in a cluster that declares a member offline after `threshold`.
@@ -31,7 +31,7 @@ pub fn length(threshold: Duration) -> Duration {
     threshold.min(LONGEST)
 }
 
-/// A lease, as told to a member.
+/// A lease, as sent to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// From the moment at which the member has asked.
@@ -82,8 +82,8 @@ impl Grants {
         }
     }
 
-    /// Returns the longest lease that the leader of `term` has to record before it goes on, if that is another one than
-    /// before. A shorter one is due once all longer ones have ended.
+    /// Returns the maximum lease that the leader of `term` must record before it continues, if that has changed. A
+    /// shorter one is due once all longer ones have expired.
     pub fn due(&mut self, term: u64, now: Instant) -> Option<Duration> {
         let Some(held) = self.term.as_mut().filter(|held| held.number == term) else { return Some(self.length) };
         let ended = (held.since + held.former).max(self.changed + held.recorded) + MARGIN;
@@ -95,7 +95,7 @@ impl Grants {
         is_due.then_some(self.length)
     }
 
-    /// Begins to grant leases of `recorded` at most, or goes on with that: all decisions of earlier rounds are known or refused.
+    /// Starts or continues granting leases of at most `recorded`: all decisions of earlier rounds are known or refused.
     pub fn begin(&mut self, term: u64, recorded: Duration, version: Version, now: Instant) {
         match self.term.as_mut().filter(|held| held.number == term) {
             Some(held) => {
@@ -156,7 +156,7 @@ fn millis(time: Duration) -> u64 {
 /// What a member may do with the guests that others can take over from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
-    /// Nobody knows: this program has just started. What runs goes on, and nothing is started.
+    /// Unknown: this program has just started. Running guests keep running, and none is started.
     Unknown,
     /// They run, and may be started by a member that has applied this.
     Run(Version),

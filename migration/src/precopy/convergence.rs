@@ -43,7 +43,7 @@ impl Rounds {
 
     /// Decides what follows a round that took so long.
     pub(crate) fn next(&mut self, took: Duration) -> Next {
-        // The first round copies everything, and tells nothing about the changes.
+        // The first round copies everything, so it gives no information about the changes.
         let before = self.done.get(1..).and_then(<[Duration]>::last).copied();
         self.done.push(took);
         if self.done.len() == 1 {

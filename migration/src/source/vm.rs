@@ -1,14 +1,14 @@
-//! Old home of a running virtual machine that is being moved: sends it, and tells the cluster how far that is.
+//! Source side of a VM's live migration: sends the VM, and reports progress to the cluster.
 //!
 //! ```text
-//!   Copying   the VM runs; its new home has copied its disks, and connects
+//!   Copying   the VM runs; its target has copied its disks, and connects
 //!             what has changed on the disks is copied, round by round, until little is left
 //!             the memory is sent, and the rounds go on beside that
 //!   Paused    the last changes of the disks, then the rest of the memory
-//!   Sent      the VM stays paused, whatever happens here: its new home may let it go on
+//!   Sent      the VM stays paused, whatever happens here: its target may resume it
 //! ```
-//! **Failure.** Only this module says that a VM was sent, so until then it may go on here. An agent that was restarted
-//! does not know what the one before has said: it has the move aborted first, and the next pass resumes the VM.
+//! **Failure.** Only this module reports a VM as sent, so until then it may resume here. A restarted agent does not
+//! know what its predecessor reported: it has the migration aborted first, and the next pass resumes the VM.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,12 +37,12 @@ const LONGEST: Duration = Duration::from_secs(60);
 const LEAST: Duration = Duration::from_millis(200);
 /// Time between two copies of these changes while the memory is sent.
 const BREAK: Duration = Duration::from_millis(200);
-/// Attempts to let a VM go on. Its engine may be busy, and nobody else would resume it.
+/// Attempts to resume a VM. Its engine may be busy, and nothing else would resume it.
 const ATTEMPTS: usize = 5;
 
 type Connected = BTreeMap<Line, Box<dyn ByteStream>>;
 
-/// Connections of VMs that still lack others.
+/// Connections of VMs whose other connections are still missing.
 #[derive(Default)]
 pub struct OutgoingMigrations(Mutex<BTreeMap<OutgoingId, Connected>>);
 
@@ -52,7 +52,7 @@ impl std::fmt::Debug for OutgoingMigrations {
     }
 }
 
-/// Returns the connections of a VM that writes to these `volumes`. `None` if its new home has made others.
+/// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
 fn lines(mut connected: Connected, volumes: Vec<String>) -> Option<Lines> {
     let (memory, disk) = (connected.remove(&Line::Memory)?, connected.remove(&Line::Disk)?);
     let line = |(number, device): (usize, String)| Some((device, connected.remove(&Line::Volume(number))?));
@@ -72,10 +72,10 @@ fn leaving(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<
 }
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
-    ctx.drivers.get(&instance.spec.kind).ok_or_else(|| "this member cannot run it any more".into())
+    ctx.drivers.get(&instance.spec.kind).ok_or_else(|| "this member can no longer run it".into())
 }
 
-/// Describes a VM to its new home.
+/// Describes a VM to the target.
 ///
 /// # Errors
 /// It cannot be moved while it runs.
@@ -84,10 +84,10 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = leaving(&view, ctx, migration_id)?;
     let engine = driver(ctx, &instance)?.migratable();
-    Ok(engine.ok_or("its engine cannot move running guests")?.describe(instance.id).await?)
+    Ok(engine.ok_or("its engine does not support live migration")?.describe(instance.id).await?)
 }
 
-/// Returns which hardware a VM keeps from one start to the next, for its new home. `None` if it keeps none.
+/// Returns the hardware that a VM keeps across restarts, for the target. `None` if it keeps none.
 pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
     let ctx = agent.migration();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
@@ -98,12 +98,12 @@ pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Opt
     Ok(engine.hardware(&state, version.as_deref()).await?)
 }
 
-/// Takes a connection of the new home's engine. The VM is sent once all are there.
+/// Accepts a connection from the target's engine. The VM is sent once all are established.
 pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, stream: Box<dyn ByteStream>) {
     let ctx = agent.migration();
     let lines = {
         let mut waiting = ctx.outgoing_migrations.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Those of moves that have ended lack the others for good.
+        // Migrations that have ended will never get their remaining connections.
         let view = ctx.cluster.view();
         waiting.retain(|held, _| *held == migration_id || leaving(&view, ctx, *held).is_ok());
         let found = leaving(&view, ctx, migration_id);
@@ -138,10 +138,10 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
         // Another member may have it already.
         Err(Unsent::Over) => stay_if_here(ctx, migration_id).await,
         Err(Unsent::Failed(why)) => {
-            tracing::warn!(instance = %migration_id.id, %why, "cannot send the VM; it goes on here");
+            tracing::warn!(instance = %migration_id.id, %why, "live migration failed; the VM keeps running here");
             ctx.metrics.failures.inc();
             let why = why.to_string();
-            // At once: its new home only sees that the connection has ended, and would say no more than that.
+            // Immediately: the target only sees that the connection has closed, and would report no more than that.
             tokio::join!(stay(ctx, migration_id.id), abort(ctx, migration_id, &why));
         }
     }
@@ -151,7 +151,7 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
 
 /// Why a VM was not sent.
 enum Unsent {
-    /// The cluster does not know that it was sent, and never will: it may go on here.
+    /// The cluster does not know that it was sent, and never will: it may resume here.
     Failed(StepError),
     /// The move has ended.
     Over,
@@ -163,7 +163,7 @@ impl<E: Into<StepError>> From<E> for Unsent {
     }
 }
 
-/// Sends the VM. After an error, it may go on here.
+/// Sends the VM. After an error, it may resume here.
 async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(), Unsent> {
     // Late connections of a move that is over, or has gone on without them, say nothing about where the VM may run.
     let Ok((instance, moving)) = leaving(&ctx.cluster.view(), ctx, migration_id) else { return Err(Unsent::Over) };
@@ -172,13 +172,13 @@ async fn send(ctx: &Context, migration_id: OutgoingId, lines: Lines) -> Result<(
     }
     let pause = moving.live.and_then(|live| live.budget_ms).map(Duration::from_millis);
     let allowed = pause.map(|pause| pause.max(LEAST));
-    let engine = driver(ctx, &instance)?.migratable().ok_or("its engine cannot move running guests")?;
+    let engine = driver(ctx, &instance)?.migratable().ok_or("its engine does not support live migration")?;
     let vm = engine.send(instance.id, lines, pause).await?;
     let copying = Copying::begin(ctx, instance.id.into(), allowed);
     let rate = rate(&ctx.cluster.view(), &instance, &moving);
     approach(&*vm, copying, rate).await?;
     ctx.cluster.propose(advance(migration_id, LiveStage::Paused)).await?;
-    let late = || StepError::PeerGone("its new member did not receive the rest of it in time".into());
+    let late = || StepError::PeerGone("the target member did not receive the remaining data in time".into());
     // Once for its memory, and once for its disk.
     let longest = LONGEST.saturating_add(pause.unwrap_or_default().saturating_mul(2));
     timeout(longest, finish(&*vm, allowed)).await.map_err(|_| late())??;
@@ -229,14 +229,14 @@ async fn finish(vm: &dyn Sending, allowed: Option<Duration>) -> Result<(), StepE
 
 fn too_much(allowed: Duration) -> StepError {
     StepError::Refused(format!(
-        "it has written so much to its disk meanwhile that it would be paused for more than {} ms: allow more, or move it \
-         when it writes less",
+        "it has since written so much to its disk that it would be paused for more than {} ms: allow more, or \
+         move it when it writes less",
         allowed.as_millis()
     ))
 }
 
-/// Tells the cluster that the VM was sent. From the first attempt on, its new home may be allowed to run it: until the
-/// outcome is known, it is paused at both.
+/// Reports to the cluster that the VM was sent. From the first attempt on, the target may be allowed to run it: until
+/// the outcome is known, it is paused on both members.
 async fn confirm(ctx: &Context, migration_id: OutgoingId) -> Result<(), Unsent> {
     loop {
         match ctx.cluster.propose(advance(migration_id, LiveStage::Sent)).await {
@@ -244,7 +244,7 @@ async fn confirm(ctx: &Context, migration_id: OutgoingId) -> Result<(), Unsent> 
             Err(ProposeError::Rejected(_)) => return Err(Unsent::Over),
             // The next agent has the move aborted, if that is still possible: see `outgoing`.
             Err(_) if ctx.supervisor.shutdown().is_cancelled() => return Ok(()),
-            Err(error) => tracing::warn!(instance = %migration_id.id, %error, "waiting for a quorum to end a move"),
+            Err(error) => tracing::warn!(instance = %migration_id.id, %error, "waiting for a quorum to finish a move"),
         }
         tokio::time::sleep(AGAIN).await;
     }
@@ -254,7 +254,7 @@ fn advance(OutgoingId { id, target_epoch }: OutgoingId, stage: LiveStage) -> Com
     Command::Instance(InstanceCommand::AdvanceMove { id, target_epoch, stage })
 }
 
-/// Lets a VM go on here. Only call this if its new home cannot have been allowed to run it.
+/// Resumes a VM here. Only call this if the target cannot have been allowed to run it.
 async fn stay(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
@@ -264,14 +264,14 @@ async fn stay(ctx: &Context, id: InstanceId) {
         match engine.stay(id).await {
             Ok(()) | Err(basalt_driver::Error::NotRunning { .. } | basalt_driver::Error::NotFound { .. }) => return,
             Err(error) => {
-                tracing::error!(instance = %id, %error, "cannot resume the VM after its move has failed");
+                tracing::error!(instance = %id, %error, "cannot resume the VM after a failed live migration");
             }
         }
         tokio::time::sleep(AGAIN).await;
     }
 }
 
-/// Lets a VM go on here if its move was aborted.
+/// Resumes a VM here if its migration was aborted.
 async fn stay_if_here(ctx: &Context, migration_id: OutgoingId) {
     let view = loop {
         match ctx.cluster.linearizable().await {
@@ -303,8 +303,8 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
     }
 }
 
-/// Lets VMs go on that were being moved when the agent was killed, and of which the cluster believes that they run. Some
-/// were paused. Others run, and their engine still holds on to the new home, although the move was aborted.
+/// Resumes VMs that were migrating when the agent was killed, and that the cluster considers running. Some were paused.
+/// Others are running, and their engine is still attached to the target, although the migration was aborted.
 pub async fn resume_all(ctx: &Context, view: &StateView) {
     let runs = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine

@@ -4,10 +4,10 @@
 //!  ZFS     changes since the last state --do not fit--> everything, beside the copy --does not fit--> files are compared
 //!  others  changes since the last state, in any form
 //! ```
-//! ZFS only adds changes to a state that has come as its own stream: once files were compared, they would have to be compared
-//! for each later state, too. So everything is sent again instead, at most once a day, and if there is room for it. That does
-//! not help if the instance has snapshots that do not follow from each other, as after a restore of an old one: then files are
-//! compared until these have gone. See [`Unfit`].
+//! ZFS applies changes only to a state that was received as a ZFS stream: once files were compared, every later state
+//! would need a comparison too. So everything is resent instead, at most once a day and if there is enough space. That
+//! does not help if the instance's snapshots do not form a chain, as after restoring an old one: then files are
+//! compared until those snapshots are deleted. See [`Unfit`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,12 +42,12 @@ pub(super) struct Receiving<'a> {
     pub(super) to: &'a NewVolume,
     /// The copy that this state follows.
     pub(super) found: Option<&'a FoundVolume>,
-    /// The snapshots that it is to have.
+    /// The snapshots that it should have.
     pub(super) snapshots: &'a BTreeSet<SnapshotId>,
 }
 
-/// Returns the epochs for which streams of ZFS are tried, one after the other, and whether they refresh the copy. What the copy
-/// lacks is tried twice: ZFS does not tell a stream that does not fit from an error that passes.
+/// Returns the epochs for which ZFS streams are tried, in order, and whether they refresh the copy. An incremental
+/// transfer is tried twice: ZFS does not distinguish an incompatible stream from a transient error.
 fn streams(found: Option<Epoch>, to: Epoch, again: bool) -> Vec<(Epoch, bool)> {
     let mut streams = vec![(found.unwrap_or(to), found.is_some()); 2];
     streams.extend(found.filter(|found| again && found.0 & AGAIN != AGAIN).map(|found| (found.next(), false)));
@@ -57,7 +57,7 @@ fn streams(found: Option<Epoch>, to: Epoch, again: bool) -> Vec<(Epoch, bool)> {
 /// What has come as streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sent {
-    /// What the copy has lacked.
+    /// What the copy was missing.
     Changes,
     /// A copy that takes the place of the present one.
     Again,
@@ -99,7 +99,7 @@ impl Receiving<'_> {
             match self.fetch(ctx, (epoch, refresh), Way::Native).await {
                 Ok(()) => return Ok(Some(sent)),
                 Err(Error::Unfit) => tokio::time::sleep(PAUSE).await,
-                // Others have needed the room meanwhile.
+                // Others have needed the space in the meantime.
                 Err(Error::Store(error)) if sent == Sent::Again && error.kind() == ErrorKind::NoSpace => {}
                 Err(error) => return Err(error.into()),
             }

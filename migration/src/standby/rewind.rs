@@ -1,4 +1,4 @@
-//! Copies on ZFS that go back before they go on.
+//! Copies on ZFS that are rolled back before they are updated.
 //!
 //! Changes begin with a state that both members have. If the home has not kept the last one, because this member was away for
 //! long, that is an older snapshot, and the copy loses all later states before the changes come. So it is as old as that from

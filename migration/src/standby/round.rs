@@ -1,4 +1,4 @@
-//! One round: fetches what a copy lacks.
+//! One round: fetches what a copy is missing.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ pub(super) async fn run(ctx: &Context, id: InstanceId) -> Result<(), StepError> 
     }
 }
 
-/// Waits until there is nothing to copy from this home any more. Its absence alone does not end a transfer, which would have to
-/// begin again.
+/// Waits until there is nothing left to copy from this owner. Its absence alone does not end a transfer, which would
+/// have to restart.
 async fn over(ctx: &Context, id: InstanceId, home: (NodeId, Epoch)) {
     let mut view = ctx.cluster.view();
     while original(&view, ctx.me, id).is_some_and(|(_, now)| now == home) {
@@ -84,8 +84,9 @@ fn lacks_any(view: &ClusterState, id: InstanceId, kept: &BTreeSet<SnapshotId>) -
     view.snapshots_of(id).any(|snapshot| !kept.contains(&snapshot.id))
 }
 
-/// Names the history that the states of a volume belong to. A file system cannot go on from a state of another one: that
-/// begins with each new home, rebuild and restore. The last bits are left for [`super::fetch`].
+/// Identifies the history that a volume's states belong to. A file system cannot continue from a state of another
+/// history; a new one begins with each change of owner, rebuild and restore. The last bits are reserved for
+/// [`super::fetch`].
 fn history(instance: &Instance, home: Epoch) -> Epoch {
     let restored = instance.pending.restore.map_or(0, |restore| restore.request);
     Epoch((home.0 << 32) + (restored << 8))
@@ -100,15 +101,15 @@ fn selection(
 ) -> Result<(Selection, Moment), StepError> {
     let mut snapshots = volume::snapshots(view, instance.id);
     if at_once {
-        // The home takes it for this copy, and the next one begins with it.
+        // The owner takes this snapshot for this copy, and the next copy is based on it.
         let state = SnapshotId(Uuid::new_v4());
         snapshots.push((state, state));
     } else if instance.spec.kind == Kind::VirtualMachine {
-        // Where a snapshot takes as long as a copy, the machine would have to wait for each.
+        // Where a snapshot takes as long as a copy, the VM would have to wait for each one.
         let newest = view.snapshots_of(instance.id).filter(|snapshot| snapshot.is_ready()).last();
         let newest = newest.filter(|newest| Disk::of_snapshot(instance, newest) == Disk::of(instance));
         let newest = newest
-            .ok_or("in this storage pool, only a machine's last snapshot of its present disk is copied: take one")?;
+            .ok_or("in this storage pool, only the latest snapshot of a VM's current disk is copied: take one")?;
         let taken = Moment::now(&ctx.clock).earlier(newest.created_at);
         return Ok((Selection { point: Point::Snapshot(newest.id), snapshots }, taken));
     }

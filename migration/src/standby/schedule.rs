@@ -89,7 +89,7 @@ impl Kept {
         !self.runs && self.begun.is_none_or(|begun| now.duration_since(begun) >= pause)
     }
 
-    /// Whether its pool was full, and has more room now. `space` returns the free bytes and the size of the pool.
+    /// Whether its pool was full and now has more free space. `space` returns the free bytes and the size of the pool.
     fn has_more_room(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
         if self.runs || !matches!(self.failed, Some(StepError::NoSpace(_))) {
             return false;
@@ -188,7 +188,7 @@ impl Keeper {
                 _ if age <= limit => continue,
                 Some(why) => why.to_string(),
                 None if reachable(view, ctx.me, *id).is_none() => "its member is offline or replacing its disk".into(),
-                None => "copying takes that long, or its last snapshot is that old".into(),
+                None => "copying takes that long, or its latest snapshot is that old".into(),
             };
             late.insert(*id, format!("{what}: {why}"));
         }

@@ -13,7 +13,7 @@ use crate::context::Context;
 /// changed since has to be fetched.
 ///
 /// # Errors
-/// The copy cannot be used, and the home is lost, so there is nothing else.
+/// The copy is unusable and the owner is lost, so there is no alternative.
 pub(crate) async fn begin(
     ctx: &Context,
     view: &ClusterState,
@@ -35,7 +35,7 @@ pub(crate) async fn begin(
         return Err(error.into());
     }
     let error = chain(&error);
-    tracing::warn!(instance = %instance.name, error, "cannot begin with the standby copy; fetching everything");
+    tracing::warn!(instance = %instance.name, error, "cannot seed from the standby copy; fetching everything");
     Ok(false)
 }
 

@@ -1,4 +1,4 @@
-//! A virtual machine that goes on here with what it has in memory.
+//! A VM that resumes here with its memory state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use basalt_step::StepError;
 use crate::context::{Agent, Context};
 use crate::vm_transport::{Line, OutgoingId, written_volumes};
 
-/// How often to look whether the old home is still there.
+/// How often to check that the source is still present.
 const LOOK: Duration = Duration::from_secs(5);
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
@@ -20,32 +20,32 @@ fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn Insta
 }
 
 fn migratable<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a dyn Migratable, StepError> {
-    driver(ctx, instance)?.migratable().ok_or_else(|| "its engine cannot move running guests".into())
+    driver(ctx, instance)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
 }
 
 fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
     OutgoingId { id: instance.id, target_epoch: moving.target_epoch }
 }
 
-/// How long its old home may take to say which hardware a VM needs.
+/// How long the source may take to report which hardware a VM needs.
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// Checks whether the VM can start here with the hardware that it keeps.
 pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
     let asked = ctx.vms.hardware(moving.from, migration_id(instance, moving));
-    let late = |_| Err(StepError::PeerGone("its old home does not answer".into()));
+    let late = |_| Err(StepError::PeerGone("the source member is not responding".into()));
     match tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late) {
         Ok(Some(hardware)) => Ok(migratable(ctx, instance)?.check_hardware(&hardware).await?),
         Ok(None) => Ok(()),
-        // It is checked again when the VM starts, and what keeps its home from answering also keeps it from sending.
+        // It is checked again when the VM starts, and an owner that cannot answer cannot send either.
         Err(why) => {
-            tracing::warn!(instance = %instance.name, %why, "cannot ask which hardware a VM needs");
+            tracing::warn!(instance = %instance.name, %why, "cannot query a VM's hardware requirements");
             Ok(())
         }
     }
 }
 
-/// Asks the old home what the VM looks like, and checks whether it can go on here.
+/// Asks the source for the VM's description, and checks whether the VM can resume here.
 pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move) -> Result<String, StepError> {
     let plan = &moving.plan;
     if let Some(why) = ctx.cluster.view().volume_that_stops(instance, (&plan.project, &plan.spec)) {
@@ -61,7 +61,7 @@ pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -
     let driver = driver(ctx, instance)?;
     match driver.inspect(instance.id).await? {
         Some(found) if found.epoch > moving.target_epoch => {
-            Err("this member has a newer copy of it, and keeps that".into())
+            Err("this member has a newer copy of it and keeps that copy".into())
         }
         Some(_) => Ok(driver.destroy(instance.id).await?),
         None => Ok(()),
@@ -86,14 +86,14 @@ pub(super) async fn take_over(
         Spec { devices: plan.spec.devices.clone(), profiles: plan.spec.profiles.clone(), ..instance.spec.clone() };
     if let Some(device) = view.bound_device(&plan.project, &spec) {
         // This member may have another disk under the same name.
-        return Err(StepError::Refused(format!("device {device} exists only on its old member")));
+        return Err(StepError::Refused(format!("device {device} exists only on the source member")));
     }
     let here = Instance { placement, spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
     let spec = Arc::clone(agent).prepare_guest(view, &here).await?;
     let engine = migratable(ctx, instance)?;
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
-    let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to its old home: {error}"));
+    let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
     let (memory, disk) = (open(Line::Memory).await.map_err(gone)?, open(Line::Disk).await.map_err(gone)?);
     let mut lines = Lines { memory, disk, volumes: Vec::new() };
     for (number, device) in written_volumes(view, instance, moving).into_iter().enumerate() {
@@ -102,7 +102,7 @@ pub(super) async fn take_over(
     tokio::select! {
         received = engine.receive(instance.id, lines) => Ok(received?),
         () = over => Err(StepError::Overtaken),
-        () = lost(ctx, moving.from) => Err(StepError::PeerGone("its old home went offline".into())),
+        () = lost(ctx, moving.from) => Err(StepError::PeerGone("the source member went offline".into())),
     }
 }
 
@@ -117,17 +117,17 @@ async fn lost(ctx: &Context, member: NodeId) {
     }
 }
 
-/// Keeps packets for the VM from now on. It was paused at its old home.
+/// Buffers packets for the VM from now on. It was paused on the source.
 pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return };
     let kept: Result<(), StepError> = async { Ok(migratable(ctx, instance)?.keep_packets(id).await?) }.await;
     if let Err(why) = kept {
-        tracing::warn!(instance = %instance.name, %why, "packets for the VM are lost until it goes on");
+        tracing::warn!(instance = %instance.name, %why, "packets for the VM are lost until it resumes");
     }
 }
 
-/// Makes sure that everything of the VM is here, and on disk. Its old home has said that it has sent all.
+/// Ensures that the VM has been received completely and is on disk. The source has reported that it sent everything.
 pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
     Ok(migratable(ctx, instance)?.settle(instance.id).await?)
 }

@@ -28,7 +28,7 @@ struct Receiving<'a> {
     store: Store,
     source: Source,
     to: NewVolume,
-    /// Whether this member has a complete copy, which may lack later changes.
+    /// Whether this member has a complete copy, which may be missing later changes.
     has: bool,
 }
 
@@ -62,7 +62,7 @@ impl<'a> Carried<'a> {
             let Volume { id, name, pool, home, .. } = *record;
             // The transfer itself fails if the pool gets full.
             let Some(bytes) = self.ctx.transfers.transport.usage(*home, *id).await else {
-                tracing::warn!(volume = %name, "cannot ask how much a storage volume holds");
+                tracing::warn!(volume = %name, "cannot query the usage of a storage volume");
                 continue;
             };
             let space = store.volumes.space().await?;
@@ -78,7 +78,7 @@ impl<'a> Carried<'a> {
         Ok(())
     }
 
-    /// Fetches the volumes, or what they lack. More will change if the guest `runs`.
+    /// Fetches the volumes, or what they are missing. More changes follow if the guest `runs`.
     pub(super) async fn fetch(&mut self, runs: bool) -> Result<(), StepError> {
         let ctx = self.ctx;
         for Receiving { record, store, source, to, has } in &mut self.volumes {
@@ -106,7 +106,7 @@ impl<'a> Receiving<'a> {
         let _held = ctx.pools.lock(id).write().await;
         let has = match store.volumes.find(id).await? {
             Some(found) if found.complete && found.epoch == epoch => true,
-            Some(found) if found.epoch > epoch => return Err("this member has a newer copy, and keeps that".into()),
+            Some(found) if found.epoch > epoch => return Err("this member has a newer copy and keeps it".into()),
             Some(_) => {
                 store.volumes.destroy(id).await?;
                 false

@@ -71,7 +71,7 @@ struct State {
     length: Duration,
     home: usize,
     epoch: u64,
-    /// Whether the home has told its guard, so that others may take over.
+    /// Whether the owner has notified its guard, so that others may take over.
     is_guarded: bool,
     round: (u64, u64),
     /// Longest lease that a leader may grant.
@@ -134,7 +134,7 @@ impl Cluster {
                 self.members[self.leader.1].confirmed = now;
             }
             match event.agent().map(|at| self.members[at].agent_back).filter(|back| *back > now) {
-                // A program that is stopped does it when it goes on.
+                // A stopped process does it when it resumes.
                 Some(back) => self.agenda.push(Reverse((back, event))),
                 None => self.happen(now, event),
             }
@@ -253,7 +253,7 @@ impl Cluster {
         }
     }
 
-    /// The agent tells its guard when the guest has to be dead, then the cluster that others may take over.
+    /// The agent first notifies its guard of when the guest must be dead, then the cluster that others may take over.
     fn order(&mut self, now: u64, at: usize) {
         let (can_propose, (_, last)) = (self.can_propose(now, at), self.last());
         let member = &mut self.members[at];

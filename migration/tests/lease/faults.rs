@@ -27,7 +27,7 @@ impl Cluster {
         let longest = if self.random.random_bool(0.5) { 2000 } else { 40_000 };
         let back = now + self.random.random_range(100..=longest);
         let member = &mut self.members[at];
-        // One of both goes on, and knows when the guest has to be dead.
+        // One of the two keeps running, and knows when the guest must be dead.
         let (has_agent, has_guard) = (member.agent_back <= now, member.guard_back <= now);
         let what = match self.random.random_range(0..10) {
             0 => {

@@ -13,7 +13,7 @@ pub(crate) struct Member {
     fast: u64,
     /// Members on the same side reach each other.
     pub(crate) side: bool,
-    /// When the agent and the guard go on.
+    /// When the agent and the guard resume.
     pub(crate) agent_back: u64,
     pub(crate) guard_back: u64,
     /// The agent: how much of the log it has applied, and the leader that it knows, with its term.
@@ -70,7 +70,7 @@ impl Member {
         Duration::from_millis(self.micros(now) / 10_000 * 10)
     }
 
-    /// The agent ends, and another one begins. The guard goes on with its last order.
+    /// The agent exits and a new one starts. The guard continues with its last order.
     pub(crate) fn restart(&mut self, back: u64) {
         self.agent_back = back;
         (self.leader, self.asked, self.lease) = (None, None, Lease::default());

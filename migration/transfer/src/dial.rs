@@ -18,7 +18,7 @@ const LASTING: Duration = Duration::from_secs(30);
 /// How long it may take to open a connection, and the other end to greet.
 const GREETING: Duration = Duration::from_secs(20);
 
-/// Why a session cannot go on.
+/// Why a session cannot continue.
 #[derive(Debug)]
 pub(crate) enum Lost {
     /// The other end does not know it any more: its program was restarted.
@@ -45,7 +45,7 @@ pub(crate) async fn keep(link: &dyn Link, session: Session) -> Result<(), Lost> 
                     Err(error) => error,
                 }
             }
-            Ok(None) if is_new => return Err(Lost::Peer(bad("is of a version that the other member does not know"))),
+            Ok(None) if is_new => return Err(Lost::Peer(bad("has a version that the other member does not know"))),
             Ok(None) => return Err(Lost::Session),
             // Also for the first time: the other end may be about to start.
             Err(error) => error,
@@ -76,7 +76,7 @@ async fn connect(link: &dyn Link, session: &Session, is_new: bool) -> io::Result
         let answer = frame::read(&mut *connection).await?;
         Ok::<_, io::Error>((connection, answer))
     };
-    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member does not answer");
+    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the other member is not responding");
     let (connection, answer) = timeout(GREETING, greet).await.map_err(silent)??;
     match answer {
         Frame::Hello(hello) if hello.session == session.id => Ok(Some((connection, hello))),

@@ -13,14 +13,14 @@ pub enum Error {
     /// This pool cannot take it.
     #[error(transparent)]
     Store(#[from] basalt_storage::Error),
-    /// The home of the volume does not send it.
+    /// The volume's owner does not send it.
     #[error("{}", .0.why)]
     Refused(Refusal),
     /// The other end cannot be reached, or was lost for too long.
     #[error("{0}")]
     Gone(String),
     /// It cannot come as streams of its file system: they begin with a state that is not here, for example.
-    #[error("streams of its file system do not fit")]
+    #[error("its native file system streams cannot be applied")]
     Unfit,
     /// What the other end sends makes no sense.
     #[error("the transfer failed")]

@@ -4,8 +4,8 @@
 //!   request --propose--> state: a volume with External content --view--> agent: creates it from the offer
 //!      '------offer: the rest of the request----------------------------------------^
 //! ```
-//! The agent is the only one that creates volumes, so whoever has the content offers it, on the home of the volume and
-//! after the proposal. The content comes once: if this program ends meanwhile, the next one reports the volume as failed.
+//! Only the agent creates volumes, so whoever has the content offers it on the volume's owner, after the proposal. The
+//! content is sent only once: if this process exits meanwhile, the next one reports the volume as failed.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -71,9 +71,9 @@ impl IncomingVolumes {
         self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the agent the content of a volume that waits for it: one whose origin, or whose work, is to receive it. The
-    /// root volume of an instance has the instance's id. Returns once the agent has made the volume; the cluster learns of
-    /// that next. Dropping the future ends the transfer, and the volume has failed.
+    /// Passes content to the agent for a volume that waits for it: one whose origin or work is to receive it. An
+    /// instance's root volume has the instance's id. Returns once the agent has created the volume; the cluster is
+    /// notified next. Dropping the future aborts the transfer, and the volume fails.
     ///
     /// # Errors
     /// The content could not be stored, or nothing waits for it any more.
@@ -82,7 +82,7 @@ impl IncomingVolumes {
         {
             let mut offers = self.offers();
             if offers.contains_key(&id) {
-                return Err(StepError::Busy("its content is being sent already".into()));
+                return Err(StepError::Busy("its content is already being sent".into()));
             }
             offers.insert(id, Offer { content, filled });
         }
@@ -103,8 +103,8 @@ impl IncomingVolumes {
         }
     }
 
-    /// Refreshes a volume like [`accept`](Self::accept). The same request comes again if the cluster could not be told that
-    /// it was carried out. The content does not.
+    /// Refreshes a volume like [`accept`](Self::accept). The request is repeated if its execution could not be reported
+    /// to the cluster. The content is not.
     pub async fn refresh(&self, store: &Store, to: &NewVolume, request: u64) -> Result<(), StepError> {
         let done = || self.done.lock().unwrap_or_else(PoisonError::into_inner);
         if done().get(&to.id) == Some(&request) {
@@ -119,7 +119,7 @@ impl IncomingVolumes {
     pub async fn accept(&self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let offer = tokio::time::timeout(TIMEOUT, self.next(to.id)).await;
         let Ok(Offer { content, mut filled }) = offer else {
-            return Err("the content that was to be sent here never arrived".into());
+            return Err("the expected content never arrived".into());
         };
         let result = tokio::select! {
             biased;

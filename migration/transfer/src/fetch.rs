@@ -31,7 +31,7 @@ const RESTARTS: usize = 10;
 /// How long to wait if the sender cannot send right now: it has just been started, for example.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The volume that is to be made or refreshed.
+/// The volume to create or refresh.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     /// Its pool.
@@ -59,8 +59,8 @@ pub enum Way {
     Changes,
 }
 
-/// Makes or refreshes a volume from one that another member has, or another pool. Idempotent: a complete volume with this
-/// epoch is kept, unless it is to be refreshed. All or nothing. `progress` counts bytes of the volume, sent or not.
+/// Creates or refreshes a volume from one on another member or in another pool. Idempotent: a complete volume with this
+/// epoch is kept, unless a refresh is requested. Atomic. `progress` counts bytes of the volume, sent or not.
 pub async fn fetch(
     link: &dyn Link,
     target: Target<'_>,
@@ -101,22 +101,22 @@ async fn make(
             // Whether the session was lost, too, makes no difference.
             (Err(error), Some(_)) if is_of_pool(&error) => return Err(error),
             (Err(_), Some(Lost::Session)) => {
-                tracing::info!("the sender of a volume has ended the transfer: asking for the rest")
+                tracing::info!("the sender of a volume has ended the transfer: requesting the rest")
             }
             (Err(_), Some(Lost::Peer(error))) => return Err(Error::Gone(error.to_string())),
             (Err(Error::Refused(refusal)), None) if refusal.passes => {
-                tracing::info!(why = refusal.why, "the sender of a volume is not ready: asking again");
+                tracing::info!(why = refusal.why, "the sender of a volume is not ready: retrying");
                 last = Some(Error::Refused(refusal));
                 tokio::time::sleep(PAUSE).await;
             }
             (Err(error), None) if is_busy(&error) => {
-                tracing::info!(error = chain(&error), "the pool is busy: asking for the volume again");
+                tracing::info!(error = chain(&error), "the pool is busy: requesting the volume again");
                 incoming_volume.start_over();
                 last = Some(error);
                 tokio::time::sleep(PAUSE).await;
             }
             (Err(error), None) if incoming_volume.is_native() && may_not_fit(&error) => {
-                tracing::info!(error = chain(&error), "a native stream does not fit");
+                tracing::info!(error = chain(&error), "a native stream cannot be applied");
                 incoming_volume.compare_instead()?;
             }
             (Err(error), None) => return Err(error),

@@ -1,4 +1,4 @@
-//! What a connection carries.
+//! What is sent over a connection.
 //!
 //! ```text
 //! frame  kind u8 | number u64 | length u32 | crc32 u32 | payload       little-endian; the checksum covers all the rest
@@ -86,7 +86,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if head[13..] != sum(&head, &payload) {
-        return Err(bad("is damaged: its checksum is wrong"));
+        return Err(bad("is damaged: checksum mismatch"));
     }
     match kind {
         0 => Ok(Frame::Hello(serde_json::from_slice(&payload)?)),
@@ -95,7 +95,7 @@ pub(crate) async fn read(input: &mut (impl AsyncRead + Unpin + ?Sized)) -> io::R
         3 => Ok(Frame::Done),
         4 => Ok(Frame::Unknown),
         5 => Ok(Frame::Packed { number, bytes: payload.into() }),
-        _ => Err(bad("is of an unknown kind")),
+        _ => Err(bad("has an unknown type")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Volumes on their way from one pool to another, on the same member or between two.
+//! Volume transfers between pools, on one member or between two.
 //!
 //! ```text
 //!  receiver: fetch                                             sender: Sessions

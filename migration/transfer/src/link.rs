@@ -1,4 +1,4 @@
-//! Ways to reach the home of a volume.
+//! Ways to reach a volume's owner.
 
 use std::fmt::Debug;
 use std::io;

@@ -1,4 +1,4 @@
-//! Compression of chunks on their way.
+//! Compression of chunks in transit.
 //!
 //! Each chunk is compressed by itself, when it is sent. So a new connection can begin with any of them, and the windows of
 //! both ends count the bytes that they really hold.

@@ -65,7 +65,7 @@ impl Input {
     pub(crate) async fn message<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let length = usize::try_from(self.read_u32_le().await?).unwrap_or(usize::MAX);
         if length > MESSAGE {
-            return Err(bad("sends too long a message"));
+            return Err(bad("sent a message that is too long"));
         }
         let mut message = vec![0; length];
         self.read_exact(&mut message).await?;
@@ -121,7 +121,8 @@ impl Output {
     /// Writes a message and everything before it.
     pub(crate) async fn message(&mut self, message: &impl Serialize) -> io::Result<()> {
         let message = serde_json::to_vec(message)?;
-        self.write_u32_le(u32::try_from(message.len()).map_err(|_| bad("cannot take so long a message"))?).await?;
+        self.write_u32_le(u32::try_from(message.len()).map_err(|_| bad("cannot accept a message of this length"))?)
+            .await?;
         self.write_all(&message).await?;
         self.flush().await
     }
@@ -227,7 +228,7 @@ impl SectionReader<'_> {
 
     /// Reads the end.
     pub(crate) async fn finish(mut self) -> io::Result<()> {
-        if self.is_empty().await? { Ok(()) } else { Err(bad("sends more than it should")) }
+        if self.is_empty().await? { Ok(()) } else { Err(bad("sent more than expected")) }
     }
 
     /// Waits for data; 0 at the end.

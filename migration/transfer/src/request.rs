@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 pub struct FetchOptions {
     /// The volume.
     pub source: VolumeId,
-    /// Epoch under which it is at home there.
+    /// Epoch under which that member owns it.
     pub epoch: Epoch,
-    /// Epoch of the new home, for a move: the old one then checks that the move goes on.
+    /// The target's epoch, for a move: the source then checks that the move is still in progress.
     pub target_epoch: Option<Epoch>,
     /// What of it to take.
     pub selection: Selection,
@@ -31,9 +31,9 @@ pub struct FetchOptions {
 pub struct Request {
     /// The volume.
     pub source: VolumeId,
-    /// Epoch under which it is at home there.
+    /// Epoch under which that member owns it.
     pub epoch: Epoch,
-    /// Epoch of the new home, for a move.
+    /// The target's epoch, for a move.
     #[serde(default)]
     pub target_epoch: Option<Epoch>,
     /// The volume that the receiver makes or refreshes.
@@ -83,7 +83,7 @@ pub(crate) struct Offer {
     pub(crate) base: Base,
     /// Number of states.
     pub(crate) states: u64,
-    /// About how many bytes there are to deal with.
+    /// Approximate number of bytes to process.
     pub(crate) bytes: u64,
 }
 

@@ -50,7 +50,7 @@ impl Scratch {
 
     async fn forget(&self, volume: VolumeId, snapshot: SnapshotId) {
         if let Err(error) = tokio::fs::remove_file(self.note(volume, snapshot)).await {
-            tracing::warn!(%volume, %error, "cannot remove the note of a transfer");
+            tracing::warn!(%volume, %error, "cannot remove the record of a transfer");
         }
     }
 

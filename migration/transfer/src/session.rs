@@ -58,7 +58,7 @@ impl Session {
     /// breaks. May be cancelled.
     pub(crate) async fn run(&self, connection: impl AsyncRead + AsyncWrite + Send, theirs: Hello) -> io::Result<()> {
         if !self.window.has(theirs.next) {
-            return Err(bad("asks for a chunk that is not there"));
+            return Err(bad("requested a chunk that is not there"));
         }
         let (mut input, output) = tokio::io::split(connection);
         let mut output = BufWriter::with_capacity(64 << 10, output);
@@ -69,7 +69,7 @@ impl Session {
     }
 
     async fn receive(&self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the other end is silent");
+        let silent = || io::Error::new(io::ErrorKind::TimedOut, "the peer is not responding");
         loop {
             match timeout(SILENCE, frame::read(input)).await.map_err(|_| silent())?? {
                 Frame::Chunk { number, bytes } => self.window.accept(number, bytes)?,

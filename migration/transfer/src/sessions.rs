@@ -89,7 +89,7 @@ impl Sessions {
                     tokio::io::AsyncWriteExt::shutdown(&mut *connection).await
                 };
                 if let Ok(Err(error)) = timeout(GREETING, answer).await {
-                    tracing::debug!(%error, "cannot tell a receiver that its session is unknown");
+                    tracing::debug!(%error, "cannot notify a receiver that its session is unknown");
                 }
             }
         }
@@ -165,7 +165,7 @@ async fn serve(session: Session, mut connections: mpsc::Receiver<Arrived>, shutd
             ended = used => match ended {
                 Ok(()) => return,
                 Err(_) if session.window.is_delivered() => return,
-                Err(error) => tracing::info!(session = %session.id, %error, "a transfer was cut off; waiting for its receiver"),
+                Err(error) => tracing::info!(session = %session.id, %error, "a transfer was interrupted; waiting for its receiver"),
             },
             // The receiver has noticed first that the old one is lost.
             newer = connections.recv() => next = newer,

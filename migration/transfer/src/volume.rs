@@ -6,7 +6,7 @@
 //!   below feature level 9 ------VolumeRequest (POST)--> home ------------- VolumeSender -----------------> one stream
 //! ```
 //! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
-//! move the guest is down and stays down, because the home's view shows the move before the first byte is sent.
+//! move the guest is down and stays down, because the owner's view shows the move before the first byte is sent.
 //!
 //! **Failure.** Nothing of a volume is visible before all of it has come. What a transfer takes for itself is noted in the
 //! state directory, and removed by the next run if this one is killed.
@@ -58,7 +58,7 @@ pub struct Source {
     pub node: NodeId,
     pub pool: PoolName,
     pub volume: VolumeId,
-    /// Epoch under which the volume is at home there.
+    /// Epoch under which that member owns the volume.
     pub epoch: Epoch,
     pub selection: Selection,
     /// Whether its guest runs on, although the volume is being moved: more will change.
@@ -68,10 +68,10 @@ pub struct Source {
 /// Transport for volumes of other members.
 #[async_trait]
 pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
-    /// Opens the stream that the home of the volume sends; the error names the member and the reason.
+    /// Opens the stream that the volume's owner sends; the error names the member and the reason.
     async fn open(&self, home: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
 
-    /// Asks the home of a volume how many bytes it takes there; level 9. `None` if that does not say.
+    /// Asks a volume's owner how many bytes it uses there; level 9. `None` if the owner does not report it.
     async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64>;
 
     /// Returns the way to the sessions of a member; level 9.
@@ -83,7 +83,7 @@ pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
 ///
 /// The caller holds the lock of `to`, unless that is the source itself, which is being moved: then this takes the lock.
 /// It may be repeated after a crash or an error at any point. `progress` counts bytes of the volume, sent or not.
-#[expect(clippy::too_many_arguments, reason = "each of them is a different thing")]
+#[expect(clippy::too_many_arguments, reason = "the arguments are unrelated")]
 pub async fn bring(
     ctx: &Context,
     source: &Source,
@@ -109,7 +109,7 @@ pub async fn bring(
     Ok(fetch(ctx, source, (store, pool), (to, refresh, Way::Any), progress).await?)
 }
 
-/// Fetches a volume, or with `refresh` what it lacks, in a session with its home; level 9.
+/// Fetches a volume, or with `refresh` what it is missing, in a session with its owner; level 9.
 pub async fn fetch(
     ctx: &Context,
     source: &Source,
@@ -158,7 +158,7 @@ pub fn clean_up(ctx: &Context) {
     ctx.supervisor.spawn("leftovers of transfers", OnExit::Log, async move {
         let scratch = sender.scratch();
         let mut noted = scratch.noted().await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot look for snapshots that transfers have left");
+            tracing::warn!(%error, "cannot scan for snapshots left by transfers");
             Vec::new()
         });
         loop {
@@ -185,8 +185,8 @@ pub fn clean_up(ctx: &Context) {
     });
 }
 
-/// Returns the snapshots that are moved with the instance; they keep their IDs. Those that a refresh was to replace stay if the
-/// old home is lost during it.
+/// Returns the snapshots that move with the instance; they keep their IDs. Those that a refresh would have replaced
+/// remain if the source is lost during it.
 pub fn snapshots(view: &ClusterState, id: InstanceId) -> Vec<(basalt_model::SnapshotId, basalt_model::SnapshotId)> {
     let stays = |snapshot: &&Snapshot| matches!(snapshot.stage, Stage::Ready | Stage::Former);
     view.snapshots_of(id).filter(stays).map(|snapshot| (snapshot.id, snapshot.id)).collect()

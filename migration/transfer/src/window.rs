@@ -125,7 +125,7 @@ impl Window {
     /// Waits until both streams have ended.
     pub(crate) async fn ended(&self) {
         loop {
-            // It is told of what happens after this line.
+            // It is notified of events after this line.
             let ended = self.ended.notified();
             if self.lock().is_over {
                 return;
@@ -152,7 +152,7 @@ impl Window {
     /// What to send on a connection that has had the chunks below `next`, and the confirmation of those below `told`.
     pub(crate) fn due(&self, next: u64, told: u64) -> io::Result<Due> {
         let state = self.lock();
-        let place = next.checked_sub(state.first).ok_or_else(|| bad("confirms what was never sent"))?;
+        let place = next.checked_sub(state.first).ok_or_else(|| bad("acknowledges data that was never sent"))?;
         let chunk = usize::try_from(place).ok().and_then(|place| state.kept.get(place));
         Ok(match chunk {
             _ if state.used > told => Due::Seen(state.used),
@@ -194,7 +194,7 @@ impl Window {
     pub(crate) fn accept(&self, number: u64, chunk: Bytes) -> io::Result<()> {
         let mut state = self.lock();
         if number != state.received || state.queued_bytes > SIZE + PAYLOAD {
-            return Err(bad("comes out of order, or too early"));
+            return Err(bad("arrived out of order or too early"));
         }
         state.received += 1;
         state.queued_bytes += chunk.len();
@@ -209,7 +209,7 @@ impl Window {
     pub(crate) fn confirm(&self, upto: u64) -> io::Result<()> {
         let mut state = self.lock();
         while state.first < upto {
-            let Some(chunk) = state.kept.pop_front() else { return Err(bad("confirms what was never sent")) };
+            let Some(chunk) = state.kept.pop_front() else { return Err(bad("acknowledges data that was never sent")) };
             state.kept_bytes -= chunk.len();
             state.first += 1;
         }

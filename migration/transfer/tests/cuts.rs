@@ -67,7 +67,7 @@ impl Member {
     }
 }
 
-/// What is to be transferred.
+/// What to transfer.
 struct Order {
     options: FetchOptions,
     to: NewVolume,
@@ -128,7 +128,7 @@ async fn transfer(seed: u64) {
             received = far.receive(&link, &order, &progress) => received.is_ok(),
             () = link.killed() => false,
         };
-        link.mend();
+        link.repair();
         if !received {
             let found = far.store.volumes.find(to.id).await.unwrap();
             assert_eq!(found.is_some_and(|found| found.complete), refresh, "seed {seed}: all or nothing");

@@ -15,7 +15,7 @@ use basalt_transfer::{
 };
 use uuid::Uuid;
 
-/// Lends every volume of a pool.
+/// Exports every volume of a pool.
 #[derive(Debug)]
 struct Exporter {
     store: Store,

@@ -16,7 +16,7 @@ use basalt_transfer::{
 use tokio::sync::{Mutex, Notify};
 use uuid::Uuid;
 
-/// Lends a volume to one receiver at a time, until somebody else needs it.
+/// Exports a volume to one receiver at a time, until something else needs it.
 #[derive(Debug)]
 struct Exporter {
     store: Store,
@@ -42,7 +42,7 @@ impl Library for Exporter {
     }
 }
 
-/// A volume, the pool that it is to be copied to, and who lends it.
+/// A volume, the pool to copy it to, and its exporter.
 struct Bench {
     exporter: Arc<Exporter>,
     far: Store,
@@ -76,7 +76,7 @@ impl Bench {
         fetch(link, target, &options, progress).await
     }
 
-    /// Whether nothing is left of a transfer at the home of the volume.
+    /// Whether nothing is left of a transfer on the volume's owner.
     async fn is_clean(&self) -> bool {
         self.exporter.store.snapshots.list(self.source).await.unwrap().is_empty()
     }
@@ -96,7 +96,7 @@ async fn begun(progress: &Progress) {
 async fn a_lost_receiver_keeps_no_volume_that_is_needed() {
     let (bench, to) = (Bench::new().await, new_volume());
     let (exporter, link) = (&bench.exporter, bench.link());
-    // The second time, it does not wait for what it was lent before.
+    // The second time, it does not wait for its earlier export.
     for _ in 0..2 {
         let progress = Progress::new();
         tokio::select! {

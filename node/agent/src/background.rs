@@ -115,7 +115,7 @@ async fn watch_firewall(agent: Arc<Agent>) {
         ended = watched => ended,
     };
     if let Err(error) = ended {
-        tracing::warn!(%error, "cannot watch the firewall; deleted tables come back only with the next regular pass");
+        tracing::warn!(%error, "cannot watch the firewall; deleted tables are restored only by the next regular pass");
     }
 }
 
@@ -142,7 +142,7 @@ impl Agent {
         });
         let all = futures_util::future::join_all(looks);
         if tokio::time::timeout(time_limit, all).await.is_err() {
-            tracing::warn!("a storage pool does not respond; continuing with the others");
+            tracing::warn!("a storage pool is not responding; continuing with the others");
         }
     }
 }

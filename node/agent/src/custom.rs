@@ -59,8 +59,8 @@ type Sized = (Generation, Result<(), StepError>);
 struct Sizes(watch::Sender<BTreeMap<VolumeId, Sized>>);
 
 impl Sizes {
-    /// Whether there is nothing to do about the size of a volume. A new one has it from the start, but what it means may not
-    /// be in force: uploads do not know of it, and earlier releases ignored it.
+    /// Whether a volume's size needs no action. A new volume has its size from the start, but it may not be in effect:
+    /// uploads are unaware of it, and earlier releases ignored it.
     fn has(&self, volume: &Volume) -> bool {
         volume.generation <= Generation(1) && basalt_pools::layout::volume_accounting(volume) == Accounting::default()
             || self.0.borrow().get(&volume.id).is_some_and(|(settled, _)| *settled >= volume.generation)
@@ -82,7 +82,7 @@ fn snapshots(state: &ClusterState, id: VolumeId) -> Vec<SnapshotRequest> {
     snapshots.chain(backups).filter_map(|(id, stage)| SnapshotRequest::of(id, stage)).collect()
 }
 
-/// Whether a member is to have a volume in this pool.
+/// Whether a member should have a volume in this pool.
 fn belongs(state: &ClusterState, me: NodeId, (id, pool): (VolumeId, &PoolName)) -> bool {
     state.volume_concerns(me, id) || state.keeps_standby(me, id, pool)
 }
@@ -163,7 +163,7 @@ impl Agent {
                 // One that is being removed is not here at the next pass.
                 let told = unknown.get(&id).copied();
                 if told == Some(false) {
-                    tracing::warn!(volume = %id, %pool, "the cluster does not know this volume; it stays");
+                    tracing::warn!(volume = %id, %pool, "the cluster does not know this volume; keeping it");
                 }
                 (id, told.is_some())
             })

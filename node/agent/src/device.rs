@@ -63,7 +63,7 @@ pub(super) async fn build(
                     allowed.map_err(|why| StepError::Refused(format!("device {name}: {why}")))?;
                     Device::Mount(mount)
                 }
-                // Machines that share the profile with containers must not depend on a program that serves directories.
+                // VMs that share the profile with containers must not depend on a program that serves directories.
                 None => continue,
             },
             other => other,
@@ -72,7 +72,7 @@ pub(super) async fn build(
             if own {
                 return Err(StepError::Refused(format!("device {name}: {error}")));
             }
-            tracing::warn!(instance = %instance.name, device = name, %error, "leaving out a device of a profile");
+            tracing::warn!(instance = %instance.name, device = name, %error, "skipping a device from a profile");
             continue;
         }
         let added = match &device {
@@ -102,7 +102,7 @@ pub(super) async fn build(
                 built.proxies.push(Proxy { device: name.clone(), settings: proxy.clone() });
                 Ok(())
             }
-            // The root disk is a volume and part of the guest itself, as is the hardware of a machine.
+            // The root disk is a volume and part of the guest itself, as is a VM's hardware.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
         built.lacking.extend(added.err().map(|error| (name, error)));

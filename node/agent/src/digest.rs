@@ -17,7 +17,7 @@ pub(super) struct Digests {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Digest {
-    /// Epoch of the home.
+    /// The owner's epoch.
     epoch: Epoch,
     /// Epoch of the destination of a move.
     target: Option<Epoch>,

@@ -143,7 +143,7 @@ impl Agent {
         if let Some(overlay) = self.ctx.overlay.clone().filter(|_| self.ctx.host_network) {
             let (wakes, shutdown) = (wakes.clone(), shutdown.clone());
             let watching = async move { overlay.watch(wakes, shutdown).await };
-            self.ctx.supervisor.spawn("ports of the switch", OnExit::Log, watching);
+            self.ctx.supervisor.spawn("switch ports", OnExit::Log, watching);
         }
         self.ctx.supervisor.spawn("lease of guests", OnExit::Fatal, fencing::run(self.for_migration()));
         let Some(mut view) = self.catch_up().await else { return };
@@ -199,7 +199,7 @@ impl Agent {
         loop {
             match self.ctx.cluster.linearizable().await {
                 Ok(view) => return Some(view),
-                Err(error) => tracing::warn!(%error, "waiting for a quorum before touching any guest"),
+                Err(error) => tracing::warn!(%error, "waiting for quorum before managing guests"),
             }
             tokio::select! {
                 () = shutdown.cancelled() => return None,

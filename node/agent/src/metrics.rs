@@ -26,7 +26,7 @@ impl AgentMetrics {
         Ok(AgentMetrics {
             passes: counter("basalt_agent_passes_total", "Full passes over this host.")?,
             pass_seconds: seconds(registry, "basalt_agent_pass_seconds", "Duration of a full pass over this host.")?,
-            steps: counter("basalt_agent_steps_total", "Steps carried out on this host.")?,
+            steps: counter("basalt_agent_steps_total", "Steps executed on this host.")?,
             deferred: counter("basalt_agent_deferred_total", "Passes deferred to a later retry.")?,
             orphans: counter("basalt_agent_orphans_total", "Instances removed because they are not placed here.")?,
             migration: basalt_migration::metrics::Metrics::register(registry, failures.clone())?,

@@ -83,7 +83,7 @@ impl basalt_migration::Agent for Agent {
 
     async fn prepare_guest(self: Arc<Self>, view: &StateView, instance: &Instance) -> Result<GuestSpec, StepError> {
         let ctx = &self.ctx;
-        let wanted = desired(view, instance, ctx.me, false).ok_or("this member is not its new home")?;
+        let wanted = desired(view, instance, ctx.me, false).ok_or("this member is not the migration target")?;
         if ctx.host_network {
             ctx.networks.ready_for(ctx, view, instance).await?;
         }

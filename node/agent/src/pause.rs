@@ -1,4 +1,4 @@
-//! Machines that are paused while a disk of theirs is copied: a copy of a disk that changes holds a broken file system.
+//! VMs that are paused while one of their disks is copied: a copy of a changing disk contains a corrupt file system.
 //!
 //! A machine is paused for one disk after the other. Otherwise the first copy that ends would resume it in the middle of the
 //! next one. Its own task leaves it alone meanwhile: it would report that somebody has paused the machine. A file names each
@@ -15,8 +15,8 @@ use basalt_step::StepError;
 
 use crate::{Agent, Context};
 
-/// Does the `work` while these machines are paused, as far as they run. The caller holds the lock of the disk, so no other
-/// machine starts with it.
+/// Runs `work` while these VMs are paused, if they are running. The caller holds the disk's lock, so no other VM starts
+/// with it.
 pub(super) async fn while_paused<T>(
     agent: &Arc<Agent>,
     vms: &[&Instance],
@@ -46,12 +46,12 @@ pub(super) async fn while_paused<T>(
     done
 }
 
-/// Resumes the machines that an agent has left paused when it was killed. Only call this before any disk is copied.
+/// Resumes the VMs that a killed agent left paused. Call this only before any disk is copied.
 pub(super) async fn resume_all(ctx: &Context) {
     let Ok(notes) = std::fs::read_dir(directory(ctx)) else { return };
     let left = notes.flatten().filter_map(|note| note.file_name().to_string_lossy().parse().ok());
     for id in left.collect::<Vec<InstanceId>>() {
-        tracing::info!(instance = %id, "resuming the machine: a snapshot of its disk was interrupted");
+        tracing::info!(instance = %id, "resuming the VM: a disk snapshot was interrupted");
         resume(ctx, id).await;
     }
 }
@@ -60,7 +60,7 @@ fn directory(ctx: &Context) -> PathBuf {
     ctx.pools.host().state_dir.join("paused")
 }
 
-/// Pauses a machine. Returns whether it has to be resumed.
+/// Pauses a VM. Returns whether it must be resumed.
 async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
     let Some(driver) = ctx.drivers.get(&vm.spec.kind) else { return Ok(false) };
     if driver.inspect(vm.id).await?.is_none_or(|guest| guest.state != State::Running) {
@@ -68,7 +68,7 @@ async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
     }
     let (directory, name) = (directory(ctx), vm.id.to_string());
     let noted = std::fs::create_dir_all(&directory).and_then(|()| std::fs::write(directory.join(name), ""));
-    noted.map_err(|error| format!("cannot note in {} that the machine is paused: {error}", directory.display()))?;
+    noted.map_err(|error| format!("cannot record in {} that the VM is paused: {error}", directory.display()))?;
     match driver.pause(vm.id).await {
         // It has ended meanwhile.
         Ok(()) | Err(Error::NotRunning { .. } | Error::NotFound { .. }) => Ok(true),
@@ -76,7 +76,7 @@ async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
     }
 }
 
-/// Resumes a machine, unless its user wants it to be paused, or another home may run it by now.
+/// Resumes a VM, unless its user wants it paused, or another owner may be running it by now.
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let is_ours =
@@ -86,10 +86,10 @@ async fn resume(ctx: &Context, id: InstanceId) {
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
-        tracing::error!(instance = %id, %error, "cannot resume the machine after a snapshot of its disk: start it");
+        tracing::error!(instance = %id, %error, "cannot resume the VM after a disk snapshot: start it");
         return;
     }
     if let Err(error) = ignore_missing(std::fs::remove_file(directory(ctx).join(id.to_string()))) {
-        tracing::warn!(instance = %id, %error, "cannot remove the note that the machine is paused");
+        tracing::warn!(instance = %id, %error, "cannot remove the VM's pause marker");
     }
 }

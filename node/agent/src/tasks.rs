@@ -5,7 +5,7 @@
 //!             ^ '--Later--> pause, longer each time --.    '--Gone--> the task ends
 //!             '---------------------------------------'
 //! ```
-//! A wake-up carries no data. One that comes during a pass leads to another pass.
+//! A wake-up contains no data. One that arrives during a pass triggers another pass.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -50,8 +50,8 @@ impl<K: Ord + Copy> Tasks<K> {
         Some(notify)
     }
 
-    /// Removes the task's entry, unless the entry belongs to a newer task. Returns `false` if the task was woken since its
-    /// last pass: then it has to go on.
+    /// Removes the task's entry, unless the entry belongs to a newer task. Returns `false` if the task was woken since
+    /// its last pass: then it must continue.
     fn retire(&self, id: K, notify: &Arc<Notify>) -> bool {
         // The lock keeps others from waking the task between the check and the removal.
         let mut tasks = self.lock();
@@ -65,8 +65,8 @@ impl<K: Ord + Copy> Tasks<K> {
     }
 }
 
-/// Looks after one object until shutdown, or until nothing is left of it here. `pass` is told whether to be patient with a
-/// temporary problem.
+/// Manages one object until shutdown, or until nothing is left of it here. An argument of `pass` indicates whether to
+/// tolerate a temporary problem.
 pub(super) async fn run<K, W, F>(
     agent: Arc<Agent>,
     tasks: fn(&Agent) -> &Tasks<K>,
@@ -110,7 +110,7 @@ pub(super) async fn run<K, W, F>(
                 }
                 Pass::Later(why) => {
                     if logged.as_ref() != Some(&why) {
-                        tracing::warn!(%id, %why, "not possible now; trying again");
+                        tracing::warn!(%id, %why, "currently not possible; trying again");
                         logged = Some(why);
                     }
                     waits_since.get_or_insert_with(Instant::now);

@@ -1,5 +1,5 @@
-//! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The home of each
-//! makes them: see `backup_target::sender`.
+//! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The owner of
+//! each creates them: see `backup_target::sender`.
 //!
 //! **Invariants.** As for scheduled snapshots, the id of a backup is derived from the volume, the target and the minute, so
 //! there is only one. One that fails is requested again after an hour. One that was missed because no member led is made up
@@ -68,7 +68,7 @@ impl BackupSchedule {
             match self.cluster.propose(Command::BackupTarget(begin)).await {
                 Ok(_) => continue,
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
-                    tracing::info!(%why, "scheduled backup put off");
+                    tracing::info!(%why, "scheduled backup postponed");
                 }
                 Err(ProposeError::Rejected(why)) => {
                     tracing::info!(%why, "scheduled backup skipped");
@@ -95,7 +95,7 @@ impl Controller for BackupSchedule {
             let is_left = |node, created_at: Timestamp| !view.online(node) || created_at.plus_secs(LONGEST_TRIAL) < now;
             for command in leftovers(view, is_left, now) {
                 if let Err(error) = self.cluster.propose(command).await {
-                    tracing::warn!(%error, "cannot delete what a backup was tried with");
+                    tracing::warn!(%error, "cannot delete the leftovers of a backup verification");
                 }
             }
         }

@@ -4,8 +4,8 @@
 //!  Begin: this leader decides now, and its members get leases
 //!  each pass: whose lease has ended? --> close it --> TakeOver for each guest with a copy --> members may have leases again
 //! ```
-//! An instance that its home does not guard may still run there. Nobody takes it over, until an operator says that the member is
-//! off: see `stranded`.
+//! An instance that its owner does not guard may still be running there. No member takes it over until an operator
+//! declares that the owner is off: see `stranded`.
 //!
 //! **Failure.** If it is not known whether a decision was carried out, the lost members get no lease until another round has
 //! begun: decisions of the one before are refused from then on.
@@ -82,7 +82,7 @@ impl Controller for Failover {
     }
 
     fn lead(&mut self, term: u64) {
-        // Decisions of a round that it has begun earlier in this term may still be on their way.
+        // Decisions of a round that it started earlier in this term may still be in flight.
         let number = if term == self.round.term { self.round.number } else { 0 };
         self.round = Round { term, number };
         self.has_begun = false;
@@ -94,7 +94,7 @@ impl Controller for Failover {
     }
 }
 
-/// Whether the leader moves the instance away from a lost home.
+/// Whether the leader moves the instance away from a lost owner.
 fn is_concerned(view: &StateView, instance: &Instance) -> bool {
     let Placement::On { node, .. } = instance.placement else { return false };
     let is_fenced = view.is_fenced(node) && view.standbys_of(instance.id).next().is_some();
@@ -128,7 +128,7 @@ impl Failover {
                 self.has_begun = true;
             }
             Err(error) => {
-                tracing::debug!(%error, "cannot begin to grant leases yet");
+                tracing::debug!(%error, "cannot start granting leases yet");
                 self.has_begun = false;
             }
         }
@@ -175,7 +175,7 @@ impl Failover {
                     refused = Some(why.to_string());
                 }
                 Err(error) => {
-                    tracing::warn!(instance = %instance.name, %error, "cannot decide who takes over; trying again");
+                    tracing::warn!(instance = %instance.name, %error, "cannot choose a failover target; trying again");
                     is_known = false;
                 }
             }
@@ -240,7 +240,9 @@ impl Failover {
 }
 
 fn message(why: &str) -> String {
-    format!("Its member is lost, and no other one can take over yet: {why}. Solve that, or bring the member back")
+    format!(
+        "Its member is lost, and no other member can take over yet: {why}. Fix that, or bring the member back online"
+    )
 }
 
 #[cfg(test)]

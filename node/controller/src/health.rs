@@ -157,7 +157,7 @@ impl MemberHealth {
             tracing::info!(member = %member.name, ?health, ?contact, "health changed");
             let command = MemberCommand::SetHealth { id: member.id, health };
             if let Err(error) = self.cluster.propose(Command::Member(command)).await {
-                tracing::warn!(%error, "cannot record a change of health; trying again");
+                tracing::warn!(%error, "cannot record a health change; trying again");
             }
         }
     }

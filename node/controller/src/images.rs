@@ -60,7 +60,7 @@ impl Controller for ImageUpdates {
         if view.images.contains_key(&image)
             && let Err(error) = pull::refresh_image(&self.tasks, &image).await
         {
-            tracing::warn!(%image, %error, "cannot look for a newer image");
+            tracing::warn!(%image, %error, "cannot check for a newer image");
         }
         Wake::after(if self.round.is_empty() { PERIOD } else { Duration::ZERO })
     }

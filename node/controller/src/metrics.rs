@@ -27,7 +27,7 @@ impl SchedulerMetrics {
                 "basalt_scheduler_pass_seconds",
                 "Duration of a scheduler pass, including its proposals.",
             )?,
-            placed: counter("basalt_scheduler_placed_total", "Instances that waited for a member and got one.")?,
+            placed: counter("basalt_scheduler_placed_total", "Pending instances that were placed on a member.")?,
             refused: counter("basalt_scheduler_refused_total", "Instances for which no suitable member was found.")?,
             failures: counter("basalt_scheduler_failures_total", "Decisions that could not be committed.")?,
         })
@@ -52,7 +52,7 @@ impl NetworkMetrics {
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let counter = |name, help| counter(registry, name, help);
         let repairs = IntCounterVec::new(
-            Opts::new("basalt_network_repairs_total", "Northbound rows repaired after changes from outside, by fault."),
+            Opts::new("basalt_network_repairs_total", "Northbound rows repaired after external changes, by fault."),
             &["fault"],
         )?;
         registry.register(Box::new(repairs.clone()))?;
@@ -102,7 +102,7 @@ impl FailoverMetrics {
             takeovers: counter(
                 registry,
                 "basalt_failover_takeovers_total",
-                "Instances that other members have taken over from lost ones while this member led.",
+                "Instances failed over from lost members while this member was the leader.",
             )?,
             downtime: buckets(
                 registry,

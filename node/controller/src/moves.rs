@@ -34,8 +34,8 @@ impl Controller for InstanceMoves {
             match self.cluster.propose(Command::Instance(command)).await {
                 Ok(_) => {}
                 // Lost a race: the next pass sees the current state.
-                Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "decision on a move refused"),
-                Err(error) => tracing::warn!(%error, "cannot propose a decision on a move; trying again"),
+                Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "move decision rejected"),
+                Err(error) => tracing::warn!(%error, "cannot propose a move decision; trying again"),
             }
         }
         // A heartbeat does not change the state.
@@ -82,7 +82,7 @@ fn next(
             if matches!(moving.stage(), Some(LiveStage::Copying | LiveStage::Stopping | LiveStage::Paused))
                 && !view.online(moving.from) =>
         {
-            let reason = "its member went offline before it had sent the last changes".to_owned();
+            let reason = "its member went offline before sending the final changes".to_owned();
             Some(InstanceCommand::AbortMove { id, target_epoch, reason })
         }
         // Another member can take over: see `failover`.

@@ -118,7 +118,7 @@ async fn allocate(cluster: &dyn Cluster, view: &StateView) -> bool {
         match cluster.propose(Command::Network(command)).await {
             Ok(_) => {}
             // Lost a race: the next pass sees the current state.
-            Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "choice of addresses refused"),
+            Err(ProposeError::Rejected(why)) => tracing::debug!(%why, "address allocation rejected"),
             Err(error) => {
                 tracing::warn!(%error, "cannot propose addresses; trying again");
                 break;

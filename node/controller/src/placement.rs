@@ -1,4 +1,4 @@
-//! Places every instance without a home, or records why no member can take it.
+//! Places every instance without an owner, or records why no member can take it.
 
 use std::sync::Arc;
 use std::time::Duration;

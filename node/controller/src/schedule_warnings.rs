@@ -38,7 +38,7 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
     for owner in owners(view) {
         let (of_backups, of_snapshots) = (owner.cause(view, "backups"), owner.cause(view, "snapshots"));
         if let Some(why) = owner.no_backups(view) {
-            found.insert(of_backups, format!("Scheduled backups are not made: {why}"));
+            found.insert(of_backups, format!("Scheduled backups are not created: {why}"));
         }
         if SNAPSHOTS_SCHEDULE.of(&owner.config).is_some_and(|schedule| schedule.has_times() || schedule.at_start) {
             let told = owner.no_snapshots(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
@@ -130,14 +130,14 @@ impl Owner<'_> {
         };
         // Without the reason, which may hold the time: each new message would be a write to the log.
         match (name, expiry) {
-            (Err(_), _) => Some("snapshots.pattern gives no valid name: change it".into()),
+            (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
             (Ok(_), Ok(_)) => self.offline(view).filter(|_| is_active),
         }
     }
 
-    /// Tells of a failed snapshot until a later one succeeds. Its record is removed after minutes: then the `open` warning is
-    /// all that is left of it.
+    /// Reports a failed snapshot until a later one succeeds. Its record is removed after minutes: then only the `open`
+    /// warning remains.
     fn failed_snapshot(&self, view: &StateView, open: Option<&Warning>) -> Option<String> {
         let of_instance = view.snapshots_of(InstanceId(self.id.0)).map(|one| (one.created_at, &one.stage));
         let of_volume = view.snapshots_of_volume(self.id).map(|one| (one.created_at, &one.stage));

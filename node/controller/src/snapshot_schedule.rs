@@ -43,7 +43,7 @@ impl SnapshotSchedule {
             match self.cluster.propose(create).await {
                 Ok(_) => {}
                 Err(ProposeError::Rejected(why @ Rejected::Busy(_))) => {
-                    tracing::info!(%why, "scheduled snapshot put off");
+                    tracing::info!(%why, "scheduled snapshot postponed");
                     self.put_off.insert(volume);
                 }
                 Err(ProposeError::Rejected(why)) => tracing::info!(%why, "scheduled snapshot skipped"),

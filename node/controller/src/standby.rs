@@ -1,5 +1,5 @@
-//! Chooses the members that keep standby copies. Warns of instances that have too few, and of members whose instances would not
-//! have room elsewhere.
+//! Chooses the members that keep standby copies. Warns about instances that have too few, and about members whose
+//! instances would not fit elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Controller for StandbyCopies {
             for command in commands(view, &self.heartbeats, &self.clock) {
                 if let Err(error) = self.cluster.propose(command).await {
                     // The next pass sees the current state.
-                    tracing::debug!(%error, "a decision on standby copies was not accepted");
+                    tracing::debug!(%error, "standby copy decision rejected");
                 }
             }
         }
@@ -54,7 +54,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
         let Some(instance) = view.instances.get(&plan.id) else { continue };
         if let Some(why) = plan.refused {
             let cause = cause(instance);
-            let message = format!("It has fewer copies than replication.targets says: {why}");
+            let message = format!("It has fewer copies than replication.targets specifies: {why}");
             let message = match told.get(&cause) {
                 // Figures change all the time, such as free space: that is no news.
                 Some(known) if words(known).eq(words(&message)) => (*known).to_owned(),
@@ -97,8 +97,8 @@ fn without_room(view: &ClusterState) -> BTreeMap<Cause, String> {
         let others = instances.len().checked_sub(NAMED + 1).map(|others| format!("{} more", others + 1));
         let instances = named.chain(others).collect::<Vec<_>>().join(", ");
         let message = format!(
-            "If member {member} were lost, others would not have the memory for {instances}: make room on them, lower \
-             limits.memory, or add a member"
+            "If member {member} were lost, the others would not have enough memory for {instances}: free memory \
+             on them, lower limits.memory, or add a member"
         );
         Some((Cause { kind, project: None, entity, node: None }, message))
     };
@@ -143,7 +143,7 @@ mod tests {
         state
     }
 
-    /// Carries out one pass with pools of this size, and returns the number of its commands.
+    /// Runs one pass with pools of this size, and returns the number of its commands.
     fn pass(state: &mut ClusterState, total: u64) -> usize {
         let status = [1, 2].map(|id| (NodeId(id), PoolStatus::Ready { total })).into();
         let pool = Pool { status, ..testing::pool("default") };

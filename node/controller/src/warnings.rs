@@ -1,5 +1,5 @@
-//! Keeps the recorded warnings in sync with the problems in the cluster. Members themselves report what their hosts
-//! lack: see `announce`.
+//! Keeps the recorded warnings in sync with the problems in the cluster. Members themselves report what is missing on
+//! their hosts: see `announce`.
 
 use std::sync::Arc;
 use std::time::Duration;

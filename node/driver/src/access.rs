@@ -89,10 +89,10 @@ pub trait GuestFiles: Send + Sync {
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>>;
 }
 
-/// Frozen file systems of a guest. If nobody ends that, they go on by themselves after a while.
+/// Frozen file systems of a guest. Unless thawed explicitly, they thaw automatically after a while.
 #[async_trait]
 pub trait Quiesced: Send {
-    /// Lets them go on. Returns whether they were frozen until now.
+    /// Thaws them. Returns whether they were still frozen.
     async fn end(self: Box<Self>) -> bool;
 }
 

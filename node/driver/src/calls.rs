@@ -32,7 +32,7 @@ pub trait GuestCalls: Send + Sync {
         Ok(Box::new(stream))
     }
 
-    /// Tells a virtual machine about an event. Containers wait for theirs in a call.
+    /// Notifies a VM of an event. Containers wait for theirs in a call.
     async fn tell(&self, _id: InstanceId, _event: Value) -> Result<(), Error> {
         Ok(())
     }

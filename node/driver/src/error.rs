@@ -24,7 +24,7 @@ pub enum Error {
     /// A clean stop timed out.
     #[error("instance {id} did not stop within {secs} s; use force to kill it")]
     Timeout { id: InstanceId, secs: u32 },
-    /// The host lacks something; the text says what to install or enable.
+    /// Something is missing on the host; the text says what to install or enable.
     #[error("{0}")]
     Host(String),
     /// The spec asks for something that this driver cannot do; the text names the key.

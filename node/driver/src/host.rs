@@ -78,7 +78,7 @@ pub fn check_cgroup_prefix(prefix: String) -> Result<String, Error> {
         Ok(prefix)
     } else {
         Err(Error::Host(format!(
-            "cgroup prefix {prefix:?}: may only hold names of letters, digits, -, _ and . between slashes"
+            "cgroup prefix {prefix:?}: may only contain slash-separated names of letters, digits, -, _ and ."
         )))
     }
 }

@@ -1,7 +1,7 @@
-//! Guests that go on at another host with what they have in memory.
+//! Live migration: guests that resume on another host with their memory state.
 //!
 //! ```text
-//!   old home                                  new home
+//!   source                                    target
 //!   hardware  -- text ---------------------->  check_hardware   also of a guest that is stopped
 //!   describe  -- text ---------------------->  check
 //!   track, then each disk is copied
@@ -14,8 +14,8 @@
 //!     finish  ------------------------------->  receive returns, with the guest paused
 //!                                              settle, resume
 //! ```
-//! **Failure.** Until the guest is resumed at its new home, [`Migratable::stay`] lets it go on at the old one, also after a
-//! restart of the agent, and so does [`resume`](crate::InstanceDriver::resume).
+//! **Failure.** Until the guest is resumed on the target, [`Migratable::stay`] lets it continue on the source, even
+//! after an agent restart, and so does [`resume`](crate::InstanceDriver::resume).
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -26,13 +26,14 @@ use basalt_model::InstanceId;
 
 use crate::{ByteStream, Disk, Error, GuestSpec};
 
-/// Connections between the engines of both homes.
+/// Connections between the source and target engines.
 pub struct Lines {
-    /// Carries the memory.
+    /// Transfers the memory.
     pub memory: Box<dyn ByteStream>,
-    /// Carries what has changed on the root disk since it was copied.
+    /// Transfers the changes to the root disk since it was copied.
     pub disk: Box<dyn ByteStream>,
-    /// The same for each other disk that the guest writes to, with the name of its device. Both homes have the same order.
+    /// The same for each other disk that the guest writes to, with its device name. Source and target use the same
+    /// order.
     pub volumes: Vec<(String, Box<dyn ByteStream>)>,
 }
 
@@ -45,8 +46,8 @@ impl Debug for Lines {
 /// Moves running guests.
 #[async_trait]
 pub trait Migratable: Send + Sync {
-    /// Returns the hardware that a guest keeps from one start to the next, from the files of its engine in `state`. `None` if
-    /// it keeps none, as it is to get new one for this `hardware.version`.
+    /// Returns the hardware that a guest keeps across starts, from its engine's files in `state`. `None` if it keeps
+    /// none, because it will get new hardware for this `hardware.version`.
     async fn hardware(&self, _state: &Path, _version: Option<&str>) -> Result<Option<String>, Error> {
         Ok(None)
     }
@@ -61,7 +62,7 @@ pub trait Migratable: Send + Sync {
         Ok(())
     }
 
-    /// Describes a running guest to the host that is to run it next.
+    /// Describes a running guest to the host that will run it next.
     ///
     /// # Errors
     /// Something of the guest cannot move: the error says what.
@@ -77,28 +78,31 @@ pub trait Migratable: Send + Sync {
     /// The guest does not have that disk in this way: a change of its devices has not reached it yet.
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error>;
 
-    /// Makes a guest that was described by its old home. It has copies of its disks, does not run, and waits for its memory.
+    /// Creates a guest from the source's description. It has copies of its disks, does not run, and waits for its
+    /// memory.
     async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error>;
 
     /// Receives the memory of such a guest, and the rest of its disks. The guest stays paused.
     async fn receive(&self, id: InstanceId, lines: Lines) -> Result<(), Error>;
 
-    /// From now on, packets that logical networks send here wait until the guest goes on. Call this once the guest is paused at
-    /// its old home, also while [`receive`](Migratable::receive) runs: it has had all packets before that.
+    /// From now on, packets that logical networks send here are buffered until the guest resumes. Call this once the
+    /// guest is paused on the source, even while [`receive`](Migratable::receive) runs: it has received all earlier
+    /// packets.
     async fn keep_packets(&self, id: InstanceId) -> Result<(), Error>;
 
     /// Makes sure that everything of a received guest is there, and on the host's disk. It may be called again.
     async fn settle(&self, id: InstanceId) -> Result<(), Error>;
 
-    /// Connects a guest to its new home. It runs on, and may later be paused for about `pause` while the rest of its memory is
-    /// sent.
+    /// Connects a guest to the target. It keeps running, and may later be paused for about `pause` while the rest of
+    /// its memory is sent.
     async fn send(&self, id: InstanceId, lines: Lines, pause: Option<Duration>) -> Result<Box<dyn Sending>, Error>;
 
-    /// Lets a guest run on at its old home, however far its move was. Does nothing to a guest that was not being moved.
+    /// Lets a guest continue on the source, at any stage of its migration. Does nothing to a guest that was not
+    /// migrating.
     async fn stay(&self, id: InstanceId) -> Result<(), Error>;
 }
 
-/// A guest that is being sent. After an error, or if this is dropped, [`Migratable::stay`] lets it go on here.
+/// An outgoing guest. After an error, or if this is dropped, [`Migratable::stay`] lets it continue here.
 #[async_trait]
 pub trait Sending: Send + Sync + Debug {
     /// Copies what has changed on the disks since they were copied, at most `rate` bytes per second. The guest may run: what it

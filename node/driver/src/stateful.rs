@@ -1,4 +1,4 @@
-//! Guests whose memory can be saved, and that go on with it.
+//! Guests that can save their memory and resume from it.
 //!
 //! ```text
 //!   save --> paused, memory on its volume --+--> resume   the guest goes on, and the memory is deleted

@@ -50,7 +50,7 @@ where
 pub fn container(spec: &mut GuestSpec) -> &mut Container {
     match &mut spec.guest {
         Guest::Container(container) => container,
-        Guest::Vm(_) => panic!("a container was asked for"),
+        Guest::Vm(_) => panic!("a container was requested"),
     }
 }
 
@@ -95,7 +95,7 @@ async fn unknown<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) {
     assert!(matches!(driver.pause(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
     assert!(matches!(driver.usage(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
     driver.stop(id, CLEAN).await.expect("stopping what does not run succeeds");
-    driver.destroy(id).await.expect("destroying what is gone succeeds");
+    driver.destroy(id).await.expect("destroying a missing guest succeeds");
 }
 
 async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
@@ -119,14 +119,14 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     assert!(usage.processes > 0 && usage.memory_total > 0, "{usage:?}");
 
     guest.generation = Generation(guest.generation.0 + 1);
-    driver.prepare(&guest).await.expect("prepare while it runs");
+    driver.prepare(&guest).await.expect("prepare while running");
     let again = status(driver, id).await;
     assert_eq!((again.state, again.pid, again.generation), (State::Running, Some(pid), guest.generation));
 
     driver.stop(id, CLEAN).await.expect("clean stop");
     let stopped = status(driver, id).await;
     assert_eq!((stopped.state, stopped.start, stopped.pid), (State::Stopped, 1, None));
-    driver.stop(id, CLEAN).await.expect("stopping what is stopped succeeds");
+    driver.stop(id, CLEAN).await.expect("stopping a stopped guest succeeds");
 
     guest.start = 2;
     driver.start(&guest).await.expect("second start");
@@ -144,8 +144,8 @@ async fn epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     driver.prepare(&guest).await.expect("prepare");
     let mut old = guest.clone();
     old.epoch = Epoch(guest.epoch.0 - 1);
-    assert!(matches!(driver.prepare(&old).await, Err(Error::Epoch { .. })), "an old owner is refused");
-    assert!(matches!(driver.start(&old).await, Err(Error::Epoch { .. })), "an old owner is refused");
+    assert!(matches!(driver.prepare(&old).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
+    assert!(matches!(driver.start(&old).await, Err(Error::Epoch { .. })), "a stale owner is rejected");
     assert_eq!(status(driver, guest.id).await.state, State::Stopped);
     guest.epoch = guest.epoch.next();
     driver.prepare(&guest).await.expect("a newer owner takes over");
@@ -163,7 +163,7 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
         driver.pause(id).await.expect("pause");
         assert_eq!(status(driver, id).await.state, State::Frozen);
     }
-    driver.start(&guest).await.expect("starting a frozen one is no error");
+    driver.start(&guest).await.expect("starting a frozen guest is not an error");
     assert_eq!(status(driver, id).await.state, State::Frozen, "and does not thaw it");
     for _ in 0..2 {
         driver.resume(id).await.expect("resume");
@@ -173,12 +173,12 @@ async fn pausing<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     if let Some(access) = driver.access() {
         assert!(access.exec(id, request(&["true"])).await.is_err(), "nothing hangs in a frozen guest");
     }
-    driver.stop(id, FORCE).await.expect("a frozen one can be killed");
+    driver.stop(id, FORCE).await.expect("a frozen guest can be killed");
     assert_eq!(status(driver, id).await.state, State::Stopped);
     guest.start = 2;
     driver.start(&guest).await.expect("start");
     driver.pause(id).await.expect("pause");
-    driver.stop(id, CLEAN).await.expect("a frozen one is thawed to stop cleanly");
+    driver.stop(id, CLEAN).await.expect("a frozen guest is thawed to stop cleanly");
     assert_eq!(status(driver, id).await.state, State::Stopped);
     driver.destroy(id).await.expect("destroy");
 }
@@ -195,7 +195,7 @@ pub async fn saving<D: InstanceDriver + ?Sized>(driver: &D, guest: &mut GuestSpe
     memory.save(id, name, None).await.expect("save");
     assert_eq!(state().await, (State::Frozen, Some(name)));
     driver.resume(id).await.expect("resume");
-    assert_eq!(state().await, (State::Running, None), "it would not match the disk any more");
+    assert_eq!(state().await, (State::Running, None), "it would no longer match the disk");
 
     memory.save(id, name, None).await.expect("save again");
     driver.stop(id, FORCE).await.expect("stop");
@@ -228,7 +228,7 @@ where
     let before = status(&first, guest.id).await;
     drop(first);
     let second = make_driver().await;
-    assert_eq!(status(&second, guest.id).await, before, "found as it was left");
+    assert_eq!(status(&second, guest.id).await, before, "found unchanged");
     second.start(&guest).await.expect("start of an adopted guest");
     assert_eq!(status(&second, guest.id).await, before, "and not started again");
     second.pause(guest.id).await.expect("pause");
@@ -264,7 +264,7 @@ where
         }
         panic!("the driver closed its event stream");
     };
-    tokio::time::timeout(DEADLINE, notified).await.expect("an event tells that the guest ended");
+    tokio::time::timeout(DEADLINE, notified).await.expect("an event reports that the guest exited");
 }
 
 /// An exec request for `command` with a typical environment.
@@ -317,7 +317,7 @@ async fn exec_pipes(access: &dyn GuestAccess, id: InstanceId) {
     let blob: Vec<u8> = (0..3_000_000u32).map(|n| n.to_le_bytes()[(n % 3) as usize]).collect();
     let output = run(access, id, request(&["cat"]), blob.clone()).await;
     assert_eq!((output.code, output.stdout.len()), (0, blob.len()));
-    assert!(output.stdout == blob, "bytes were changed on the way");
+    assert!(output.stdout == blob, "bytes were altered in transit");
 }
 
 async fn exec_codes(access: &dyn GuestAccess, id: InstanceId) {

@@ -184,7 +184,7 @@ fn isolation(out: &mut Config, container: &Container, context: &GuestContext<'_>
         out.set("lxc.seccomp.allow_nesting", "1")?;
     } else if container.low_level.syscalls != Syscalls::default() || container.low_level.deny_compat {
         let why =
-            "this host cannot filter system calls: remove the rules for them, or use a kernel with seccomp filters";
+            "this host cannot filter system calls: remove the syscall rules, or use a kernel with seccomp filters";
         return Err(Error::Unsupported(why.into()));
     }
     if host.apparmor {

@@ -37,7 +37,7 @@ pub(crate) fn make_all(directory: &Path, guest: &GuestSpec) -> Vec<(String, Erro
     let made = |file: &DeviceFile| -> Result<(), Error> {
         let container = guest.container()?;
         let made = make(&path(directory, container, file)?, file, owner(container, file)?, root_of(container));
-        made.map_err(|error| Error::Host(format!("device {}: cannot make its file: {error}", file.device)))
+        made.map_err(|error| Error::Host(format!("device {}: cannot create its file: {error}", file.device)))
     };
     guest.device_files.iter().filter_map(|file| Some((file.device.clone(), made(file).err()?))).collect()
 }
@@ -93,7 +93,7 @@ fn make(path: &Path, file: &DeviceFile, (uid, gid): (u32, u32), root: [Option<u3
     std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
     if statvfs(path)?.flags().contains(FsFlags::ST_NODEV) {
         Err(io::Error::other(format!(
-            "{} is on a file system that is mounted with nodev: mount it without",
+            "{} is on a file system mounted with nodev: remount it without nodev",
             directory.display()
         )))
     } else {

@@ -45,7 +45,7 @@ impl GuestAccess for LxcDriver {
         self.require_unfrozen(id).await?;
         let copy = self.sealed_attach(id).await;
         let invocation = self.attach(id, &request, copy.as_ref().map_or(&self.programs.attach, |copy| &copy.path))?;
-        let (io, stdio) = open(request.terminal).map_err(step(id, "make a terminal or pipes"))?;
+        let (io, stdio) = open(request.terminal).map_err(step(id, "create a terminal or pipes"))?;
         let mut process = self.process(id, invocation, &io, stdio).await?;
         process._program = copy;
         process.wait_until_started(true).await.map_err(step(id, "enter"))?;
@@ -311,7 +311,7 @@ impl GuestProcess for LxcProcess {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        let lost = || "the task that waits for it was lost".to_owned();
+        let lost = || "the task waiting for it was lost".to_owned();
         let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
         code.unwrap_or_else(|| Err(lost())).map_err(|detail| Error::Step {
             id: self.id,

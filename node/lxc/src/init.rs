@@ -11,7 +11,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 pub(crate) enum Init {
     Systemd,
     Busybox,
-    /// SysV init, OpenRC, runit and others that shut down when told of a power failure.
+    /// SysV init, OpenRC, runit and others that shut down when notified of a power failure.
     Other,
 }
 

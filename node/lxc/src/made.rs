@@ -40,7 +40,7 @@ impl Made {
         self.write(&all)
     }
 
-    /// Adds the `paths` that a guest with this root lacks: LXC makes them when the guest starts.
+    /// Adds the `paths` that are missing in a guest with this root: LXC creates them when the guest starts.
     pub(crate) fn add_missing<'a>(&self, root: &Path, paths: impl Iterator<Item = &'a str>) -> io::Result<()> {
         let before = self.read()?;
         let mut all = before.clone();

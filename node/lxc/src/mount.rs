@@ -182,7 +182,7 @@ impl Guest {
             false => Ok(()),
         });
         if let Err(error) = removed {
-            tracing::debug!(path = %path.display(), %error, "what the disk covered stays");
+            tracing::debug!(path = %path.display(), %error, "cannot remove the mount point of the disk");
         }
     }
 }

@@ -99,7 +99,7 @@ fn facilities(host: &Host, problems: &mut Vec<String>) {
         );
     }
     if enabled("/sys/module/apparmor/parameters/enabled") && !host.apparmor {
-        problems.push("AppArmor is on but its profiles cannot be loaded: apt-get install apparmor".into());
+        problems.push("AppArmor is enabled but its profiles cannot be loaded: apt-get install apparmor".into());
     }
     if !lxcfs::runs(&host.lxcfs) {
         let remedy = "apt-get install lxcfs, or systemctl start lxcfs";
@@ -108,7 +108,7 @@ fn facilities(host: &Host, problems: &mut Vec<String>) {
     for device in ["/dev/fuse", "/dev/net/tun"] {
         if !host.devices.iter().any(|has| has == Path::new(device)) {
             let module = device.rsplit('/').next().unwrap_or(device);
-            problems.push(format!("no {device}: containers do not get it; modprobe {module}"));
+            problems.push(format!("no {device}: it is unavailable to containers; modprobe {module}"));
         }
     }
 }

@@ -56,7 +56,7 @@ impl Proxy {
         Ok(serde_json::from_str(&self.settings)?)
     }
 
-    /// Whether it listens in the guest. Only an attempt can tell whether that is possible.
+    /// Whether it listens in the guest. Only an attempt shows whether that is possible.
     pub(crate) fn listens_inside(&self) -> bool {
         self.settings().is_ok_and(|settings| settings.bind == Side::Instance)
     }
@@ -149,7 +149,7 @@ impl Listener {
             }
             Some(why) => Err(io::Error::other(why.to_owned())),
             None => Err(io::Error::other(
-                "its process ended at once: see proxy.log in the instance's directory on the member",
+                "its process exited immediately: see proxy.log in the instance's directory on the member",
             )),
         }
     }

@@ -19,7 +19,7 @@ use basalt_runtime::{BoxError, CommandRunner, Invocation};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::io::Errno;
 
-/// Time until a copy is tried again: the reason of a failure may pass, such as a lack of descriptors.
+/// Delay before a copy is retried: the cause of a failure may be transient, such as descriptor exhaustion.
 const RETRY: Duration = Duration::from_secs(600);
 
 /// The copy of one program, made when it is first needed.

@@ -35,7 +35,7 @@ acct errno 1
 
 /// Line of a profile that allows only calls of the guest's own architecture. To LXC, it is a comment.
 const OWN_CALLS: &str = "# Only calls of the guest's own architecture.";
-/// Runs a program as if on another machine.
+/// Runs a program as if on another architecture.
 const SETARCH: &str = "/usr/bin/setarch";
 
 /// Returns the profile of a container.
@@ -60,8 +60,8 @@ pub(crate) fn engine(directory: &Directory, program: &Path) -> Invocation {
     }
 }
 
-/// Returns lines of a shell script that do the same for the command after `exec $as`. LXC's monitor starts the script,
-/// which so begins on the machine that the last profile needed.
+/// Returns shell script lines that do the same for the command after `exec $as`. LXC's monitor starts the script, which
+/// therefore begins with the architecture that the last profile needed.
 pub(crate) fn choose_machine() -> String {
     format!(
         r#"as=

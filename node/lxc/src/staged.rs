@@ -54,7 +54,7 @@ pub(crate) fn source(runtime: &Path, disk: &Disk) -> Result<PathBuf, Error> {
             let why = if is_whole(disk) {
                 "the path is too long for recursive=false or raw.mount.options: use a shorter link to it"
             } else {
-                "the path in the volume is too long: use a directory above it"
+                "the path in the volume is too long: use a parent directory"
             };
             Err(Error::Unsupported(format!("device {}: source: {why}", disk.device)))
         }
@@ -143,7 +143,9 @@ fn open_within(disk: &Disk) -> io::Result<OwnedFd> {
         match openat2(&source, &disk.within, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), WITHIN) {
             // Something was renamed meanwhile.
             Err(Errno::AGAIN) => {}
-            Err(Errno::LOOP) => return Err(io::Error::other(format!("a part of {} is a link", disk.within.display()))),
+            Err(Errno::LOOP) => {
+                return Err(io::Error::other(format!("a component of {} is a link", disk.within.display())));
+            }
             found => return Ok(found?),
         }
     }

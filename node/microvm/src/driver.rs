@@ -89,7 +89,7 @@ impl MicroDriver {
             if !Path::new("/dev/kvm").exists() {
                 return Err("it has no /dev/kvm".to_owned());
             }
-            let program = program().ok_or_else(|| format!("it lacks the program {PROGRAM}"))?;
+            let program = program().ok_or_else(|| format!("the program {PROGRAM} is missing"))?;
             let printed = self.host.runner.run(Invocation::new(program.to_string_lossy()).arg("probe")).await;
             let printed = printed.map_err(|error| basalt_runtime::chain(&error))?;
             Ok((program, serde_json::from_slice(&printed.stdout).map_err(|error| format!("{PROGRAM}: {error}"))?))

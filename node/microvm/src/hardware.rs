@@ -1,4 +1,4 @@
-//! What a microVM consists of. It stays the same until the VM stops, wherever that goes on.
+//! The hardware of a microVM. It stays the same until the VM stops, wherever the VM resumes.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ pub(crate) struct Card {
     pub(crate) name: String,
     pub(crate) tap: Tap,
     pub(crate) mac: Mac,
-    /// What the guest is told.
+    /// The value reported to the guest.
     mtu: Option<u16>,
     offloads: bool,
 }
@@ -61,7 +61,7 @@ fn disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
     for other in &guest.disks {
         if other.path.is_some() || other.source.is_dir() {
             return Err(Error::Unsupported(format!(
-                "device {}: a microVM has no shared directories: {REMEDY}",
+                "device {}: microVMs do not support shared directories: {REMEDY}",
                 other.device
             )));
         }
@@ -102,7 +102,7 @@ impl Hardware {
             let own = self.cards.iter().find(|own| own.name == known.name).ok_or_else(|| missing(&known.name))?;
             if known.offloads && !own.offloads {
                 return Err(format!(
-                    "its device {} leaves checksums to a switch that does not compute them here",
+                    "its device {} offloads checksums, which the switch here does not compute",
                     known.name
                 ));
             }

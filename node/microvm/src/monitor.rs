@@ -104,7 +104,7 @@ impl Monitor {
     ) -> Result<T, Error> {
         let late = |_| {
             Err(step(self.id, doing)(io::Error::other(format!(
-                "its monitor did not answer within {} s",
+                "its monitor did not respond within {} s",
                 limit.as_secs()
             ))))
         };
@@ -121,6 +121,6 @@ impl Monitor {
     }
 
     pub(crate) async fn status(&self) -> Result<Status, Error> {
-        self.ask_within(STATUS_TIMEOUT, "ask for its state", Request::Status).await
+        self.ask_within(STATUS_TIMEOUT, "query its state", Request::Status).await
     }
 }

@@ -4,7 +4,7 @@
 //!   micro.memory   what the monitor has written: sparse, not compressed, as the next one maps it
 //!   micro.json     the Head. Written last and deleted first: without it, there is no saved memory
 //! ```
-//! Neither is ever changed. A guest that goes on with them keeps the deleted file of its memory until it stops.
+//! Neither is ever modified. A guest that resumes from them keeps its deleted memory file until it stops.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,10 +29,10 @@ const NEXT_HEAD: &str = "micro.next";
 /// Bytes that are copied at a time.
 const BLOCK: usize = 64 << 10;
 
-/// What another monitor must know of a VM to go on with it.
+/// What another monitor must know about a VM to resume it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Description {
-    /// Tells it from those of QEMU.
+    /// Distinguishes it from those of QEMU.
     pub(crate) engine: String,
     /// The instance that the guest takes itself for. `None` for a copy that has not learned its own identity yet.
     pub(crate) identity: Option<InstanceId>,

@@ -38,7 +38,7 @@ impl TableDeletions {
     /// Subscribes. Needs a tokio runtime.
     ///
     /// # Errors
-    /// The kernel has no netfilter, or this process lacks `CAP_NET_ADMIN`.
+    /// The kernel has no netfilter, or this process does not have `CAP_NET_ADMIN`.
     pub fn watch() -> io::Result<Self> {
         let mut socket = TokioSocket::new(NETLINK_NETFILTER)?;
         socket.socket_mut().bind(&SocketAddr::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;

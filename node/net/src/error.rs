@@ -22,7 +22,7 @@ pub enum Error {
     Partial {
         /// The bridge.
         bridge: IfName,
-        /// What is not in force, and why.
+        /// What is not applied, and why.
         mistake: String,
     },
     /// Another interface on the host has that name.

@@ -28,7 +28,7 @@ impl IfName {
         } else if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             "must start with a letter or digit"
         } else if !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)) {
-            "may hold letters, digits, '.', '_' and '-'"
+            "may only contain letters, digits, '.', '_' and '-'"
         } else if ["lo", "all", "default"].contains(&name.as_str()) {
             // `all` and `default` are directories of /proc/sys/net/ipv4/conf, not interfaces.
             "is reserved"

@@ -255,7 +255,7 @@ where
             () = connection => Err(io::Error::other("the netlink socket was closed")),
         }
     };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not answer");
+    let late = || io::Error::new(io::ErrorKind::TimedOut, "the kernel did not respond");
     timeout(DEADLINE, asked).await.unwrap_or_else(|_| Err(late()))
 }
 

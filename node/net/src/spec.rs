@@ -129,7 +129,7 @@ pub struct BridgeSpec {
     pub tunnels: BTreeMap<IfName, Tunnel>,
     /// Lines for dnsmasq's configuration file.
     pub dnsmasq: String,
-    /// Name servers that clients are told of; if empty, this host.
+    /// Name servers announced to clients; if empty, this host.
     pub dns_servers: Vec<IpAddr>,
     /// Domains in which clients look up short names; if empty, `dns_domain`.
     pub dns_search: Vec<DnsName>,

@@ -39,7 +39,7 @@ impl Table<'_> {
             return Ok(());
         }
         if listed.is_none() && self.state.read(LISTED)?.is_some() {
-            tracing::info!(table = self.name, "the firewall table was missing; loading it again");
+            tracing::info!(table = self.name, "the firewall table was missing; reloading it");
         }
         self.state.forget(LISTED)?;
         self.state.write(TEXT, &text)?;

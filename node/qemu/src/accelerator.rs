@@ -68,7 +68,7 @@ fn save(result: &TestResult) -> std::io::Result<()> {
 async fn test_guest_works(runner: &dyn CommandRunner, qemu: &Path, directory: &Path, [accel, cpu]: [&str; 2]) -> bool {
     let path = directory.join("probe.bin");
     if let Err(error) = std::fs::write(&path, image()) {
-        tracing::warn!(%error, "cannot write the firmware of the KVM test");
+        tracing::warn!(%error, "cannot write the firmware for the KVM test");
         return false;
     }
     let invocation = Invocation::new(qemu.to_string_lossy())

@@ -220,7 +220,7 @@ impl QemuDriver {
             Ok(status) => (State::Frozen, status.status.problem()),
             Err(_) if !process.alive() => (State::Stopped, None),
             Err(error) => {
-                tracing::warn!(instance = %id, error = chain(&error), "cannot ask QEMU for the state of its guest");
+                tracing::warn!(instance = %id, error = chain(&error), "cannot query QEMU for the state of its guest");
                 (State::Running, None)
             }
         }
@@ -237,7 +237,7 @@ async fn rotate(root: PathBuf) {
         tokio::time::sleep(ROTATE_INTERVAL).await;
         for id in instances(&root).unwrap_or_default() {
             if let Err(error) = console::rotate(&Directory::of(&root, id)) {
-                tracing::warn!(instance = %id, %error, "cannot rotate the log of a console");
+                tracing::warn!(instance = %id, %error, "cannot rotate a console log");
             }
         }
     }

@@ -51,8 +51,8 @@ pub(crate) fn missing(secure: bool) -> String {
     format!("no firmware {which} for virtual machines in /usr/share/OVMF: apt-get install ovmf")
 }
 
-/// Returns what is to be recorded of the firmware of a VM that starts with this one. The firmware of its first start stays
-/// recorded while it is on a host without that.
+/// Returns what to record about the firmware of a VM that starts with this one. The firmware of its first start stays
+/// recorded while it is on a host without that firmware.
 pub(crate) fn record(kind: FirmwareKind, chosen: Option<Firmware>, last: Option<String>) -> Option<String> {
     let is_new = |chosen: &Firmware| last.is_none() || chosen.replaces(last.as_deref());
     match (kind, chosen.filter(is_new)) {
@@ -85,8 +85,8 @@ impl Firmware {
         last == Some(BIOS) || known.is_some_and(|known| known.secure != self.secure)
     }
 
-    /// The guest's own variables, copied at its first start, and again if they are to be `new`. The copy keeps the name of its
-    /// source, so that another firmware gets another copy.
+    /// The guest's own variables, copied at its first start, and again if they must be `new`. The copy keeps the name
+    /// of its source, so that another firmware gets another copy.
     pub(crate) fn variables_in(&self, state: &Path, new: bool) -> io::Result<PathBuf> {
         let name = self.variables.rsplit('/').next().unwrap_or(self.variables);
         let path = state.join(name);

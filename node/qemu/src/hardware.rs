@@ -84,7 +84,7 @@ pub(crate) struct Setup<'a> {
     pub(crate) arrives: bool,
 }
 
-/// A guest that is to have these devices, as the owner of those that it takes from the host.
+/// A guest that will have these devices, as the owner of those that it takes from the host.
 pub(crate) fn owner<'a>(guest: &GuestSpec, devices: impl IntoIterator<Item = &'a Device>) -> Owner {
     let functions = devices.into_iter().filter_map(Device::pci).flat_map(|device| &device.functions);
     let functions = functions.map(|function| function.address).collect();
@@ -277,7 +277,7 @@ fn extras(out: &mut Arguments, setup: &Setup<'_>) {
 fn fixtures(out: &mut Arguments, setup: &Setup<'_>, vm: &Vm) {
     out.device(json!({ "driver": "vmcoreinfo" }));
     if setup.devices.headroom.is_some() {
-        // Tells when its system crashes. What happens then is up to that.
+        // Reports a crash of the guest's system. What happens next is up to that system.
         out.device(json!({ "driver": "pvpanic" }));
         out.option("-action", "panic=none");
     }

@@ -1,4 +1,4 @@
-//! Files with the memory of machines: a line of text, then what QEMU has sent, all compressed.
+//! VM memory files: a line of text, then QEMU's stream, all compressed.
 //!
 //! A file gets its name once it is complete. Others may have written the directory, so only plain files count. Everything here
 //! blocks.

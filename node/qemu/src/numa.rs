@@ -52,7 +52,8 @@ impl Topology {
     /// Chooses the nodes for a VM with this `memory`. Other VMs have `used` bytes on each node.
     ///
     /// # Errors
-    /// The host lacks a node, or they are too small: the kernel would kill the VM later, although others have room.
+    /// A node does not exist on the host, or the nodes are too small: the kernel would kill the VM later, although
+    /// other nodes have free memory.
     pub(crate) fn choose(&self, wanted: &Nodes, memory: u64, used: &BTreeMap<u32, u64>) -> Result<Vec<u32>, String> {
         let refused = |why: String| format!("{LIMITS_CPU_NODES}: {why}");
         let free = |(number, node): &(&u32, &Node)| node.memory.saturating_sub(used.get(number).copied().unwrap_or(0));

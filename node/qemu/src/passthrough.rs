@@ -36,7 +36,7 @@ pub(crate) struct Owner {
     pub(crate) name: String,
     /// The user that its QEMU runs as.
     pub(crate) user: u32,
-    /// All PCI functions that it is to have: those of one IOMMU group leave the host together.
+    /// All PCI functions to assign to it: those of one IOMMU group are detached from the host together.
     pub(crate) functions: BTreeSet<PciAddress>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn take(runner: &dyn CommandRunner, owner: &Owner, device: Host
         HostDevice::Pci(device) => {
             // If it fails, the driver may be a part of the kernel. Otherwise, the next step says that it is missing.
             if let Err(error) = runner.run(Invocation::new("modprobe").arg(pci::DRIVER)).await {
-                tracing::debug!(%error, "cannot load the driver for PCI devices of VMs");
+                tracing::debug!(%error, "cannot load the PCI passthrough driver");
             }
             spawn_blocking("qemu passthrough", move || device.take(sysfs, &Claims::of_host(), &owner)).await
         }
@@ -119,7 +119,7 @@ fn attribute(device: &Path, name: &str) -> Option<String> {
     Some(std::fs::read_to_string(device.join(name)).ok()?.trim().to_owned())
 }
 
-/// The entries of a directory in sysfs, sorted. A bus that the host lacks has none.
+/// The entries of a sysfs directory, sorted. Empty for a bus that the host does not have.
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> =
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
@@ -141,7 +141,7 @@ fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
         let flags = attribute(&interface, "flags").and_then(|flags| u32::from_str_radix(flags.get(2..)?, 16).ok());
         if flags.is_some_and(|flags| flags & nix::libc::IFF_UP.unsigned_abs() != 0) {
             let name = file_name(&interface);
-            return Err(format!("this member uses it as its interface {name}: bring that down first"));
+            return Err(format!("this member uses it as interface {name}: bring it down first"));
         }
     }
     let disks = entries(&sysfs.join("block"));
@@ -152,7 +152,7 @@ fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
         let opened =
             std::fs::File::options().read(true).custom_flags(nix::libc::O_EXCL).open(Path::new("/dev").join(&name));
         if opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
-            return Err(format!("this member uses its disk {name}: unmount that first"));
+            return Err(format!("this member uses its disk {name}: unmount it first"));
         }
     }
     Ok(())

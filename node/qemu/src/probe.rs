@@ -75,8 +75,8 @@ pub(crate) fn check_huge_pages(memory: u64) -> Result<(), String> {
     }
     let (memory, free) = (memory >> 20, free >> 20);
     Err(format!(
-        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the VM needs {memory} MiB: set \
-         aside more with vm.nr_hugepages"
+        "{LIMITS_MEMORY_HUGEPAGES}: this member has {free} MiB in free huge pages, and the VM needs {memory} \
+         MiB: reserve more with vm.nr_hugepages"
     ))
 }
 
@@ -106,8 +106,8 @@ fn parse_version(text: &str) -> Option<Version> {
 
 fn no_vsock() -> String {
     format!(
-        "no /dev/vhost-vsock, so agents in virtual machines cannot be reached: modprobe vhost_vsock or, if the kernel lacks \
-         it, {}",
+        "no /dev/vhost-vsock, so agents in virtual machines cannot be reached: modprobe vhost_vsock or, if that \
+         module is missing, {}",
         vsock::INSTALL
     )
 }
@@ -125,8 +125,8 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     need(
         kvm,
         if exists("/dev/kvm") {
-            "/dev/kvm runs no ordinary guests, so virtual machines are emulated and slow: enable nested \
-                 virtualisation in the host's own hypervisor"
+            "/dev/kvm cannot run ordinary guests, so virtual machines are emulated and slow: enable nested \
+             virtualisation in the host's own hypervisor"
         } else {
             "no /dev/kvm, so virtual machines are emulated and slow: enable virtualisation in the host's firmware, \
                  and load kvm_intel or kvm_amd"
@@ -134,7 +134,7 @@ pub(crate) fn probe(version: Result<Version, String>, accelerator: Accelerator) 
     );
     need(has_firmware[0], &firmware::missing(true));
     need(has_firmware[1], &firmware::missing(false));
-    need(agent, "no agent for virtual machines, so no exec and no files in them: apt-get install lxd-agent");
+    need(agent, "no agent for virtual machines, so exec and file access are unavailable: apt-get install lxd-agent");
     need(vsock, &no_vsock());
     need(tap, "no /dev/net/tun, so virtual machines have no network: modprobe tun");
     need(nix::unistd::geteuid().is_root(), "basaltd does not run as root: virtual machines cannot be started");

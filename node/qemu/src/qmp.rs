@@ -42,7 +42,7 @@ const RELEASE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Why a QMP command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QmpError {
-    #[error("cannot talk to QEMU")]
+    #[error("cannot communicate with QEMU")]
     Io(#[from] io::Error),
     #[error("QEMU closed its control socket")]
     Closed,
@@ -52,10 +52,10 @@ pub(crate) enum QmpError {
     Parse(#[from] serde_json::Error),
     #[error("QEMU did not answer {command} within {after:?}")]
     Timeout { command: &'static str, after: Duration },
-    #[error("the guest did not release it in time: it may be booting, or be paused")]
+    #[error("the guest did not release it in time: it may be booting or paused")]
     InUse,
     #[error(
-        "the guest did not release its vsock device in time: it may be booting, be paused, or lack drivers for PCI hot-plug"
+        "the guest did not release its vsock device in time: it may be booting, paused, or missing PCI hot-plug drivers"
     )]
     KeepsVsock,
 }
@@ -71,7 +71,7 @@ impl QmpError {
         self.says(|text| text.contains("in the process of unplug") || text.contains("guest is busy"))
     }
 
-    /// Whether QEMU still uses what it is to remove.
+    /// Whether QEMU still uses the object to be removed.
     pub(crate) fn is_busy(&self) -> bool {
         self.says(|text| text.ends_with("is busy"))
     }
@@ -348,7 +348,7 @@ mod tests {
         let refusal = |text: &str| format!("{{\"error\": {{\"class\": \"GenericError\", \"desc\": \"{text}\"}}}}\r\n");
         let answers = [
             "{\"return\": {}}\r\n",
-            // QEMU may tell of the device before it answers, or after that.
+            // QEMU may send the device event before or after its reply.
             &format!("{event}\r\n{{\"return\": {{}}}}\r\n"),
             &format!("{{\"return\": {{}}}}\r\n{event}\r\n"),
             &refusal("Device 'a' not found"),

@@ -1,4 +1,5 @@
-//! vsock(7) for guests: through the host's kernel, or through a program beside each QEMU if the kernel lacks it.
+//! vsock(7) for guests: through the host kernel or, if the kernel does not support it, through a helper program for
+//! each QEMU.
 //!
 //! ```text
 //!   <id>/vsock/        belongs to the guest's user
@@ -44,7 +45,7 @@ impl Vsock {
     }
 }
 
-/// Whether a program carries the vsock of the guest with this runtime directory, even if it has ended.
+/// Whether a helper program provides vsock for the guest with this runtime directory, even if it has exited.
 pub(crate) fn has_program(directory: &Path) -> bool {
     directory.join(SOCKETS).exists()
 }

@@ -103,7 +103,7 @@ pub(crate) async fn keeps_its_connections(bed: &TestBed, driver: &QemuDriver, gu
 async fn gets_another_device(driver: &QemuDriver, id: InstanceId) {
     let detached = ["sh", "-c", r#"setsid sh -c "$0" </dev/null >/dev/null 2>&1 & sleep 1"#, MISS_DEVICE];
     assert_eq!(testing::run(access(driver), id, testing::request(&detached), Vec::new()).await.code, 0);
-    // The device is unplugged before it turns out that there is no room.
+    // The device is unplugged before capacity is found to be insufficient.
     driver.stateful().unwrap().save(id, Uuid::new_v4(), Some(1)).await.unwrap_err();
     agent_answers(driver, id).await;
     sh(driver, id, "ls /run/missed").await;

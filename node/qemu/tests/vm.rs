@@ -92,8 +92,8 @@ async fn devices_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpec) {
     assert!(!run("ip", &["link"]).await.contains("tapbasalt1"));
 }
 
-/// Checks that the guest uses new processors and new memory, and gives the memory back. It keeps the processors: an emulated
-/// machine cannot lose any. Nor does that get more memory before its next start.
+/// Checks that the guest uses added processors and memory, and releases the memory. It keeps the processors: an
+/// emulated VM cannot unplug any, nor does it get more memory before its next start.
 async fn limits_change(driver: &QemuDriver, guest: &mut GuestSpec) {
     const SEEN: &str = "grep -c ^processor /proc/cpuinfo; awk '/^MemTotal/ { print ($2 > 1200000) }' /proc/meminfo";
     // As many as the host has, if it has only one.
@@ -138,7 +138,7 @@ async fn directories_change(bed: &TestBed, driver: &QemuDriver, guest: &GuestSpe
     }
 }
 
-/// Checks that a VM goes on after its file systems were frozen, and with what it had in memory.
+/// Checks that a VM resumes after its file systems were frozen, with its memory intact.
 async fn saves_its_state(driver: &QemuDriver, guest: &mut GuestSpec) {
     let boot = async |id| {
         agent_answers(driver, id).await;
@@ -173,7 +173,7 @@ fn add_disk(bed: &TestBed, guest: &mut GuestSpec, file: &str, bus: DiskBus) {
     guest.disks.push(Disk { device, source, ..Disk::default() });
 }
 
-/// Checks that a VM does not start without the machine type of its first start, unless it is to get new hardware.
+/// Checks that a VM does not start without the machine type of its first start, unless new hardware is requested.
 async fn needs_its_machine_type(driver: &QemuDriver, guest: &GuestSpec) {
     let mut renewed = guest.clone();
     vm(&mut renewed).hardware_version = Some("2".into());

@@ -201,13 +201,13 @@ impl Fetcher {
 async fn resolve(url: &Url, limit: Duration) -> Result<Vec<SocketAddr>, Error> {
     let found = tokio::time::timeout(limit, tokio::net::lookup_host((url.host(), url.port())))
         .await
-        .map_err(|_| Error::unreachable(url, "its name was not resolved in time"))?
+        .map_err(|_| Error::unreachable(url, "name resolution timed out"))?
         .map_err(|e| Error::unreachable(url, e))?;
     Ok(found.collect())
 }
 
-/// Resolves the name, checks its addresses, and connects to a checked address, never to the name again; only a proxy is
-/// told the name.
+/// Resolves the name, checks its addresses, and connects to a checked address, never to the name again; only a proxy
+/// receives the name.
 async fn connect(access: &ServerAccess, url: &Url) -> Result<(SendRequest<Body>, Driver), Error> {
     let proxy = access.proxies.for_host(url.host());
     let found = resolve(url, if proxy.is_some() { KNOWN } else { CONNECT }).await;
@@ -249,7 +249,7 @@ async fn trusted(ca_file: Option<PathBuf>) -> Result<Arc<ClientConfig>, Error> {
         let mut roots = RootCertStore::empty();
         let host = rustls_native_certs::load_native_certs();
         for error in &host.errors {
-            tracing::warn!(%error, "cannot load some certificate authorities of this host");
+            tracing::warn!(%error, "cannot load some of this host's CA certificates");
         }
         roots.add_parsable_certificates(host.certs);
         if let Some(file) = &ca_file {
@@ -311,7 +311,7 @@ impl Answer {
             }
             Ok(all)
         };
-        tokio::time::timeout(WHOLE, read).await.map_err(|_| Error::unreachable(&url, "it is too slow"))?
+        tokio::time::timeout(WHOLE, read).await.map_err(|_| Error::unreachable(&url, "the download timed out"))?
     }
 
     /// Parses the whole body as JSON, at most `limit` bytes.

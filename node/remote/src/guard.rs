@@ -1,5 +1,5 @@
-//! Addresses that may be contacted for images and copies. A user who may have one must not be able to make this host connect
-//! to itself, or to services that trust every machine on their link (the metadata services of clouds).
+//! Addresses that may be contacted for images and copies. A user who may request one must not be able to make this host
+//! connect to itself, or to services that trust every host on their link (cloud metadata services).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -34,7 +34,7 @@ fn kind_v4(address: Ipv4Addr) -> Option<&'static str> {
     } else if address.is_multicast() || address.is_broadcast() {
         Some("a multicast or broadcast address")
     } else if address.is_documentation() {
-        Some("an address for documentation")
+        Some("a documentation address")
     } else {
         None
     }

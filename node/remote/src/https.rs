@@ -20,7 +20,7 @@ pub(crate) type Driver = http1::Connection<TokioIo<TlsStream<TcpStream>>, Body>;
 /// Reasons why a connection failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("no connection in time")]
+    #[error("connection timed out")]
     Late,
     #[error(transparent)]
     Connect(#[from] io::Error),

@@ -1,5 +1,5 @@
-//! Other servers: the only third-party machines that a node connects to. They have images, or instances and storage
-//! volumes to be copied ([`migrate`]), or keep backups ([`s3`]).
+//! Other servers: the only third-party hosts that a node connects to. They provide images, or instances and storage
+//! volumes to copy ([`migrate`]), or store backups ([`s3`]).
 //!
 //! ```text
 //!   look  --> streams (simplestreams) | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer

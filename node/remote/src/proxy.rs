@@ -63,7 +63,7 @@ fn is_in(host: &str, address: Option<IpAddr>, ignored: &str) -> bool {
 /// Has the proxy connect to the server of `url`.
 pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await;
-    let mut stream = stream.map_err(|error| io::Error::other(format!("no connection to the proxy: {error}")))?;
+    let mut stream = stream.map_err(|error| io::Error::other(format!("cannot connect to the proxy: {error}")))?;
     let (host, port) = (url.host(), url.port());
     let server = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     let login = proxy.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(login)));
@@ -73,14 +73,14 @@ pub(super) async fn connect(proxy: &Proxy, url: &Url) -> io::Result<TcpStream> {
     // The server says nothing before the handshake, so none of its bytes are read here.
     while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
         if answer.len() > MAX_ANSWER || stream.read_buf(&mut answer).await? == 0 {
-            return Err(io::Error::other("the proxy does not answer like an HTTP proxy"));
+            return Err(io::Error::other("the proxy's response is not valid HTTP"));
         }
     }
     let code = answer.split(u8::is_ascii_whitespace).nth(1).and_then(|code| StatusCode::from_bytes(code).ok());
     match code {
         Some(code) if code.is_success() => Ok(stream),
         Some(code) => Err(io::Error::other(format!("the proxy answered {code}"))),
-        None => Err(io::Error::other("the proxy does not answer like an HTTP proxy")),
+        None => Err(io::Error::other("the proxy's response is not valid HTTP")),
     }
 }
 

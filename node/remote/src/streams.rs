@@ -198,7 +198,7 @@ impl Product {
     fn offer(&self, base: &Url, (serial, version): (&str, &Version), build: &Build<'_>) -> Result<Offer, Error> {
         let file = |item: &Item| {
             let sha256 = Fingerprint::new(item.sha256.as_str());
-            let sha256 = sha256.map_err(|_| Error::broken(base, format!("gives no sha256 of {}", item.path)))?;
+            let sha256 = sha256.map_err(|_| Error::broken(base, format!("provides no sha256 for {}", item.path)))?;
             let size = Some(item.size).filter(|size| *size > 0);
             Ok(OfferedFile { url: full(&base.below(&item.path)?), sha256: Some(sha256), size })
         };

@@ -71,7 +71,7 @@ impl Url {
 
     /// Returns the URL of a file below this directory.
     pub(super) fn below(&self, relative: &str) -> Result<Self, Error> {
-        let bad = |why: &str| Error::broken(self, format!("names a file {relative:?} that {why}"));
+        let bad = |why: &str| Error::broken(self, format!("references a file {relative:?} that {why}"));
         let path = relative.split('?').next().unwrap_or_default();
         if path.starts_with('/') || path.contains("://") || path.split('/').any(|part| matches!(part, "" | "." | ".."))
         {

@@ -164,7 +164,7 @@ pub enum ExecError {
         after: Duration,
     },
     /// Communication with the program failed.
-    #[error("cannot talk to {program}")]
+    #[error("cannot communicate with {program}")]
     Io {
         /// The program.
         program: String,
@@ -211,7 +211,7 @@ pub trait CommandRunner: Send + Sync + fmt::Debug {
     /// Runs to completion. Dropping the future kills the child's process group.
     async fn run(&self, invocation: Invocation) -> Result<CommandOutput, ExecError>;
 
-    /// Starts a command with stdin (unless the invocation carries it) and stdout as pipes. The deadline applies to the
+    /// Starts a command with stdin (unless the invocation includes it) and stdout as pipes. The deadline applies to the
     /// whole run: allow for the entire stream.
     async fn stream(&self, invocation: Invocation) -> Result<Streaming, ExecError>;
 
@@ -223,7 +223,7 @@ pub trait CommandRunner: Send + Sync + fmt::Debug {
 /// A running command with piped stdin and stdout. Dropping it kills the child's process group.
 #[derive(Debug)]
 pub struct Streaming {
-    /// Write end; absent when the invocation carried its stdin, or when taken.
+    /// Write end; absent if the invocation included its stdin, or once taken.
     pub stdin: Option<ChildStdin>,
     /// Read end; absent when taken.
     pub stdout: Option<ChildStdout>,

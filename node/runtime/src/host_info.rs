@@ -1,8 +1,8 @@
-//! Facts that pure code may not look up itself: the time and the properties of this machine.
+//! Facts that pure code may not look up itself: the time and the properties of this host.
 
 use std::collections::BTreeMap;
 
-/// Properties of this machine, read once at start.
+/// Properties of this host, read once at startup.
 #[derive(Debug, Clone, Default)]
 pub struct HostInfo {
     pub hostname: String,

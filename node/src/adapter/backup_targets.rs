@@ -146,7 +146,7 @@ impl BackupFile for Opened {
     }
 }
 
-/// What is to become a volume.
+/// Content to restore into a volume.
 #[derive(Debug)]
 struct Content {
     backup_target: Repository,

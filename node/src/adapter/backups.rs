@@ -82,7 +82,7 @@ impl Backups for NodeBackups {
             return Err(failed.err().unwrap_or_else(|| PortError::Unavailable("this member is stopping".into())));
         };
         let rest = stream::unfold(made, |mut made| async move { Some((made.recv().await?, made)) });
-        // Only an error tells the client that the file is not whole.
+        // Only an error indicates to the client that the file is incomplete.
         let end = stream::once(end).filter_map(move |end| async move {
             let why = match end {
                 Ok(Ok(())) => return None,
@@ -164,7 +164,7 @@ impl BackupFile for Opened {
     }
 }
 
-/// What is to become a volume.
+/// Content to restore into a volume.
 #[derive(Debug)]
 struct Rest {
     id: VolumeId,

@@ -69,7 +69,7 @@ async fn resize(store: &Store, to: &NewVolume, size: u64, most: u64) -> Result<O
     Ok(Some(raised))
 }
 
-/// Names the limit of the project, where it may be the reason. ZFS does not tell a limit from a full pool.
+/// Names the project limit if it may be the cause. ZFS does not distinguish a limit from a full pool.
 fn explained(error: Error, most: Option<u64>) -> StepError {
     let is_of_size = matches!(&error, Error::Invalid { what, .. } if what == "size");
     match most.filter(|_| is_of_size || error.kind() == ErrorKind::NoSpace) {

@@ -51,8 +51,8 @@ pub(super) fn error(error: Error) -> PortError {
 fn unlogged(why: Error) -> PortError {
     match why {
         Error::NotFound { .. } => PortError::Invalid(
-            "There is no log: the instance has not run on its present member. `basalt info` and `basalt warning list --all` \
-             show why it has failed before"
+            "There is no log: the instance has not run on its current member. `basalt info` and `basalt warning \
+             list --all` show why it failed earlier"
                 .into(),
         ),
         other => error(other),

@@ -49,7 +49,7 @@ fn split(address: &str) -> Result<(String, u16), PortError> {
     let unspecified = bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     if bare.is_empty() || unspecified {
         Err(PortError::Invalid(format!(
-            "server_address: {address:?} is not an address that other members can reach: name one of this machine's own"
+            "server_address: {address:?} is not reachable by other members: specify one of this host's addresses"
         )))
     } else {
         Ok((host.to_owned(), port))
@@ -85,13 +85,13 @@ impl NodeMembership {
         if served == ticket.fingerprint && name.as_ref() == Some(&ticket.name) {
             Ok(())
         } else {
-            Err(PortError::Conflict("this node is part of a cluster already".into()))
+            Err(PortError::Conflict("this node is already part of a cluster".into()))
         }
     }
 
     fn fresh(&self) -> Result<(), PortError> {
         match self.raft.identity() {
-            Some(_) => Err(PortError::Conflict("this node is part of a cluster already".into())),
+            Some(_) => Err(PortError::Conflict("this node is already part of a cluster".into())),
             None => Ok(()),
         }
     }

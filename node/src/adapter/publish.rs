@@ -1,4 +1,4 @@
-//! Creates images of instances whose home is this member.
+//! Creates images of instances that this member owns.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl NodeImages {
             && !store.snapshots.list(instance.id.into()).await.map_err(error)?.contains(&snapshot)
         {
             self.discard(&info.fingerprint).await?;
-            return Err(PortError::Conflict("the snapshot was deleted meanwhile".into()));
+            return Err(PortError::Conflict("the snapshot was deleted in the meantime".into()));
         }
         self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
         Ok(facts(info))

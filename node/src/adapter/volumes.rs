@@ -48,7 +48,7 @@ impl Volumes for NodeVolumes {
     }
 
     fn limits_files(&self, pool: &PoolName) -> bool {
-        // While the pool is not open, nobody can tell, and there is nothing to warn of.
+        // While the pool is not open, this is unknown, and no warning is needed.
         self.store(pool).ok().is_none_or(|store| store.volumes.limits_files())
     }
 
@@ -59,7 +59,7 @@ impl Volumes for NodeVolumes {
             return Err(PortError::Conflict("the storage volume exists already".into()));
         };
         let Attached::Device { disk, .. } = build.state(false, None).await.map_err(error)? else {
-            return Err(PortError::Invalid("only disks can be uploaded as they are".into()));
+            return Err(PortError::Invalid("only disks can be uploaded raw".into()));
         };
         let pool = volume.pool.clone();
         let file = File::options().write(true).open(disk).await.map_err(|error| failed(&pool, &error))?;
@@ -116,7 +116,7 @@ impl VolumeUpload for Upload {
     }
 
     async fn finish(mut self: Box<Self>) -> Result<(u64, Box<dyn IncomingVolume>), PortError> {
-        // The last piece may still be on its way to the disk.
+        // The last chunk may not have reached the disk yet.
         self.file.flush().await.map_err(|error| failed(&self.pool, &error))?;
         self.file.sync_all().await.map_err(|error| failed(&self.pool, &error))?;
         Ok((self.length, Box::new(self.incoming_volume)))

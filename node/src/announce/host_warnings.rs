@@ -174,7 +174,7 @@ fn entity_of(pool: &PoolName) -> String {
 /// Says what is wrong with a pool. `grow` is the command that enlarges it, if there is one.
 fn told(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
     let filling = health.filling.clone().map(|why| match grow {
-        Some(command) => format!("{why}: make room, or enlarge the pool with `{command}`"),
+        Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
     let unknown = match health.unknown {

@@ -5,12 +5,12 @@ use std::path::Path;
 use basalt_model::member::Offer;
 use basalt_runtime::host_info::meminfo;
 
-/// Reads the offer of this host, which either `emulates` machines or has KVM.
+/// Reads the capabilities of this host, which either `emulates` VMs or has KVM.
 pub(super) fn read(emulates: bool) -> Offer {
     of(Path::new("/"), emulates, meminfo("Hugepagesize").unwrap_or(0))
 }
 
-/// A kernel without a module, or without huge pages, lacks their files.
+/// A kernel without a module, or without huge pages, does not have the corresponding files.
 fn of(root: &Path, emulates: bool, page_size: u64) -> Offer {
     let text = |file: &str| std::fs::read_to_string(root.join(file)).unwrap_or_default();
     let nests = |module: &str| matches!(text(&format!("sys/module/{module}/parameters/nested")).trim(), "Y" | "1");

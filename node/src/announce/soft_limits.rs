@@ -9,7 +9,9 @@ use basalt_model::keys::instance::{LIMITS_MEMORY, LIMITS_MEMORY_ENFORCE};
 /// Whether this host discards soft limits.
 pub fn are_discarded() -> bool {
     let tried = Layout::of_host().and_then(|layout| layout.discards_soft_limits());
-    tried.inspect_err(|error| tracing::warn!(%error, "cannot tell whether soft limits on memory work")).unwrap_or(false)
+    tried
+        .inspect_err(|error| tracing::warn!(%error, "cannot determine whether soft memory limits work"))
+        .unwrap_or(false)
 }
 
 /// Returns the warning for an instance on such a host, if it has one.
@@ -20,8 +22,9 @@ pub(super) fn warning(view: &ClusterState, instance: &Instance) -> Option<String
     let config = view.expanded_config(&instance.project, &instance.spec);
     (LIMITS_MEMORY_ENFORCE.of(&config) == "soft" && LIMITS_MEMORY.of(&config).is_some()).then(|| {
         format!(
-            "{LIMITS_MEMORY_ENFORCE}=soft limits nothing, because the member's kernel discards soft limits on version 1 of \
-             cgroups: set {LIMITS_MEMORY_ENFORCE}=hard, or boot the member with systemd.unified_cgroup_hierarchy=1"
+            "{LIMITS_MEMORY_ENFORCE}=soft limits nothing, because the member's kernel ignores soft limits on \
+             cgroup v1: set {LIMITS_MEMORY_ENFORCE}=hard, or boot the member with \
+             systemd.unified_cgroup_hierarchy=1"
         )
     })
 }

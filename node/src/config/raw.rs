@@ -21,7 +21,7 @@ pub struct Raw {
     pub engine: Option<String>,
     /// A filter in the syntax of `tracing`, e.g. `info,basalt_raft=debug`.
     pub log: Option<String>,
-    /// Prefix of our cgroups; nodes that share a machine need different ones.
+    /// Prefix of our cgroups; nodes that share a host need different ones.
     pub cgroup_prefix: Option<String>,
     /// Certificate authorities (PEM) that image servers and backup targets may be of, beside those that the host trusts.
     pub image_ca_file: Option<PathBuf>,
@@ -46,7 +46,7 @@ impl Raw {
     }
 }
 
-/// The Basalt agent, which runs on every machine of the cluster.
+/// The Basalt agent, which runs on every host of the cluster.
 #[derive(Debug, Clone, Default, Parser)]
 #[command(name = "basaltd", version, about)]
 pub struct Flags {
@@ -92,7 +92,7 @@ pub struct Flags {
     /// Write the cluster's state and this member's keys to a file, and exit (also while the agent runs)
     #[arg(long, value_name = "FILE", group = "action")]
     pub save_state: Option<PathBuf>,
-    /// Make this machine the member that has saved the file, and the only voter, and exit
+    /// Make this host the member that saved the file, and the only voter, and exit
     #[arg(long, value_name = "FILE", group = "action")]
     pub restore_state: Option<PathBuf>,
     /// Stop the guests of this host as at its shutdown, and exit (only while the agent does not run)

@@ -16,7 +16,7 @@ use super::Raw;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Engine {
     Lxc,
-    /// Simulated guests, held in memory and in a file of the state directory: for many nodes on one machine.
+    /// Simulated guests, held in memory and in a file in the state directory: for many nodes on one host.
     Fake,
 }
 
@@ -90,7 +90,11 @@ impl TryFrom<Raw> for Config {
         let heartbeat = ms(raw.heartbeat_ms, 100);
         let election = (ms(raw.election_min_ms, 350), ms(raw.election_max_ms, 500));
         if heartbeat.is_zero() || election.0 < heartbeat * 2 || election.1 <= election.0 {
-            mistakes.push("heartbeat_ms, election_min_ms, election_max_ms: an election must take at least two heartbeats, and its maximum be above its minimum".into());
+            mistakes.push(
+                "heartbeat_ms, election_min_ms, election_max_ms: the election timeout must be at least two \
+                 heartbeats, and its maximum must exceed its minimum"
+                    .into(),
+            );
         }
         let ovn = Ovn::resolve(raw.ovn, &mut mistakes);
         match (listen, cluster_listen) {

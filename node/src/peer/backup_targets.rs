@@ -63,7 +63,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
         done.unwrap_or_else(|error| refusal(&error))
     }
     Router::new()
-        .route(&format!("{}/{{vault}}", super::BACKUP_TARGETS), get(serve).put(serve).delete(serve))
+        .route(&format!("{}/{{target}}", super::BACKUP_TARGETS), get(serve).put(serve).delete(serve))
         .with_state(cluster)
 }
 

@@ -1,5 +1,5 @@
 //! The client side of the cluster port: one connection per request, over mutual TLS with resumed sessions. All calls to
-//! other members use it, except Raft's and the join request, which is sent before a machine has an identity.
+//! other members use it, except Raft's and the join request, which is sent before a host has an identity.
 //!
 //! **Deadlines.** Connecting takes at most [`CONNECT`]. Waiting for an answer ends when the member goes offline;
 //! callers that know how long an answer may take set their own deadline. Once the head of the answer has arrived, its

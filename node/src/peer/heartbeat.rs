@@ -39,7 +39,7 @@ const LARGEST: usize = 4 << 10;
 pub struct Beat {
     pub load1: f64,
     pub memory_available: u64,
-    /// Members of earlier releases do not tell.
+    /// Members of earlier releases do not report this.
     #[serde(default)]
     pub memory_cached: u64,
     pub pool_free: BTreeMap<String, u64>,

@@ -1,4 +1,4 @@
-//! Image files between members: streamed, hashed on arrival, stored only if the hash matches.
+//! Image file transfer between members: streamed, hashed on receipt, stored only if the hash matches.
 
 use std::sync::Arc;
 use std::time::Duration;

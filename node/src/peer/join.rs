@@ -111,7 +111,7 @@ impl Admission {
                 return if member.name == ask.name && same_key(&member.certificate_pem, &ask.csr) {
                     Ok(given(&view, member))
                 } else {
-                    Err(refuse("the token is not valid: it was used already"))
+                    Err(refuse("the token is not valid: it has already been used"))
                 };
             }
             let member = self.member(&view, &ask, &secret_hash)?;
@@ -209,10 +209,7 @@ pub async fn ask(
             Err(error) => reasons.push(format!("{address}: {error}")),
         }
     }
-    Err(PortError::Unavailable(format!(
-        "no member listed in the token could admit this machine: {}",
-        reasons.join("; ")
-    )))
+    Err(PortError::Unavailable(format!("no member listed in the token could admit this host: {}", reasons.join("; "))))
 }
 
 /// Deletes the stored attempt, after the identity has been written to disk.

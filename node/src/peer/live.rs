@@ -75,7 +75,7 @@ impl PeerLiveStates {
     }
 }
 
-/// Leaves out what members told of guests that have another home now: one that is lost cannot take it back.
+/// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
 fn of_homes(state: &ClusterState, told: &BTreeMap<NodeId, Told>) -> BTreeMap<InstanceId, LiveState> {
     let home = |id: &InstanceId| Some(state.instances.get(id)?.placement.home()?.0);
     let mut all = BTreeMap::new();

@@ -52,7 +52,7 @@ pub struct PeerStandbys {
 }
 
 impl PeerStandbys {
-    /// Returns the age of the newest copy of each instance, in seconds. A member that does not answer tells nothing.
+    /// Returns the age of the newest copy of each instance, in seconds. Members that do not respond are skipped.
     pub async fn ages(&self) -> BTreeMap<InstanceId, u64> {
         let newest = |copies: Vec<(NodeId, u64)>| copies.into_iter().map(|(_, age)| age).min();
         self.copies().await.into_iter().filter_map(|(id, copies)| Some((id, newest(copies)?))).collect()

@@ -1,4 +1,4 @@
-//! Connections on which volumes travel between members at level 9.
+//! Connections for volume transfers between members at level 9.
 
 use std::io;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub fn routes(sessions: Arc<Sessions>, supervisor: Supervisor) -> Router {
         supervisor.spawn("volume connection", OnExit::Log, async move {
             match upgrade.await {
                 Ok(connection) => sessions.accept(Box::new(TokioIo::new(connection))),
-                Err(error) => tracing::debug!(%error, "a receiver of volumes has gone"),
+                Err(error) => tracing::debug!(%error, "a volume receiver disconnected"),
             }
         });
         answer

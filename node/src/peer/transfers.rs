@@ -1,5 +1,5 @@
-//! How far the transfers of volumes are, for users who wait at another member than the one that receives, and for the new homes
-//! of machines, whose old homes copy what changes.
+//! Progress of volume transfers, for users who wait on a member other than the receiver, and for the target members of
+//! VMs, whose source members copy the changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Transfers for PeerTransfers {
         if node == self.cluster.standing().me {
             return self.pools.transfers.all().remove(&volume);
         }
-        // A member of an earlier release does not tell.
+        // A member of an earlier release does not report this.
         let told = self.peers.get_json::<Told>(node, super::TRANSFERS, DEADLINE).await.ok()?;
         let (_, (done, total, took)) = told.into_iter().find(|(told, _)| *told == volume)?;
         Some(Transfer { done, total, took: Duration::from_millis(took) })

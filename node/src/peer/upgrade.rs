@@ -1,4 +1,4 @@
-//! Connections between members that carry bytes both ways: a request that is upgraded.
+//! Bidirectional byte streams between members: upgraded requests.
 
 use std::io;
 
@@ -21,7 +21,7 @@ pub(super) fn accept(mut request: Request<Body>, protocol: &'static str) -> (Res
             let headers = [(CONNECTION, "Upgrade"), (UPGRADE, protocol)];
             ((StatusCode::SWITCHING_PROTOCOLS, headers).into_response(), Some(upgrade))
         }
-        None => ((StatusCode::BAD_REQUEST, "this needs an upgrade").into_response(), None),
+        None => ((StatusCode::BAD_REQUEST, "a connection upgrade is required").into_response(), None),
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) async fn open(
     let request = request.body(Body::empty()).map_err(io::Error::other)?;
     let mut answer = peers.send(node, request).await.map_err(|error| io::Error::other(chain(&error)))?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(io::Error::other(format!("member {node} refuses the connection: it answered {}", answer.status())));
+        return Err(io::Error::other(format!("member {node} refused the connection: it returned {}", answer.status())));
     }
     Ok(TokioIo::new(hyper::upgrade::on(&mut answer).await.map_err(io::Error::other)?))
 }

@@ -1,4 +1,4 @@
-//! Running virtual machines on their way between members at level 9.
+//! Live migration of VMs between members at level 9.
 
 use std::io;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ pub fn routes(agent: Home, supervisor: Supervisor) -> Router {
                     let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
                     vm::depart(agent, migration_id, line, Box::new(TokioIo::new(connection)));
                 }
-                Err(error) => tracing::debug!(%error, "the new home of a VM has gone"),
+                Err(error) => tracing::debug!(%error, "the migration target disconnected"),
             }
         });
         answer
@@ -123,7 +123,7 @@ impl VmTransport for PeerVms {
 
     async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
         let described = self.ask(home, &path(migration_id)).await?;
-        described.ok_or_else(|| StepError::PeerGone(format!("member {home} does not describe the VM")))
+        described.ok_or_else(|| StepError::PeerGone(format!("member {home} did not return the VM's description")))
     }
 
     async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds> {

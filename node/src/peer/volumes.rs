@@ -26,7 +26,7 @@ use super::streams::PeerLink;
 
 /// Time limit for the next chunk of a stream: the sender may have to walk a large tree first.
 const CHUNK: Duration = Duration::from_secs(120);
-/// Time limit for measuring a volume: its home may have to look at every file.
+/// Timeout for measuring a volume: its owner may have to scan every file.
 const MEASURING: Duration = Duration::from_secs(60);
 /// Chunk size in bytes.
 const SIZE: usize = 256 << 10;
@@ -66,7 +66,7 @@ impl VolumeTransport for PeerVolumes {
         let body = Body::new(answer.into_body());
         if status != StatusCode::OK {
             let text = axum::body::to_bytes(body, REFUSAL).await.unwrap_or_default();
-            return Err(format!("member {home} does not send the volume: {}", String::from_utf8_lossy(&text)));
+            return Err(format!("member {home} did not send the volume: {}", String::from_utf8_lossy(&text)));
         }
         Ok(Box::new(StreamReader::new(Box::pin(chunks(body)))))
     }

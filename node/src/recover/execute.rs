@@ -1,5 +1,5 @@
-//! Carries out a plan: proposes its commands, and waits until members have done what the next ones need. A volume that
-//! cannot come back holds up no other one. After a crash, a new search finds what is left to do.
+//! Executes a plan: proposes its commands, and waits until members have met the prerequisites of the next ones. An
+//! unrecoverable volume does not block others. After a crash, a new scan finds the remaining work.
 
 use std::time::Duration;
 
@@ -76,5 +76,5 @@ fn late(view: &StateView, step: &Step) -> String {
             format!("instance {}", instance.unwrap_or_default())
         }
     };
-    format!("{what} was not looked at within {} s", TIMEOUT.as_secs())
+    format!("{what} was not processed within {} s", TIMEOUT.as_secs())
 }

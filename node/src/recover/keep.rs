@@ -134,7 +134,7 @@ impl Records {
         let (directory, written) = (self.state_dir.clone(), serde_json::to_vec(&self.written).unwrap_or_default());
         let store = move || Tree::open(&directory)?.replace(FILE, &written, 0o600);
         if let Ok(Err(error)) = spawn_blocking("store digests", store).await {
-            tracing::debug!(%error, "after a restart, all records of volumes are written anew");
+            tracing::debug!(%error, "all volume records will be rewritten after a restart");
         }
     }
 }

@@ -23,7 +23,7 @@ use basalt_types::recover as wire;
 use super::record::{Record, Subject};
 use super::search::{Find, Finds, Told};
 
-/// What to do, in this order, and what to tell the operator.
+/// The steps, in order, and the messages for the operator.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
@@ -38,7 +38,7 @@ pub(super) enum Step {
     Propose(Box<Command>),
     /// Waits until the member has opened the pool.
     Pool(PoolName, NodeId),
-    /// Waits until the home has looked at it.
+    /// Waits until the owner has inspected it.
     Instance(InstanceId),
 }
 
@@ -59,7 +59,8 @@ struct Chosen<'a> {
     record: &'a Record,
 }
 
-/// Makes the plan. Guests that ran when the cluster was lost run again if `start` says so; those that still run go on.
+/// Builds the plan. Guests that were running when the cluster was lost are started again if `start` is set; those still
+/// running continue.
 pub(super) fn plan(view: &ClusterState, finds: &BTreeMap<NodeId, Finds>, start: bool) -> Plan {
     let (new_projects, waiting, plan) = Default::default();
     let mut planner = Planner { state: view.clone(), start, new_projects, waiting, plan };
@@ -120,7 +121,7 @@ impl Planner {
         // A member may have looked before it saw that another one has it.
         for (node, find) in found.filter(|(_, find)| !self.state.may_remove(find.id, find.epoch)) {
             let why = match &find.told {
-                _ if self.is_known(find.id) => "the cluster goes on with an older copy",
+                _ if self.is_known(find.id) => "the cluster continues with an older copy",
                 Told::Record(record) => {
                     all.entry(find.id).or_default().push(Chosen { node, find, record });
                     continue;
@@ -137,7 +138,9 @@ impl Planner {
             let (what, place) = (what(&newest.record.of), self.place(newest.node, &newest.find.pool));
             for old in copies {
                 let older = self.place(old.node, &old.find.pool);
-                self.plan.notes.push(format!("{what}: the copy {older} stays behind, because that {place} is newer"));
+                self.plan
+                    .notes
+                    .push(format!("{what}: the copy {older} is not recovered, because the one {place} is newer"));
             }
             chosen.push(newest);
         }
@@ -178,7 +181,7 @@ impl Planner {
         Ok(())
     }
 
-    /// Adds a command for an object of a project, or tells why that does not come back.
+    /// Adds a command for an object of a project, or reports why it cannot be recovered.
     fn restore(&mut self, what: &str, project: &ProjectName, command: Command) -> Verdict {
         match self.propose(command) {
             Ok(()) => return Verdict::Planned,
@@ -217,7 +220,7 @@ impl Planner {
         if let Err(wrong) = keys::validate(table, config, self.state.feature_level) {
             for wrong in wrong {
                 valid.remove(&wrong.key);
-                self.plan.notes.push(format!("{what} comes back without {wrong}"));
+                self.plan.notes.push(format!("{what} is recovered without {wrong}"));
             }
         }
         valid

@@ -74,7 +74,7 @@ pub(super) struct Due {
 }
 
 impl Record {
-    /// Returns the record of a volume whose home is `me`. `None` while it has no content, or gets another one.
+    /// Returns the record of a volume owned by `me`. `None` while it has no content, or its content is being replaced.
     pub(super) fn due(state: &ClusterState, me: NodeId, id: VolumeId) -> Option<Due> {
         match state.volumes.get(&id) {
             Some(volume) => Self::of_volume(state, me, volume),

@@ -101,7 +101,7 @@ impl Search {
         let found = match spawn_blocking("look for pools", move || left_pools(&state_dir)).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot look for pools in the state directory");
+                tracing::warn!(%error, "cannot scan the state directory for pools");
                 Vec::new()
             }
             Err(_) => Vec::new(),

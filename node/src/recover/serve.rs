@@ -53,7 +53,7 @@ pub enum Error {
     Missing(Vec<String>),
     #[error("{0}")]
     Unavailable(String),
-    #[error("not everything has come back: {}", .0.join("; "))]
+    #[error("recovery is incomplete: {}", .0.join("; "))]
     Failed(Vec<String>),
 }
 
@@ -118,7 +118,7 @@ fn findings(plan: &Plan) -> Findings {
 }
 
 impl Recovery {
-    /// Tells what can come back, and what is missing for it. Proposes nothing.
+    /// Reports what can be recovered, and which prerequisites are missing. Proposes nothing.
     ///
     /// # Errors
     /// The request is wrong, or there is no quorum.
@@ -131,7 +131,7 @@ impl Recovery {
         let view = self.search.cluster.linearizable().await;
         let view = view.map_err(|error| Error::Unavailable(error.to_string()))?;
         if !view.initialised() {
-            return Err(Error::Unavailable("this machine is not part of a cluster: run `basalt init` first".into()));
+            return Err(Error::Unavailable("this host is not part of a cluster: run `basalt init` first".into()));
         }
         if view.feature_level < LEVEL_9 {
             return Err(Error::Invalid("some members run an earlier release: upgrade them first".into()));
@@ -199,7 +199,7 @@ impl Recovery {
         }
     }
 
-    /// Brings back what can be. Goes on if the client does not wait.
+    /// Recovers what it can. Continues even if the client does not wait.
     ///
     /// # Errors
     /// As for [`Recovery::look`]; something is missing, and `partial` is not set; or a part has failed.
@@ -209,7 +209,7 @@ impl Recovery {
         self.supervisor.spawn("recovery", OnExit::Log, async move {
             let _ = done.send(recovery.import_now(&wanted).await);
         });
-        outcome.await.unwrap_or_else(|_| Err(Error::Failed(vec!["see the log of this member".into()])))
+        outcome.await.unwrap_or_else(|_| Err(Error::Failed(vec!["see this member's log".into()])))
     }
 
     async fn import_now(&self, wanted: &Post) -> Result<Findings, Error> {

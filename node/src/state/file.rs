@@ -62,7 +62,7 @@ fn unseal(mut file: impl Read) -> anyhow::Result<Vec<u8>> {
     // The head first: a file that was named by mistake may be huge.
     let (mut magic, mut rest) = (Vec::new(), Vec::new());
     file.by_ref().take(MAGIC.len() as u64).read_to_end(&mut magic)?;
-    ensure!(MAGIC.starts_with(&magic), "it is not a file of `basaltd --save-state`");
+    ensure!(MAGIC.starts_with(&magic), "it was not written by `basaltd --save-state`");
     file.read_to_end(&mut rest)?;
     let (format, rest) = rest.split_first_chunk::<4>().context(DAMAGED)?;
     ensure!(u32::from_le_bytes(*format) == FORMAT, "{NEWER}, or is damaged");

@@ -75,7 +75,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let links = diagnostics.links.clone();
+    let (links, lacks) = (diagnostics.links.clone(), facts.lacks.clone());
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
@@ -86,7 +86,6 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let others = Arc::new(PeerLiveStates::new(cluster.clone(), peers.clone()));
     let standbys = standbys((&cluster, &pools, &peers), &clock);
     let telemetry = telemetry(config, (others, standbys), &networks, (&samples, &heartbeats, &space));
-    let lacks = facts.lacks.clone();
     let (membership, identity) = membership(config, &raft, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let tasks = tasks((&cluster, &pools, &peers), &image_cache, &remotes, shutdown);
@@ -113,12 +112,11 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     };
     let api = Api::new(tasks.clone(), ports);
     let recovery = recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor);
-    let (drivers, host_network, host_info) = (engine.drivers, engine.host_network, abilities.host_info.clone());
     let services = member::Services {
         cluster,
         tasks,
-        drivers,
-        host_network,
+        drivers: engine.drivers,
+        host_network: engine.host_network,
         pools,
         networks,
         overlay,
@@ -135,7 +133,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         supervisor,
         clock,
         boot: engine.boot,
-        host_info,
+        host_info: abilities.host_info.clone(),
         registry,
         abilities,
         lacks,

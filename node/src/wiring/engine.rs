@@ -1,5 +1,6 @@
 //! Drivers that run guests on this host, and the host's abilities.
 
+use basalt_runtime::host_info::HostInfo;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -40,13 +40,12 @@ async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream
     let Some(guests) = driver.guest_calls() else { return };
     match tokio::time::timeout(GREETING, guests.greet(id, stream)).await {
         Ok(Ok(stream)) => guest::serve(api, id, place, stream).await,
-        Ok(Err(error)) => tracing::debug!(instance = %id, %error, "refused the call of a guest"),
+        Ok(Err(error)) => tracing::debug!(instance = %id, %error, "refused a guest connection"),
         Err(_late) => tracing::debug!(instance = %id, "a guest took too long to connect"),
     }
 }
 
-/// Tells the virtual machines of this member when their keys or devices have changed: their agents, not we, know who
-/// listens.
+/// Notifies this member's VMs when their keys or devices change: only their agents know the listeners.
 async fn tell_vms(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver>, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
@@ -70,7 +69,7 @@ async fn tell(driver: Arc<dyn InstanceDriver>, id: InstanceId, events: Vec<Value
     let Some(guests) = driver.guest_calls() else { return };
     for event in events {
         if let Err(error) = guests.tell(id, event).await {
-            tracing::debug!(instance = %id, %error, "the guest misses events");
+            tracing::debug!(instance = %id, %error, "cannot deliver events to the guest");
             return;
         }
     }

@@ -104,7 +104,7 @@ async fn keep_current(reception: Reception, cluster: Arc<dyn Cluster>, shutdown:
         if !secrets.api_certificate.is_empty() && secrets.api_certificate != served {
             match basalt_api::serve::tls::public(&secrets.api_certificate, &secrets.api_key) {
                 Ok(config) => reception.tls.store(Some(config)),
-                Err(error) => tracing::error!(%error, "the API certificate of the cluster cannot be served"),
+                Err(error) => tracing::error!(%error, "cannot serve the cluster's API certificate"),
             }
             served = secrets.api_certificate.clone();
         }

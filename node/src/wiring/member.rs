@@ -1,5 +1,6 @@
 //! Tasks of a node that is part of a cluster: the agent, the controllers, heartbeats.
 
+use basalt_runtime::host_info::HostInfo;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -79,7 +80,7 @@ pub(super) struct Services {
     pub(super) host_info: HostInfo,
     pub(super) registry: prometheus::Registry,
     pub(super) abilities: Abilities,
-    /// Abilities that the host lacks, each with the remedy.
+    /// Capabilities that the host is missing, each with its remedy.
     pub(super) lacks: Vec<String>,
     pub(super) links: Arc<OvnConnections>,
     pub(super) recovery: Arc<Recovery>,
@@ -93,7 +94,7 @@ struct LeaderMetrics {
     failover: FailoverMetrics,
 }
 
-/// Starts all tasks once this node has an identity: immediately on a restart, later on a new machine.
+/// Starts all tasks once this node has an identity: immediately on a restart, later on a new host.
 pub(super) fn when_identified(
     services: Services,
     mut identity: watch::Receiver<Option<Arc<NodeIdentity>>>,
@@ -211,7 +212,7 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
         copies: pools.copies.late(),
         clock,
     };
-    supervisor.spawn("warnings of this host", OnExit::Fatal, warnings.run(shutdown.clone()));
+    supervisor.spawn("host warnings", OnExit::Fatal, warnings.run(shutdown.clone()));
     if let Some(overlay) = overlay {
         let shutdown = shutdown.clone();
         supervisor.spawn("chassis", OnExit::Fatal, async move { overlay.run(shutdown).await });

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 const PAGE: &str = "/1.0/metrics";
 /// Delay before an address that was not available is tried again.
 const RETRY: Duration = Duration::from_secs(5);
-/// Concurrent connections: monitoring needs few, and the API must not lack the files for its own.
+/// Concurrent connections: monitoring needs few, and the API must not run out of file descriptors for its own.
 const CONNECTIONS: usize = 64;
 
 /// What the listener serves, and how.
@@ -34,7 +34,7 @@ pub(super) struct Service {
     pub(super) limits: Limits,
 }
 
-/// Serves the metrics page of `service` where this member is told to, until shutdown.
+/// Serves the metrics page of `service` on this member's configured address, until shutdown.
 pub(super) async fn serve(cluster: Arc<dyn Cluster>, service: Service, shutdown: Shutdown) {
     let service = Service {
         router: service.router.layer(middleware::from_fn(only_metrics)),

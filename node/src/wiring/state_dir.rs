@@ -11,7 +11,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 /// Lock on the state directory, held while the node runs.
 #[derive(Debug)]
-pub(super) struct Lock(#[allow(dead_code, reason = "the lock ends when this is dropped")] Flock<File>);
+pub(super) struct Lock(#[allow(dead_code, reason = "the lock is released when this is dropped")] Flock<File>);
 
 /// How long to wait for the lock of a basaltd that has just ended.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ pub(super) fn prepare(dir: &Path) -> anyhow::Result<Lock> {
             Ok(lock) => break lock,
             // If basaltd is killed while it starts a program, a child process may keep its files open for a moment.
             Err((given_back, _)) if begun.elapsed() < TIMEOUT => file = given_back,
-            Err((_, _)) => bail!("{} is in use by another basaltd: stop that first", dir.display()),
+            Err((_, _)) => bail!("{} is in use by another basaltd: stop it first", dir.display()),
         }
         std::thread::sleep(Duration::from_millis(20));
     };

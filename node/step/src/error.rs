@@ -18,14 +18,14 @@ pub enum StepError {
     /// The request cannot be fulfilled; repeating it does not help.
     #[error("{0}")]
     Refused(String),
-    /// The host lacks a program or a facility; the text says what to install or enable.
+    /// A program or facility is missing on the host; the text says what to install or enable.
     #[error("{0}")]
     Missing(String),
     /// A clean stop timed out; the guest is still running.
     #[error("{0}")]
     StillRuns(String),
     /// A newer request has replaced this one.
-    #[error("replaced by a newer request")]
+    #[error("superseded by a newer request")]
     Overtaken,
     /// An operation on the host failed.
     #[error("{0}")]
@@ -84,7 +84,7 @@ impl StepError {
         }
     }
 
-    /// Whether the reason lies with the host, which may be mended or complete later: a disk is mounted, an interface
+    /// Whether the cause is a host condition that may be fixed or resolve later: a disk is mounted, an interface
     /// appears.
     pub fn is_of_host(&self) -> bool {
         match self {

@@ -1,5 +1,5 @@
-//! What users are told of an error. Tenants of a cluster read why their instance does not start, but not how its hosts
-//! are laid out: command lines and paths of the host stay in the member's log.
+//! The user-visible text of an error. Tenants see why their instance does not start, but not how the hosts are set up:
+//! command lines and host paths stay in the member's log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -61,7 +61,7 @@ pub fn hinted(view: &ClusterState, me: NodeId, text: &str, own: &[String]) -> St
 pub fn answer(text: String) -> String {
     let shorter = plain(&text, &[]);
     if shorter != text {
-        tracing::warn!(error = text, "a request failed; the client is not told the paths");
+        tracing::warn!(error = text, "a request failed; paths are omitted from the client's error");
     }
     shorter
 }

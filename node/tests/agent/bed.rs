@@ -48,7 +48,7 @@ impl Fetch for Hangs {
     }
 }
 
-/// Reaches no other member, except for the volumes that a test lends.
+/// Reaches no other member, except for the volumes that a test exports.
 #[derive(Debug, Default)]
 struct NoCarry(Option<Arc<basalt_transfer::Sessions>>);
 
@@ -58,7 +58,7 @@ impl VolumeTransport for NoCarry {
         Err("this test has no other member".into())
     }
 
-    /// More than any pool has room for.
+    /// Exceeds the capacity of any pool.
     async fn usage(&self, _: NodeId, _: basalt_model::VolumeId) -> Option<u64> {
         Some(1 << 60)
     }
@@ -93,7 +93,7 @@ pub(crate) struct Node {
     pub(crate) host: Arc<FakeHost>,
     /// Where virtual machines run.
     pub(crate) vms: Arc<FakeHost>,
-    /// How often one of them was let go on here after its move.
+    /// How many times one of them was resumed here after its migration.
     pub(crate) stays: Arc<AtomicUsize>,
     pub(crate) steps: Steps,
     pub(crate) dir: tempfile::TempDir,

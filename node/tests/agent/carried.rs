@@ -1,4 +1,4 @@
-//! Storage volumes that move with their instance: at their old home, and at their new one.
+//! Storage volumes that move with their instance: on the source and on the target.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{MovePlan, Phase, Report};
@@ -74,7 +74,7 @@ async fn a_volume_that_has_no_room_is_not_copied() {
 
 #[tokio::test]
 async fn only_what_a_move_has_left_is_removed() {
-    // The second one is the disk of its home, which somebody has brought here.
+    // The second is its owner's disk, which someone has brought here.
     for (epoch, stays) in [(Epoch(2), false), (Epoch(1), true), (Epoch(3), true)] {
         let node = Node::without_agent(FEATURE_LEVEL);
         let (id, data) = node.user_elsewhere();

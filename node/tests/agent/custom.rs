@@ -306,7 +306,7 @@ async fn no_guest_loses_a_volume_because_its_pool_is_closed() {
     assert!(report.phase == Phase::Running && reason.contains("device data: storage pool other is not"), "{reason}");
 }
 
-/// Starts a machine that has a volume of 1 MiB as a disk.
+/// Starts a VM that has a 1 MiB volume as a disk.
 async fn vm_with_disk(node: &Node) -> (InstanceId, VolumeId) {
     let config = testing::map(&[("size", "1MiB")]);
     let disk = Volume { content: Content::Block, config, ..testing::volume("default", "disk") };

@@ -52,7 +52,7 @@ async fn a_disk_is_remembered_while_its_pool_cannot_be_read() {
     // The file system of the pool is not mounted any more.
     let (pool, away) = (node.dir.path().join("storage-pools/default"), node.dir.path().join("away"));
     std::fs::rename(&pool, &away).unwrap();
-    // The task of the instance ends once it has looked for the disk, and has told the cluster whatever it had to.
+    // The instance's task ends once it has looked for the disk and sent any required reports to the cluster.
     let has_task = || node.shutdown.gate().names().contains(&"instance");
     assert!(has_task());
     node.fence(true);

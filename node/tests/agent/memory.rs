@@ -15,7 +15,7 @@ use basalt_model::{Cluster, Epoch, InstanceId, SnapshotId, SnapshotName, Timesta
 use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;
 
-/// Starts a machine with a small disk.
+/// Starts a VM with a small disk.
 async fn vm(node: &Node) -> InstanceId {
     let mut vm = testing::instance("v1");
     vm.spec.kind = Kind::VirtualMachine;
@@ -39,7 +39,7 @@ impl Node {
         self.cluster.view().instances.get(&id).unwrap().spec.saved_memory().is_some()
     }
 
-    /// Waits until a machine runs. Returns whether it went on with its memory.
+    /// Waits until a VM is running. Returns whether it resumed from saved memory.
     async fn goes_on(&self, id: InstanceId) -> bool {
         assert_eq!(self.settled(id).await, (Phase::Running, None));
         assert!(!self.has_memory(id), "it is used once");

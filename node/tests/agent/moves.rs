@@ -1,4 +1,4 @@
-//! The old home of a running instance that is moved to another member, and the new home of a machine that stays.
+//! The source of a running instance that is moved to another member, and the target of a VM that stays.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +20,7 @@ use crate::agent::bed::{ME, Node};
 use crate::agent::custom::soon;
 use crate::agent::images::OTHER;
 
-/// Epoch of the new home.
+/// Epoch of the target.
 const THERE: Epoch = Epoch(2);
 
 impl Node {
@@ -56,7 +56,7 @@ impl Node {
     /// Starts a virtual machine, which the other member may run once this returns. There is no agent then.
     async fn sent(&mut self) -> InstanceId {
         let id = self.vm_leaving(None).await;
-        // It would have a move aborted that it has not carried out itself.
+        // The agent would abort a move that it did not execute itself.
         self.kill_agent();
         for stage in [LiveStage::Paused, LiveStage::Sent] {
             self.propose(InstanceCommand::AdvanceMove { id, target_epoch: THERE, stage });
@@ -65,7 +65,7 @@ impl Node {
     }
 }
 
-/// Connects the new home of a machine to its old one.
+/// Connects a VM's target member to its source.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
     for line in [Line::Memory, Line::Disk] {
         vm::depart(

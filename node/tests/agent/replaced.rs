@@ -1,4 +1,4 @@
-//! Standby copies of instances whose disk is replaced. The node keeps the copy, and the test plays the home.
+//! Standby copies of instances whose disk is replaced. The node keeps the copy, and the test acts as the owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::agent::images::OTHER;
 
 const GENERATION: &str = "volatile.uuid.generation";
 
-/// The pool of the home.
+/// The owner's pool.
 #[derive(Debug)]
 struct Exporter {
     store: Store,
@@ -132,7 +132,7 @@ impl Pair {
         id
     }
 
-    /// Does all that the API and the home do to replace the disk, except for the last report.
+    /// Does everything that the API and the owner do to replace the disk, except for the last report.
     async fn replace(&self, way: Way) {
         let Instance { id, spec, run, .. } = self.instance();
         let (mut spec, next): (Box<Spec>, _) = (Box::new(spec), Uuid::new_v4().to_string());
@@ -155,14 +155,14 @@ impl Pair {
         }
     }
 
-    /// Whether the leader and users are told of a copy.
+    /// Whether a copy is reported to the leader and to users.
     async fn has_copy(&self) -> bool {
         let (cluster, pools) = (self.keeper.cluster.clone(), self.keeper.sender().pools.clone());
         let peers = Arc::new(PeerClient::new(cluster.clone(), Supervisor::new(self.keeper.shutdown.clone())));
         PeerStandbys { cluster, pools, peers, clock: Clock::default() }.ages().await.contains_key(&self.id)
     }
 
-    /// Has the node take over, as a leader would that was told of the copy a moment ago. Returns why it does not.
+    /// Makes the node take over, as a leader would just after the copy was reported. Returns why it does not.
     async fn take_over(&self) -> Result<(), String> {
         let (id, epoch) = (self.id, self.epoch());
         let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: Round::default() };

@@ -69,7 +69,7 @@ async fn what_the_cluster_forgot_is_removed_from_the_host() {
     tokio::time::timeout(Duration::from_secs(20), gone).await.expect("the orphan is removed");
 }
 
-/// Returns an instance that is at home on another member, while this one has a copy with `epoch`.
+/// Returns an instance placed on another member, while this one has a copy with `epoch`.
 async fn elsewhere(node: &Node, name: &str, epoch: Epoch) -> InstanceId {
     let instance = testing::instance(name);
     let id = instance.id;
@@ -142,7 +142,7 @@ async fn after_a_boot_guests_start_in_order_of_priority() {
     assert_eq!(node.host.running().unwrap(), 3);
 }
 
-/// No guest tells that these were down when the host booted.
+/// No guest exists to indicate that these were down when the host booted.
 #[tokio::test]
 async fn a_boot_also_starts_what_has_never_run_or_has_failed() {
     let mut node = Node::begin().await;
@@ -174,7 +174,7 @@ async fn a_boot_also_starts_what_has_never_run_or_has_failed() {
     }
 }
 
-/// While it waited for its turn, its user changed it.
+/// Its user changed it while it waited for a slot.
 #[tokio::test]
 async fn a_boot_starts_nothing_that_no_longer_wants_it() {
     let mut node = Node::begin().await;

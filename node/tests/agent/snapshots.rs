@@ -51,7 +51,7 @@ async fn no_guest_is_stopped_for_a_snapshot_that_is_lost() {
     assert_eq!(node.host.calls(id, Op::Start).unwrap(), 1, "it has run on");
 }
 
-/// It has no room to copy the snapshot, for example.
+/// For example, it has no space to copy the snapshot.
 #[tokio::test]
 async fn a_restore_that_fails_changes_nothing() {
     for level in [FEATURE_LEVEL, 2] {

@@ -1,4 +1,4 @@
-//! The home's side of standby copies.
+//! The owner's side of standby copies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +19,7 @@ use crate::agent::bed::Node;
 use crate::agent::custom::soon;
 use crate::agent::images::OTHER;
 
-/// A way to the home that counts its connections.
+/// A transport to the owner that counts its connections.
 #[derive(Debug)]
 struct Counted {
     here: Here,

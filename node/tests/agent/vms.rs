@@ -1,4 +1,4 @@
-//! An engine for virtual machines that can be moved while they run, as far as the agent can tell: nothing of them arrives.
+//! A VM engine that supports live migration from the agent's point of view: no VM state is received.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,12 +20,12 @@ pub(crate) type Steps = Arc<Mutex<Vec<&'static str>>>;
 #[derive(Debug)]
 pub(crate) struct Vms {
     pub(crate) driver: FakeDriver,
-    /// How often a VM was let go on here after its move.
+    /// How many times a VM was resumed here after its migration.
     pub(crate) stays: Arc<AtomicUsize>,
     pub(crate) steps: Steps,
 }
 
-/// A VM on its way to nowhere.
+/// A VM migrating to nowhere.
 #[derive(Debug)]
 struct Leaving {
     steps: Steps,

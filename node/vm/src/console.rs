@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 const MAX_LOG: u64 = 1 << 20;
 /// Size from which the log is rotated, as a guest may print without end. Only one old log is kept.
 const ROTATE_AT: u64 = 2 * MAX_LOG;
-/// How many lines of the console are told, and how much of each.
+/// How many console lines are reported, and how much of each.
 const LINES: usize = 5;
 const LONGEST_LINE: usize = 200;
 
@@ -104,7 +104,7 @@ struct ConsoleClient {
 #[async_trait]
 impl GuestProcess for ConsoleClient {
     fn signal(&self, _signal: i32) -> Result<(), Error> {
-        Err(Error::Unsupported("a serial port takes no signals".into()))
+        Err(Error::Unsupported("a serial port does not accept signals".into()))
     }
 
     /// A serial port has no size.
@@ -113,7 +113,7 @@ impl GuestProcess for ConsoleClient {
     }
 
     async fn wait(&mut self) -> Result<i32, Error> {
-        self.vm.ended().await.map(|()| 0).map_err(step(self.id, "wait for the end"))
+        self.vm.ended().await.map(|()| 0).map_err(step(self.id, "wait for exit"))
     }
 }
 

@@ -80,7 +80,7 @@ impl Engines {
         let mut forwarders = self.forwarders.lock().unwrap_or_else(PoisonError::into_inner);
         for stream in streams {
             let (mut stream, sender) = (stream?, sender.clone());
-            forwarders.push(spawn("stream of an engine", async move {
+            forwarders.push(spawn("engine stream", async move {
                 while let Some(item) = stream.recv().await
                     && sender.send(item).await.is_ok()
                 {}

@@ -34,7 +34,7 @@ pub fn failure(program: &str, status: &Path, log: &Path) -> Option<String> {
     let status: u8 = std::fs::read_to_string(status).ok()?.trim().parse().ok()?;
     let why = match status {
         0 => return None,
-        137 => format!("{program} was killed (signal 9); the kernel's log shows whether memory ran out"),
+        137 => format!("{program} was killed (signal 9); check the kernel log for an out-of-memory kill"),
         129.. => format!("{program} was killed by signal {}", status - 128),
         _ => format!("{program} failed with status {status}"),
     };

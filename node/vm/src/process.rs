@@ -47,7 +47,7 @@ pub async fn kill(id: InstanceId, process: Process) -> Result<(), Error> {
     if process.ended_within(KILL_TIMEOUT).await.map_err(step(id, "kill"))? {
         return Ok(());
     }
-    let detail = format!("process {} did not die: it is stuck in the kernel", process.pid);
+    let detail = format!("process {} did not exit: it is stuck in the kernel", process.pid);
     Err(Error::Step { id, doing: "kill", detail, source: None })
 }
 

@@ -48,7 +48,7 @@ impl Tap {
     pub async fn create(&self, runner: &dyn CommandRunner, user: u32) -> Result<(), ExecError> {
         // Who may use a tap is decided by its owner, so udev opens the device to all users. A host without udev may not.
         if let Err(error) = runner.run(Invocation::new("chmod").args(["a+rw", "/dev/net/tun"])).await {
-            tracing::debug!(%error, "cannot open the device of taps to all users");
+            tracing::debug!(%error, "cannot make the tun device accessible to all users");
         }
         let user = user.to_string();
         let add = ["tuntap", "add", "dev", &self.host_name, "mode", "tap", "user", &user];

@@ -61,7 +61,8 @@ impl Loader {
     /// Returns the address at which the kernel begins.
     pub(crate) fn load(&self, memory: &Memory) -> Result<u64> {
         acpi::write(memory, self.processors, self.interfaces)?;
-        // Without UEFI, Linux reboots such a machine by a jump into its BIOS. That is: mov dx, port; mov al, 1; out dx, al; hlt.
+        // Without UEFI, Linux reboots such a VM by jumping into its BIOS. The code is: mov dx, port; mov al, 1; out dx,
+        // al; hlt.
         let [low, high] = RESET_PORT.to_le_bytes();
         memory.write_slice(&[0xba, low, high, 0xb0, 1, 0xee, 0xf4], GuestAddress(RESET_VECTOR))?;
         let systems = self.root_disk.as_ref().map(disk::file_systems).transpose()?.unwrap_or_default();
@@ -73,8 +74,8 @@ impl Loader {
                 Linux { kernel: Box::new(kernel), initrds, arguments }
             }
             None => {
-                let why = "no Linux kernel was found on the root disk, where the configuration of GRUB or systemd-boot has to \
-                           name one on ext2, ext3, ext4 or FAT: set vm.kernel, or use vm.engine=qemu";
+                let why = "no Linux kernel was found on the root disk; the GRUB or systemd-boot configuration must \
+                     reference one on ext2, ext3, ext4 or FAT: set vm.kernel, or use vm.engine=qemu";
                 let linux = entry::find(&systems).context(why)?;
                 Linux { arguments: self.command_line(&linux.arguments), ..linux }
             }

@@ -17,7 +17,7 @@ use crate::machine::Machine;
 use crate::memory::file::TooLarge;
 use crate::protocol::{Cause, Failure, MAX_LINE, Request};
 
-/// One may send memory and one may wait for a disk, while the third tells the status.
+/// One may send memory and one may wait for a disk, while the third reports the status.
 const THREADS: usize = 3;
 /// How long a client may take to send its request, and to read the answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,14 +55,14 @@ fn read(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
         let (mut bytes, mut space) = ([0; 1024], [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))]);
         let mut beside = RecvAncillaryBuffer::new(&mut space);
         let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut beside, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a line");
+        ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a complete line");
         line.extend(&bytes[..count]);
         if let Some(RecvAncillaryMessage::ScmRights(mut files)) = beside.drain().next() {
             file = files.next();
         }
     }
     let request = serde_json::from_slice(&line);
-    Ok((request.context("the monitor, which may be of an earlier release, does not know the request")?, file))
+    Ok((request.context("the monitor, possibly from an earlier release, does not know the request")?, file))
 }
 
 fn answer(machine: &Machine, request: Request, file: Option<OwnedFd>) -> Result<Value> {

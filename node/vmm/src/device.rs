@@ -1,4 +1,4 @@
-//! The devices of a machine. All but the serial port are those of VIRTIO 1.2 on PCI.
+//! The devices of a VM. All but the serial port are VIRTIO 1.2 devices on PCI.
 //!
 //! ```text
 //!   processor --ports, addresses--> Bus --> Function: PCI, MSI-X, the registers of virtio           bus, pci

@@ -35,7 +35,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
     let ruleset = Ruleset::default().handle_access(AccessFs::from_all(ABI::V3))?.create()?;
     let share = PathBeneath::new(PathFd::new(SHARE)?, AccessFs::ReadFile | AccessFs::ReadDir);
     if ruleset.add_rule(share)?.restrict_self()?.ruleset == RulesetStatus::NotEnforced {
-        eprintln!("this kernel has no Landlock; the other parts of the jail are in force");
+        eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
     Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused)?)
 }

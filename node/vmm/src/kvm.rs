@@ -1,4 +1,4 @@
-//! The parts of a machine that KVM provides: processors, interrupt chips and a clock.
+//! The parts of a VM that KVM provides: processors, interrupt chips and a clock.
 
 pub(crate) mod cpuid;
 mod registers;
@@ -27,7 +27,7 @@ const TSC_TOLERANCE: u64 = 250;
 pub(crate) fn open() -> Result<Kvm> {
     let kvm = Kvm::new().context("cannot open /dev/kvm")?;
     for needed in [Cap::Irqchip, Cap::Ioeventfd, Cap::SignalMsi, Cap::ImmediateExit, Cap::Xsave] {
-        ensure!(kvm.check_extension(needed), "the KVM of this kernel lacks {needed:?}");
+        ensure!(kvm.check_extension(needed), "this kernel's KVM does not support {needed:?}");
     }
     Ok(kvm)
 }
@@ -44,7 +44,7 @@ impl Interrupts for VmFd {
     }
 }
 
-/// What KVM keeps of a paused machine.
+/// The KVM state of a paused VM.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct State {
     registers: Vec<Registers>,
@@ -53,7 +53,7 @@ pub(crate) struct State {
     clock: u64,
 }
 
-/// The kind of processor that a guest has. It stays the same wherever the guest goes on.
+/// A guest's processor model. It stays the same wherever the guest resumes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Model {
     cpuid: Vec<kvm_cpuid_entry2>,
@@ -68,7 +68,7 @@ impl Model {
     }
 }
 
-/// A machine of KVM. Its state may be read and changed only while its processors are halted.
+/// A KVM VM. Its state may be read and changed only while its processors are halted.
 pub(crate) struct Vm {
     fd: Arc<VmFd>,
     memory: &'static Memory,
@@ -112,8 +112,9 @@ impl Vm {
         for (id, vcpu) in (0..).zip(self.vcpus.each()) {
             vcpu.set_cpuid2(&CpuId::from_entries(&cpuid::of_vcpu(&model.cpuid, id))?).context("set CPUID")?;
             if wanted != 0 && wanted.abs_diff(here) * 1_000_000 > here * TSC_TOLERANCE {
-                let why =
-                    || format!("the guest's TSC has {wanted} kHz, and this host cannot scale its {here} kHz to that");
+                let why = || {
+                    format!("the guest's TSC runs at {wanted} kHz, and this host cannot scale its {here} kHz to match")
+                };
                 vcpu.set_tsc_khz(model.tsc_khz).with_context(why)?;
             }
             registers::set_up(&vcpu)?;
@@ -137,7 +138,7 @@ impl Vm {
     }
 
     pub(crate) fn restore(&self, state: &State) -> Result<()> {
-        ensure!(state.registers.len() == self.vcpus.each().count(), "it had another number of processors");
+        ensure!(state.registers.len() == self.vcpus.each().count(), "it had a different number of processors");
         self.vcpus.each().zip(&state.registers).try_for_each(|(vcpu, registers)| registers.write(&vcpu))?;
         state.chips.iter().try_for_each(|chip| self.fd.set_irqchip(chip)).context("set the interrupt chips")?;
         self.fd.set_clock(&kvm_clock_data { clock: state.clock, ..kvm_clock_data::default() }).context("set the clock")

@@ -30,7 +30,7 @@ pub(crate) const SLEEP_STATUS_PORT: u16 = 0x601;
 pub(crate) const RESET_PORT: u16 = 0x602;
 pub(crate) const PCI_ADDRESS_PORT: u16 = 0xcf8;
 pub(crate) const PCI_DATA_PORT: u16 = 0xcfc;
-/// The sleep type that turns the machine off.
+/// The sleep type that powers off the VM.
 pub(crate) const POWER_OFF: u8 = 5;
 
 pub(crate) const SERIAL_LINE: u32 = 4;

@@ -7,8 +7,8 @@
 //!   CPU n/KVM              runs the guest; its port and memory accesses go to the devices               kvm, device::bus
 //!   one for each device    takes requests from its virtio queues; the serial port has one, too          device
 //! ```
-//! **Invariants.** Nothing writes to the guest's memory while the machine is paused. Whatever the guest or its disk says is
-//! checked before it is used. All `unsafe` code is in `sys`.
+//! **Invariants.** Nothing writes to guest memory while the VM is paused. All input from the guest or its disk is
+//! validated before use. All `unsafe` code is in `sys`.
 //!
 //! **Failure.** The process ends with status 1, and says why on its standard error. Status 0 means that the guest has turned
 //! itself off. It needs nobody to keep running, and reboots its guest by itself.

@@ -1,4 +1,4 @@
-//! A machine: its memory, processors and devices, put together.
+//! A VM, assembled from its memory, processors and devices.
 
 mod life;
 mod transfer;

@@ -19,7 +19,7 @@ const MAX_STATE: u64 = 16 << 20;
 
 /// Reserves addresses for the memory, for as long as the process lives. The host provides pages as they are used.
 pub(crate) fn reserve(size: u64) -> Result<&'static Memory> {
-    ensure!(size >= 2 << 20 && size.is_multiple_of(1 << 20), "memory: must be whole MiB, and at least two");
+    ensure!(size >= 2 << 20 && size.is_multiple_of(1 << 20), "memory: must be a whole number of MiB, at least two");
     let mut ranges = vec![(GuestAddress(0), size.min(DEVICES) as usize)];
     if size > DEVICES {
         ranges.push((GuestAddress(HIGH_MEMORY), (size - DEVICES) as usize));

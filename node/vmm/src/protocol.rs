@@ -1,4 +1,4 @@
-//! What `basalt-vmm` is told, and what it answers.
+//! Requests to `basalt-vmm`, and its responses.
 //!
 //! A client connects, sends one [`Request`] as a line of JSON, and reads one line with a `Result<T, Failure>`. A file that goes
 //! with a request is sent with its first byte (`SCM_RIGHTS`, see unix(7)). A monitor outlives upgrades of its client, so requests
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The most of each that a machine can have.
+/// Per-VM maximums.
 pub const MAX_PROCESSORS: u32 = 128;
 pub const MAX_DISKS: usize = 26;
 pub const MAX_INTERFACES: usize = 16;
@@ -22,7 +22,7 @@ pub const MAX_LINE: usize = 1 << 20;
 pub const VSOCK_DIRECTORY: &str = "vsock";
 pub const VSOCK_SOCKET: &str = "guest";
 
-/// A machine.
+/// A VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
     /// Gets `console.sock`, `console.log`, `console.old` and the [`VSOCK_DIRECTORY`].
@@ -33,7 +33,7 @@ pub struct Config {
     pub processors: u32,
     /// Bytes, in whole MiB.
     pub memory: u64,
-    /// The VM generation ID. A guest whose memory was saved with another one is told so.
+    /// The VM generation ID. A guest whose memory was saved with a different one is notified.
     pub generation: [u8; 16],
     /// `None`: the one that the boot loader on the first disk would start.
     pub kernel: Option<PathBuf>,
@@ -54,7 +54,7 @@ pub struct Disk {
     pub serial: String,
     pub path: PathBuf,
     pub readonly: bool,
-    /// Whether other machines may write to it, too.
+    /// Whether other VMs may also write to it.
     pub shared: bool,
     pub limits: Limits,
 }
@@ -86,24 +86,24 @@ pub enum Request {
     Processor,
     /// Has no answer: the connection gets a line for each [`Notice`].
     Watch,
-    /// Loads the kernel into an empty machine.
+    /// Loads the kernel into an empty VM.
     Boot,
-    /// Gives an empty machine what was saved in the file, which it maps: the file must not change any more.
+    /// Restores an empty VM from the file, which it maps: the file must not change afterwards.
     Restore,
-    /// Gives an empty machine what another monitor sends to the socket.
+    /// Loads into an empty VM the state that another monitor sends to the socket.
     Receive,
     /// Lets the guest run. That ends a move.
     Resume,
     /// Pauses the guest, and flushes its disks.
     Pause,
     PressPowerButton,
-    /// Tells the switches of its networks where the guest is.
+    /// Announces the guest's location to the switches of its networks.
     Announce,
     /// Asks the guest to use this many bytes of its memory.
     Balloon {
         memory: u64,
     },
-    /// Gives a disk these limits, and tells the guest if it has grown.
+    /// Applies these limits to a disk, and notifies the guest if the disk has grown.
     UpdateDisk {
         name: String,
         limits: Limits,
@@ -151,7 +151,7 @@ pub enum Cause {
     Other,
 }
 
-/// How far a machine is.
+/// The lifecycle stage of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Stage {
     /// It has no guest yet.
@@ -163,13 +163,13 @@ pub enum Stage {
     Paused,
 }
 
-/// The state of a machine.
+/// The state of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Status {
     pub stage: Stage,
     /// Why it has paused by itself.
     pub problem: Option<String>,
-    /// Whether its kernel has told of a panic since it booted.
+    /// Whether its kernel has reported a panic since it booted.
     pub has_panicked: bool,
     /// Bytes of memory that the guest has not given back by its balloon.
     pub memory: u64,
@@ -219,17 +219,18 @@ pub struct Processor {
 }
 
 impl Processor {
-    /// Says why a guest with this processor cannot go on where guests get that of the `host`.
+    /// Returns why a guest with this processor cannot resume where guests get the `host` processor.
     pub fn lacking(&self, host: &Processor) -> Option<String> {
         if self.vendor != host.vendor {
             return Some(format!(
-                "its processor is from {:?}, and that of the guest from {:?}",
+                "its processor vendor is {:?}, but that of the guest is {:?}",
                 host.vendor, self.vendor
             ));
         }
         self.features.iter().find_map(|(name, bits)| {
             let missing = bits & !host.features.get(name).copied().unwrap_or(0);
-            (missing != 0).then(|| format!("its processor lacks features that the guest has ({name}, {missing:#x})"))
+            (missing != 0)
+                .then(|| format!("its processor is missing features that the guest has ({name}, {missing:#x})"))
         })
     }
 }

@@ -75,7 +75,7 @@ pub(crate) fn drop_bounding_set() -> io::Result<()> {
 /// Makes a tap whose frames begin with a virtio header of this size. It ends with the file.
 pub(crate) fn open_tap(name: &str, header: c_int) -> io::Result<File> {
     if name.is_empty() || name.len() >= libc::IFNAMSIZ {
-        return Err(io::Error::other("not the name of an interface"));
+        return Err(io::Error::other("not a valid interface name"));
     }
     let tap = File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
     let mut request = [0u8; size_of::<libc::ifreq>()];
@@ -89,7 +89,7 @@ pub(crate) fn open_tap(name: &str, header: c_int) -> io::Result<File> {
     Ok(tap)
 }
 
-/// Tells a tap what its reader accepts (`TUN_F_*`).
+/// Sets the features that a tap's reader accepts (`TUN_F_*`).
 pub(crate) fn set_offloads(tap: &File, offloads: u32) -> io::Result<()> {
     // SAFETY: this request takes a number.
     checked(unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads)) }).map(drop)

@@ -56,8 +56,9 @@ fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
                 all.push(Finding::error(Component::Gateway, what, remedy).on(member));
             }
             Some(chassis) if !chassis.mappings.contains_key(uplink) => {
-                let what =
-                    format!("{member} has no bridge for the uplink {uplink}: as the gateway it would reach nothing");
+                let what = format!(
+                    "{member} has no bridge for the uplink {uplink}: as the gateway it would have no connectivity"
+                );
                 let remedy =
                     format!("does {member} have the parent of {uplink}? See its log, and ovn-bridge-mappings there");
                 all.push(Finding::error(Component::Gateway, what, remedy).on(member));
@@ -69,13 +70,13 @@ fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
     match (active, wanted.gateways.first()) {
         (_, None) => all.push(Finding::error(
             Component::Gateway,
-            "no member can be the gateway: nothing leaves the network",
+            "no member can be the gateway: no traffic can leave the network",
             "at least one member has to be a chassis: [ovn] in its basaltd.toml",
         )),
         (None, Some(_)) => {
             let candidates: Vec<String> = wanted.gateways.iter().map(|name| wanted.member(name)).collect();
             let what =
-                format!("there is no gateway now: nothing leaves the network (it could be {})", few(&candidates));
+                format!("there is no gateway now: no traffic can leave the network (candidates: {})", few(&candidates));
             all.push(Finding::error(
                 Component::Gateway,
                 what,
@@ -91,7 +92,7 @@ fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
         }
         (Some(active), Some(_)) if !wanted.gateways.iter().any(|name| name == active) => {
             let what = format!("{} is the gateway, and should not be", wanted.member(active));
-            all.push(Finding::error(Component::Gateway, what, "check the rows of HA_Chassis"));
+            all.push(Finding::error(Component::Gateway, what, "check the HA_Chassis rows"));
         }
         (Some(_), Some(_)) => {}
     }
@@ -108,25 +109,25 @@ fn ports(wanted: &Wanted, found: &Bindings, translated: bool) -> Vec<Finding> {
             None => Finding::error(
                 Component::Port,
                 format!("{} is not in the southbound database", port.label),
-                "is its row in the northbound database? See above, and the log of ovn-northd",
+                "is its row in the northbound database? See above, and the ovn-northd log",
             ),
             Some(binding) => match &binding.chassis {
                 None => Finding::error(
                     Component::Port,
-                    format!("{} is not plugged in: no chassis has it", port.label),
+                    format!("{} is not plugged in: no chassis has claimed it", port.label),
                     format!(
                         "on {home}: is its interface on the integration bridge (ovs-vsctl show), and is ovn-controller running?"
                     ),
                 ),
                 Some(at) if !port.chassis.is_empty() && !port.chassis.contains(at) => Finding::error(
                     Component::Port,
-                    format!("{} is plugged in on {}, and its instance is on {home}", port.label, wanted.member(at)),
+                    format!("{} is plugged in on {}, but its instance is on {home}", port.label, wanted.member(at)),
                     format!("remove the interface from the switch of {}: ovs-vsctl del-port", wanted.member(at)),
                 ),
                 Some(at) if !binding.up => Finding::error(
                     Component::Port,
                     format!("{} is plugged in and not up: its flows are not installed", port.label),
-                    format!("see the log of ovn-controller on {}", wanted.member(at)),
+                    format!("see the ovn-controller log on {}", wanted.member(at)),
                 ),
                 Some(_) => continue,
             },

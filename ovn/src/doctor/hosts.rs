@@ -43,8 +43,8 @@ pub fn hosts(wanted: &Wanted, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
         }
         if let Some(room) = host.room.filter(|room| *room < wanted.mtu) {
             let mtu = wanted.mtu;
-            let what = format!("packets of {mtu} bytes do not fit between members: there is room for {room}");
-            let remedy = format!("set bridge.mtu of the network to {room}, or increase the MTU of the link");
+            let what = format!("packets of {mtu} bytes do not fit between members: the maximum is {room}");
+            let remedy = format!("set the network's bridge.mtu to {room}, or increase the link MTU");
             all.push(Finding::error(Component::Host, what, remedy).on(member));
         }
         all.extend(ports(wanted, member, host));
@@ -74,8 +74,7 @@ fn ports(wanted: &Wanted, member: &str, host: &Host) -> Vec<Finding> {
             }
             Some(_) => continue,
         };
-        let remedy =
-            format!("is ovs-vswitchd running on {member}? If it is, restart the instance: that plugs it in again");
+        let remedy = format!("is ovs-vswitchd running on {member}? If it is, restart the instance to plug it in again");
         all.push(Finding::error(Component::Port, what, remedy).on(member));
     }
     all
@@ -118,7 +117,7 @@ mod tests {
         let broken = HostPort { plugged: false, error: "no such device".into(), ..plugged };
         assert!(ask(vec![host(1, &[("p1", broken)])])[0].1.contains("no such device"));
         let tight = Host { room: Some(1342), ..second };
-        assert!(ask(vec![first.clone(), tight])[0].1.contains("there is room for 1342"));
+        assert!(ask(vec![first.clone(), tight])[0].1.contains("the maximum is 1342"));
         let away = Host { lacking: "no answer".into(), ..Host::default() };
         assert_eq!(ask(vec![first, away]), [("node2".to_owned(), "cannot inspect its switch: no answer".to_owned())]);
     }

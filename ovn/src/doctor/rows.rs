@@ -26,7 +26,7 @@ pub fn rows(of: &str, desired: &Rows, actual: &Actual<'_>) -> Vec<Finding> {
         let word = match fault {
             Fault::Missing => "missing",
             Fault::Altered => "altered",
-            Fault::Reference => "wrongly linked to other rows",
+            Fault::Reference => "incorrectly linked to other rows",
             Fault::Surplus => "left over",
         };
         let what = format!("rows of {} are {word}: {}", table.name(), few(&names));
@@ -50,11 +50,11 @@ fn foreign(of: &str, actual: &Actual<'_>) -> Vec<Finding> {
         }
     }
     let finding = |((to, holder, column), count): ((Table, String, &str), usize)| {
-        let what = format!("{count} rows of {} in {column} of {holder} were created by somebody else", to.name());
+        let what = format!("{count} rows of {} in {column} of {holder} were created externally", to.name());
         Finding::note(
             Component::Northbound,
             what,
-            "they are not changed; check them with ovn-nbctl if packets get lost",
+            "they are left unchanged; check them with ovn-nbctl if packets are lost",
         )
     };
     found.into_iter().map(finding).collect()

@@ -37,7 +37,7 @@ pub struct Port {
     pub name: String,
     /// `eth0 of c1`
     pub label: String,
-    /// Chassis where the port may be bound, its home first.
+    /// Chassis where the port may be bound, its owner first.
     pub chassis: Vec<String>,
     /// Whether the instance runs; if not, the port is not bound anywhere.
     pub runs: bool,

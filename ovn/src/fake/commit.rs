@@ -8,12 +8,12 @@ use super::Tables;
 use crate::nb::{Kind, RefType, Table};
 use crate::ovsdb::value::{Atom, Datum, Row};
 
-/// Checks references, deletes unreferenced rows, then checks names. In this order, because a row that is about to be
-/// deleted for lack of a reference still holds its own references.
+/// Checks references, deletes unreferenced rows, then checks names. The order matters: an unreferenced row that is
+/// about to be deleted still holds its own references.
 pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
     for (table, uuid) in strongly_referenced(tables) {
         if !exists(tables, table, uuid) {
-            return Err(format!("referential integrity violation: {} {uuid} is referred to", table.name()));
+            return Err(format!("referential integrity violation: {} {uuid} is still referenced", table.name()));
         }
     }
     loop {

@@ -148,7 +148,7 @@ fn resolved(datum: &Datum, named: &Named<'_>) -> Result<Datum, String> {
     let Datum::Set(atoms) = datum else { return Ok(datum.clone()) };
     let one = |atom: &Atom| match atom {
         Atom::Named(name) => {
-            named.get(name.as_str()).map(|u| Atom::Uuid(*u)).ok_or_else(|| format!("no insertion is named {name}"))
+            named.get(name.as_str()).map(|u| Atom::Uuid(*u)).ok_or_else(|| format!("no inserted row is named {name}"))
         }
         Atom::Integer(_) | Atom::Real(_) | Atom::Boolean(_) | Atom::String(_) | Atom::Uuid(_) => Ok(atom.clone()),
     };

@@ -1,4 +1,4 @@
-//! Desired rows, identified by keys of our own: a key tells what the row is for, and never changes during its lifetime.
+//! Desired rows, identified by our own keys: a key indicates the row's purpose, and never changes during its lifetime.
 //! References are keys too; they are resolved to UUIDs against the actual rows.
 //!
 //! A key begins with the row's unit and a slash: `net7/lr`. The rows of a unit are written in one transaction.

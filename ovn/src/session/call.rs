@@ -12,7 +12,7 @@ use super::Session;
 use crate::ovsdb::op::{OpResult, Operation, Reply};
 use crate::{Error, Refusal};
 
-/// A request on its way to a link.
+/// A request in transit to a link.
 #[derive(Debug)]
 pub(super) struct Request {
     /// The message without its start, `{"id":N,`.
@@ -45,7 +45,7 @@ impl RequestState {
         RequestState(Arc::new(AtomicU8::new(QUEUED)))
     }
 
-    /// Called by the link: true if the request is to be sent.
+    /// Called by the link: true if the request should be sent.
     pub(super) fn take(&self) -> bool {
         self.move_to(TAKEN)
     }

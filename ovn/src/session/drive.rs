@@ -1,4 +1,4 @@
-//! Connects to the remotes in turn, and moves the bytes of the current link.
+//! Connects to the remotes in rotation, and performs the I/O of the current link.
 
 use std::io;
 use std::sync::Arc;

@@ -112,7 +112,7 @@ impl Link {
     pub(super) fn push(&mut self, request: Request) {
         let Request { body, epoch, state, reply } = request;
         if epoch.is_some_and(|wanted| wanted != self.epoch) {
-            let _ = reply.send(Outcome::NotSent("the connection that it was planned for is gone".into()));
+            let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
         if state.take() {
@@ -179,7 +179,7 @@ impl Link {
                 self.schema = Some(Arc::new(schema));
                 self.complete_handshake()
             }
-            (Pending::Schema, Err(error)) => Err(format!("it refuses to send its schema: {}", refusal(&error))),
+            (Pending::Schema, Err(error)) => Err(format!("it refused to send its schema: {}", refusal(&error))),
             (Pending::Server, outcome) => {
                 self.server = Some(BTreeMap::new());
                 match outcome {
@@ -199,7 +199,7 @@ impl Link {
         let (Some(schema), Some(_), false) = (&self.schema, &self.server, self.serving) else { return Ok(()) };
         let missing = schema.missing(&self.shared.options.needs);
         if !missing.is_empty() {
-            return Err(format!("its schema, version {}, lacks {}", schema.version, missing.join(", ")));
+            return Err(format!("its schema, version {}, is missing {}", schema.version, missing.join(", ")));
         }
         self.check_server()?;
         self.serving = true;
@@ -305,7 +305,7 @@ impl Link {
         self.queued += bytes.len() as u64;
     }
 
-    /// Ends the link, and tells all waiting callers what is known of their requests.
+    /// Closes the link, and notifies all waiting callers of the known status of their requests.
     pub(super) fn end(self, why: &str) {
         for pending in self.pending.into_values() {
             if let Pending::Call { reply, end } = pending {

@@ -72,8 +72,8 @@ fn logical(rows: &mut Rows, net: &Network, port: &Port, key: &str) {
         false => row.texts("addresses", [address.as_str(), "unknown"]),
     };
     if !port.chassis.is_empty() {
-        // With several, each gets all packets. Without `activation-strategy`, which drops them until the guest announces
-        // itself: the agent lets a new home keep those that come while the guest is paused, and no others.
+        // With several, each gets all packets. `activation-strategy`, which drops them until the guest announces
+        // itself, is not set: the agent lets the target keep only those that arrive while the guest is paused.
         row.put("options", "requested-chassis", port.chassis.join(","));
     }
     if net.gateway4.is_some() && net.lease4.is_some() && port.ipv4.is_some() {

@@ -162,8 +162,8 @@ fn proxied(
     visible4.into_iter().chain(visible6).chain(external).collect()
 }
 
-/// The chassis where the instance may be connected: its home, and the one it is moving to. That one comes first as soon as the
-/// guest is down for the move, so that OVN has followed by the time the guest goes on.
+/// The chassis where the instance may be connected: its owner and the target of its move. The target comes first as
+/// soon as the guest is down for the move, so that OVN has switched over by the time the guest resumes.
 fn chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
     let home = instance.placement.home().map(|(node, _)| node);
     let moving = instance.placement.moving();

@@ -32,7 +32,10 @@ pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result
     }
     let next = next(net, to).ok_or_else(|| {
         if inside(net, to) {
-            PacketError::NoNeighbour(format!("no interface of network {} has {to}, so nobody answers for it", net.name))
+            PacketError::NoNeighbour(format!(
+                "no interface of network {} has {to}, so nothing responds at that address",
+                net.name
+            ))
         } else {
             PacketError::Invalid(format!("address: network {} has no {family} router", net.name))
         }

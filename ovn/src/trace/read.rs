@@ -134,7 +134,7 @@ impl Reader<'_> {
         }
         if let Some(rest) = line.strip_prefix("ct_lb(backends=").or_else(|| line.strip_prefix("ct_lb_mark(backends=")) {
             let backends = rest.split([')', ';']).next().unwrap_or_default();
-            self.add_step(format!("is balanced over {backends}"));
+            self.add_step(format!("is load-balanced across {backends}"));
         }
         for word in ["ct_snat_in_czone(", "ct_snat(", "ct_dnat_in_czone(", "ct_dnat("] {
             if let Some(address) = line.strip_prefix(word).and_then(|rest| rest.split([')', ',']).next()) {

@@ -14,7 +14,7 @@ pub enum Error {
         source: crate::Error,
     },
     /// The database has no root row.
-    #[error("Open vSwitch: its database is empty; `ovs-vsctl init` fills it")]
+    #[error("Open vSwitch: its database is empty; `ovs-vsctl init` initialises it")]
     Uninitialised,
     /// The bridge does not exist.
     #[error("Open vSwitch: there is no bridge {bridge}; ovn-controller creates the integration bridge when it runs")]
@@ -23,13 +23,13 @@ pub enum Error {
         bridge: String,
     },
     /// Somebody else uses the device.
-    #[error("Open vSwitch: interface {interface} is already a port that does not belong to us; it was not changed")]
+    #[error("Open vSwitch: interface {interface} is already a port that Basalt does not manage; it was not changed")]
     Foreign {
         /// The device.
         interface: String,
     },
     /// The name cannot be part of a bridge mapping.
-    #[error("Open vSwitch: {name:?} cannot be part of a mapping; a name is not empty and has no ':' or ','")]
+    #[error("Open vSwitch: {name:?} cannot be part of a mapping; a valid name is not empty and contains no ':' or ','")]
     Name {
         /// The name.
         name: String,

@@ -201,7 +201,8 @@ pub(super) fn bind(tables: &Tables, wanted: &Binding<'_>) -> Result<Vec<Operatio
             Some(_) | None => operations.extend(detach(tables, port)),
         }
     }
-    // If another device of ours has the same logical port, it is a leftover: ovn-controller would claim both in turn.
+    // If another of our devices has the same logical port, it is a leftover: ovn-controller would claim both
+    // alternately.
     for other in ports(tables).iter().filter(|p| p.iface_id == wanted.iface_id && p.interface != wanted.interface) {
         if let Some((port, _)) = named(tables.table("Port"), &other.interface) {
             operations.extend(detach(tables, port));

@@ -117,7 +117,7 @@ async fn ports_are_bound_once_and_foreign_ones_are_kept() {
     switch.remove_bridge("br-two").await.unwrap();
     assert_eq!(vsctl(&server, &["list-br"]), "br-int");
 
-    // The port is up when OVN says so; until then the error tells what is missing.
+    // The port is up when OVN reports it up; until then the error indicates what is missing.
     let why = async |id| switch.port_up(id, SECOND / 5).await.unwrap_err().to_string();
     assert!(why("lsp9").await.contains("no interface on this host is bound to it"));
     switch.bind_port("br-int", "v9", "lsp9").await.unwrap();

@@ -25,14 +25,14 @@ pub enum Action {
     Reject,
 }
 
-/// Whether a rule is in force.
+/// Whether a rule is in effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RuleState {
     #[default]
     Enabled,
     Disabled,
-    /// In force; matching packets are logged.
+    /// In effect; matching packets are logged.
     Logged,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
 //!                    |                                      ^
-//!                    +---home--> Failed ----user Delete-----+      the volume moves away, or is replaced: Doomed
+//!                    +---home--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
 //! ```
 //! A backup is this record and a snapshot of the volume with the same id, which users do not see among the others. The
 //! file is made of both while it is downloaded, so it takes no space on any member.

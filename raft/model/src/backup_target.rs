@@ -4,8 +4,8 @@
 //!  leader, user --Begin--> Series { current } + a hidden backup --home sends that--> End --> Series { last, newest }
 //!                                                                  '--> the target: what can be restored
 //! ```
-//! What a target holds is known from itself alone, so that it can be restored after the cluster is lost. This records only
-//! what is going on. **Never here:** the key that the backups are encrypted with, and the credentials for a store. The
+//! A target's contents are known from the target alone, so that they can be restored after the cluster is lost. This
+//! records only work in progress. **Never here:** the backup encryption key, and the credentials for a store. The
 //! operator keeps them in files on the members.
 
 use serde::{Deserialize, Serialize};
@@ -163,7 +163,7 @@ impl ClusterState {
             .map(|((_, backup_target), series)| (backup_target, series))
     }
 
-    /// Whether a backup is on its way to a target. Users do not see it among their own.
+    /// Whether a backup is in transit to a target. Users do not see it among their own.
     pub fn is_scheduled(&self, backup: &Backup) -> bool {
         self.series_of(backup.volume).any(|(_, series)| series.current == Some(backup.id))
     }

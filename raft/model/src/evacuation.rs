@@ -18,7 +18,7 @@ use crate::keys;
 use crate::target::Target;
 use crate::{NodeId, Timestamp};
 
-/// Configuration key of an instance that tells clients which member the instance belongs to.
+/// Instance configuration key that shows clients which member the instance belongs to.
 pub const MARK: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();
 
 /// How to treat the guests of an evacuated member.
@@ -79,7 +79,7 @@ pub struct Evacuation {
     pub stage: Stage,
     /// Last order that the evacuation was part of.
     pub order: Timestamp,
-    /// Why that order could not be carried out for the instance.
+    /// Why that order could not be executed for the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
@@ -90,7 +90,7 @@ impl Evacuation {
         self.stage != Stage::Idle
     }
 
-    /// Whether the instance is to be moved away from its member.
+    /// Whether the instance must be moved off its member.
     pub fn moves_away(&self) -> bool {
         matches!(self.stage, Stage::Leaving { moves: true, .. })
     }

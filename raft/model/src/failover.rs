@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use crate::instance::{Instance, Intent};
 use crate::{ClusterState, NodeId, Timestamp, keys};
 
-/// Identifies the decisions of one leader. It begins a new round whenever it does not know what became of a decision, so that
-/// what is still on its way is refused.
+/// Identifies the decisions of one leader. It begins a new round whenever the outcome of a decision is unknown, so that
+/// decisions still in transit are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Round {
     /// Of the Raft group.
@@ -31,7 +31,7 @@ pub struct Round {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failover {
-    /// Only decisions of this round are carried out.
+    /// Only decisions of this round are executed.
     pub round: Round,
     /// Longest lease that any leader may have granted before this round or grants now, in milliseconds.
     pub lease_ms: u64,
@@ -47,7 +47,7 @@ impl Failover {
 }
 
 impl Instance {
-    /// Whether the home ends the guest with its lease.
+    /// Whether the owner terminates the guest when its lease ends.
     pub fn is_guarded(&self) -> bool {
         self.placement.home().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
     }

@@ -1,4 +1,4 @@
-//! Version, generation and epoch counters, and the preconditions and timestamps that commands carry.
+//! Version, generation and epoch counters, and the preconditions and timestamps that commands contain.
 
 use std::fmt;
 
@@ -35,7 +35,8 @@ counter!(
     Generation
 );
 counter!(
-    /// Counter of an instance's changes of home. The fencing token: stamped on datasets, runtime directories and reports.
+    /// Counter of an instance's ownership changes. The fencing token: stamped on datasets, runtime directories and
+    /// reports.
     Epoch
 );
 

@@ -80,7 +80,7 @@ fn hexadecimal(digits: &str, longest: usize) -> Option<u32> {
 /// `limits.cpu.nodes`: the NUMA nodes of its member that a virtual machine runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Nodes {
-    /// The one that other machines use least.
+    /// The one least used by other VMs.
     Balanced,
     /// Sorted numbers.
     Set(Vec<u32>),

@@ -165,7 +165,7 @@ fn host_label(s: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Accepts host names of machines; dots and leading digits are allowed.
+/// Accepts host names; dots and leading digits are allowed.
 fn host_name(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 63 {
         return Err("must be 1 to 63 characters long");
@@ -232,7 +232,7 @@ pub(crate) fn worded(s: &str) -> Result<(), &'static str> {
     if s.starts_with(|c: char| c.is_ascii_alphabetic()) { segment(s) } else { Err("must begin with a letter") }
 }
 
-/// Accepts DNS domains in lower case that leave room for an instance name in front.
+/// Accepts lower-case DNS domains short enough to be prefixed with an instance name.
 fn zone(s: &str) -> Result<(), &'static str> {
     if s.is_empty() || s.len() > 189 {
         return Err("must be 1 to 189 characters long");

@@ -1,4 +1,4 @@
-//! An instance: what the user wants, where the instance lives, and the last status that its home reported.
+//! An instance: its desired state, its placement, and the last status that its owner reported.
 //!
 //! Three facts, three writers: the user writes [`Spec`] and [`Run`], the placement controller writes [`Placement`], and
 //! the agent that holds the epoch writes [`Report`]. A report only describes; it never changes what the user wants.
@@ -66,7 +66,7 @@ pub enum Origin {
     Image(Fingerprint),
     /// A copy of another instance.
     Copy(Box<CopyOf>),
-    /// Level 9: another program or server sends the content to the home, once.
+    /// Level 9: another program or server sends the content to the owner, once.
     External,
 }
 
@@ -114,8 +114,8 @@ impl Spec {
         named.or_else(|| self.config.get(&keys::instance::hwaddr(device))?.parse().ok())
     }
 
-    /// Returns the default engine of its kind, whose abilities decide which devices the instance can have. For what a microVM
-    /// lacks beside that, see the module `micro`.
+    /// Returns the default engine for its kind, whose capabilities determine which devices the instance can have. For
+    /// the further limitations of microVMs, see the module `micro`.
     pub fn engine(&self) -> Engine {
         match self.kind {
             Kind::Container => Engine::Lxc,
@@ -151,7 +151,7 @@ pub struct Run {
     pub request: u64,
     /// Counter of requests that need a fresh guest: start and restart.
     pub start: u64,
-    /// How to carry out the current stop or restart.
+    /// How to execute the current stop or restart.
     pub stop: StopMode,
     /// Level 9.
     #[serde(default, skip_serializing_if = "Memory::is_usual")]
@@ -168,16 +168,16 @@ impl Run {
 /// Where an instance lives. An enum, so that invalid combinations cannot be represented.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
-    /// No home yet. `refused` says why the scheduler found none, if it has tried.
+    /// No owner yet. `refused` says why the scheduler found none, if it has tried.
     Unplaced { refused: Option<String> },
-    /// At home on `node`. Only that agent may run the instance, and only under this epoch.
+    /// Placed on `node`. Only that agent may run the instance, and only under this epoch.
     On { node: NodeId, epoch: Epoch },
-    /// Moving to another home, or to another pool on the same one. The guest does not run meanwhile, unless the move is
-    /// a [`Live`] one.
+    /// Moving to another member, or to another pool on the same one. The guest does not run during the move, unless it
+    /// is a [`Live`] one.
     Moving(Box<Move>),
 }
 
-/// Changes to an instance that a move makes, besides its new home.
+/// Changes that a move makes to an instance, besides its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovePlan {
     /// Placement target that the user wants from now on.
@@ -187,21 +187,21 @@ pub struct MovePlan {
     pub spec: Spec,
 }
 
-/// A move in progress. The old home remains the home until the move is committed; after an abort nothing has changed.
+/// A move in progress. The source remains the owner until the move is committed; after an abort nothing has changed.
 ///
 /// ```text
-///  user Move -> leader AssignMove -> new home pulls the volume, stamped `target_epoch` -> new home CommitMove
+///  user Move -> leader AssignMove -> target pulls the volume, stamped `target_epoch` -> target CommitMove
 ///                      |                     |
 ///                      +-- no member fits    +-- cannot pull, member lost ---> AbortMove: nothing has changed
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     pub from: NodeId,
-    /// Epoch of the old home.
+    /// Epoch of the source.
     pub epoch: Epoch,
     /// `None` until the leader has chosen a member.
     pub to: Option<NodeId>,
-    /// Epoch of the new home. Unique to each attempt, so data left by an earlier attempt is never mistaken for this
+    /// Epoch of the target. Unique to each attempt, so data left by an earlier attempt is never mistaken for this
     /// one's.
     #[serde(rename = "landing")]
     pub target_epoch: Epoch,
@@ -224,7 +224,7 @@ impl Move {
 }
 
 impl Placement {
-    /// Returns the home, if the instance has one.
+    /// Returns the owner, if the instance has one.
     pub fn home(&self) -> Option<(NodeId, Epoch)> {
         match self {
             Placement::Unplaced { .. } => None,
@@ -233,12 +233,12 @@ impl Placement {
         }
     }
 
-    /// Whether `node` has to handle the instance: it is at home there, or moving there.
+    /// Whether `node` must handle the instance: it is placed there, or moving there.
     pub fn concerns(&self, node: NodeId) -> bool {
         self.home().is_some_and(|(home, _)| home == node) || self.moving_to(node).is_some()
     }
 
-    /// Whether the home looks after the guest. A move ends that, unless the guest still runs there.
+    /// Whether the owner supervises the guest. A move ends that, unless the guest is still running there.
     pub fn is_tended(&self) -> bool {
         match self {
             Placement::Unplaced { .. } => false,
@@ -288,10 +288,10 @@ pub struct PendingWork {
     /// Epoch under which the root file system is rebuilt, replacing the one of an earlier epoch.
     #[serde(rename = "remake", skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<Epoch>,
-    /// What the rebuild in progress is to replace.
+    /// What the rebuild in progress will replace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub former_root: Option<Box<FormerRoot>>,
-    /// Epoch of the volume, if it is an earlier one than that of the home: a rebuild has failed.
+    /// Epoch of the volume, if it is earlier than the owner's: a rebuild has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_root: Option<Epoch>,
     /// Why the last move failed.
@@ -306,10 +306,10 @@ pub struct PendingWork {
     /// Evacuation of the instance, while it is evacuated or about to be.
     #[serde(rename = "trip", skip_serializing_if = "Option::is_none")]
     pub evacuation: Option<Evacuation>,
-    /// Epoch under which the home ends the guest with its lease, so that another member may take over.
+    /// Epoch under which the owner terminates the guest when its lease ends, so that another member may take over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub guarded: Option<Epoch>,
-    /// Epochs of the root volumes that were lost with former homes. They may hold what the standby copy lacked.
+    /// Epochs of the root volumes that were lost with former owners. They may hold data missing from the standby copy.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub abandoned: BTreeSet<Epoch>,
 }
@@ -349,23 +349,23 @@ impl Instance {
             .is_some_and(|evacuation| evacuation.under_way() || Some(evacuation.origin) == home)
     }
 
-    /// Returns the restore that the home has not settled yet.
+    /// Returns the restore that the owner has not settled yet.
     pub fn pending_restore(&self) -> Option<Restore> {
         let pending = |r: &Restore| self.current_report().is_none_or(|report| report.request < r.request);
         self.pending.restore.filter(pending)
     }
 
-    /// Whether the root file system exists, according to the home.
+    /// Whether the root file system exists, according to the owner.
     pub fn made(&self) -> bool {
         self.current_report().is_some_and(|report| report.made)
     }
 
-    /// Returns the last phase that the home reported, if it has reported any under the current epoch.
+    /// Returns the last phase that the owner reported under the current epoch, if any.
     pub fn phase(&self) -> Option<Phase> {
         self.current_report().map(|r| r.phase)
     }
 
-    /// Whether the guest runs or is frozen, according to the home.
+    /// Whether the guest is running or frozen, according to the owner.
     pub fn runs(&self) -> bool {
         self.phase().is_some_and(Phase::runs)
     }
@@ -386,7 +386,7 @@ impl Instance {
         self.placement.home().map_or(self.pending.highest_epoch, |(_, epoch)| epoch.max(self.pending.highest_epoch))
     }
 
-    /// Whether the home has settled the user's latest request.
+    /// Whether the owner has settled the user's latest request.
     pub fn settled(&self) -> bool {
         self.current_report().is_some_and(|r| r.request >= self.run.request)
     }

@@ -117,8 +117,8 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
     Ok(Cpu::Set(set.into_iter().collect()))
 }
 
-/// The most CPUs that a virtual machine can have for each CPU of its member. Those of one machine wait for each other: with
-/// hundreds on a few, its system does not get through its start.
+/// Maximum CPUs of a VM per CPU of its member. A VM's CPUs wait for each other: with hundreds on a few host CPUs, the
+/// guest OS does not finish booting.
 const PROCESSORS_PER_CPU: u32 = 4;
 
 /// Returns the most CPUs with which a virtual machine can start on a member that has `cpus`.

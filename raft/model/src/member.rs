@@ -1,4 +1,4 @@
-//! A member of the cluster: one machine with its agent.
+//! A cluster member: one host with its agent.
 
 pub mod voting;
 
@@ -11,7 +11,7 @@ use crate::evacuation::Order;
 use crate::warning::{Cause, Kind};
 use crate::{Fingerprint, GroupName, MemberName, NodeId, Timestamp};
 
-/// Description of a machine, sent by its agent at start and when it changes. Never contains telemetry.
+/// Description of a host, sent by its agent at startup and when it changes. Never contains telemetry.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Announcement {
     /// `host:port` of the public API.
@@ -32,7 +32,7 @@ pub struct Announcement {
     pub drivers: BTreeMap<String, String>,
     /// Storage drivers that the host supports, with their versions.
     pub storage_drivers: BTreeMap<String, String>,
-    /// OVN's name for this machine (`system-id` of its switch), if it takes part in logical networks.
+    /// OVN's name for this host (`system-id` of its switch), if it takes part in logical networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chassis: Option<String>,
     /// Level 9: whether virtual machines are emulated here, which is about ten times slower.
@@ -43,7 +43,7 @@ pub struct Announcement {
     pub offer: Option<Offer>,
 }
 
-/// What a member offers virtual machines, and others may lack.
+/// A member's VM capabilities, which other members may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Offer {
     /// Whether they can use KVM themselves.

@@ -11,7 +11,7 @@ use crate::keys::instance::{
 };
 use crate::limit::Cpu;
 
-/// What to do about anything that a microVM lacks.
+/// The remedy for any feature that a microVM does not support.
 pub const REMEDY: &str = "use vm.engine=qemu";
 
 /// How many of each a microVM can have.
@@ -55,7 +55,7 @@ pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     keys.chain(lacking).chain(beyond_limits(config, devices)).collect()
 }
 
-/// Returns a fault for each device that is one too many, so that a machine can lose them one by one.
+/// Returns a fault for each excess device, so that they can be removed from a VM one by one.
 fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
     let at_most = |most, what| format!("a microVM has at most {most} {what}");
     let mut faults = Vec::new();
@@ -81,7 +81,7 @@ fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
     faults
 }
 
-/// Returns the keys that ask for something that microVMs lack, each with what that is.
+/// Returns the keys that request a feature that microVMs do not support, each with that feature.
 fn lacking_keys(config: &Config) -> Vec<(String, &'static str)> {
     // It is on by default, and an image then boots without it.
     let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
@@ -113,7 +113,7 @@ fn of_files(config: &Config) -> Vec<Fault> {
     faults
 }
 
-/// Returns the key of a device that asks for something that microVMs lack, and what that is.
+/// Returns the device key that requests a feature that microVMs do not support, and that feature.
 fn lacking_device(properties: &Config, is_own: bool) -> Option<(&'static str, &'static str)> {
     let is_virtio = matches!(DiskIo::of(properties).bus, DiskBus::VirtioScsi | DiskBus::VirtioBlk);
     if !is_virtio || NicBus::of(properties) != NicBus::Virtio {

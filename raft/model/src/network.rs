@@ -290,8 +290,8 @@ pub fn router_mac(cluster: Uuid, number: u32) -> Mac {
     Mac([0x02, id[14], id[15], a, b, c])
 }
 
-/// Returns the address that a machine with this hardware address configures for itself (RFC 4291, appendix A); `None`
-/// for prefixes longer than 64 bits.
+/// Returns the address that a host with this hardware address autoconfigures (RFC 4291, appendix A); `None` for
+/// prefixes longer than 64 bits.
 pub fn eui64(prefix: Ipv6Net, mac: Mac) -> Option<Ipv6Addr> {
     let [a, b, c, d, e, f] = mac.0;
     let host = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);

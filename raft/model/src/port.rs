@@ -89,7 +89,7 @@ pub struct Load {
     pub memory_cached: u64,
     /// Free bytes by pool name.
     pub pool_free: std::collections::BTreeMap<String, u64>,
-    /// Time since the machine booted.
+    /// Time since the host booted.
     pub uptime: Duration,
 }
 

@@ -39,8 +39,8 @@ const LOWLEVEL: &[&str] = &[
     instance::SECURITY_IDMAP_SIZE.name(),
 ];
 
-/// Whether a key of `config` gives low-level access. Members of an earlier release do not know the keys of virtual
-/// machines, and all members must refuse the same.
+/// Whether a key of `config` gives low-level access. Members of an earlier release do not know the VM keys, and all
+/// members must refuse the same ones.
 fn lowlevel(state: &ClusterState, config: &Config, key: &str) -> bool {
     let isolated = instance::SECURITY_IDMAP_ISOLATED;
     LOWLEVEL.contains(&key)

@@ -6,11 +6,11 @@
 //!                    +---home--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
 //!
 //!  while the root file system is rebuilt: Ready -> Former -> gone with the old one, or Ready again if that fails
-//!  while it is refreshed, if its source lacks the snapshot: Ready -> Former -> Doomed, or Ready again
+//!  while it is refreshed, if its source does not have the snapshot: Ready -> Former -> Deleting, or Ready again
 //! ```
-//! The user requests a change; the home member makes it, and reports it under its epoch. A record is created before the
-//! data on disk and deleted after it, so data on disk always has a record. On disk the snapshot is named by its id, so
-//! a rename changes only the record.
+//! The user requests a change; the owner makes it, and reports it under its epoch. A record is created before the data
+//! on disk and deleted after it, so data on disk always has a record. On disk the snapshot is named by its id, so a
+//! rename changes only the record.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,14 +20,14 @@ use crate::{InstanceId, SnapshotId, SnapshotName, Timestamp};
 /// Stage in the life of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Requested by the user; not yet taken by the home member.
+    /// Requested by the user; not yet taken by the owner.
     #[serde(rename = "Wanted")]
     Pending,
     /// Available.
     Ready,
     /// Could not be taken.
     Failed { reason: String },
-    /// The user requested its deletion; not yet removed by the home member.
+    /// The user requested its deletion; not yet removed by the owner.
     #[serde(rename = "Doomed")]
     Deleting,
     /// Arrives with the volume of a copy that is being made.

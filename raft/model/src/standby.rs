@@ -20,7 +20,7 @@ impl VolumeId {
         VolumeId(Uuid::from_u128(instance.0.as_u128() ^ MARK ^ u128::from(node.0)))
     }
 
-    /// Returns the storage volume that keeps what a lost home had of an instance.
+    /// Returns the storage volume that keeps an instance's data from a lost owner.
     pub fn abandoned(instance: InstanceId, epoch: Epoch) -> Self {
         VolumeId(Uuid::from_u128(instance.0.as_u128() ^ u128::from(epoch.0) << 16))
     }
@@ -48,8 +48,9 @@ impl ClusterState {
         self.standbys.iter().filter_map(kept)
     }
 
-    /// Whether a member is to keep this volume in this pool, as a copy of an instance. While the instance's home is
-    /// offline, that is any copy: it may be the last one, even if another member was to make one since.
+    /// Whether a member must keep this volume in this pool, as a copy of an instance. While the instance's owner is
+    /// offline, that applies to any copy: it may be the last one, even if another member has since been assigned to
+    /// make one.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         let id = volume.original(node);
         let home = self.instances.get(&id).and_then(|instance| instance.placement.home());

@@ -76,7 +76,7 @@ fn id_of(name: &str) -> Uuid {
     Uuid::from_u128(name.bytes().fold(0, |id: u128, byte| id.wrapping_mul(257).wrapping_add(byte.into())))
 }
 
-/// Returns an empty, stopped container that has no home yet and uses the default profile. Its id is derived from the
+/// Returns an empty, stopped container that has no owner yet and uses the default profile. Its id is derived from the
 /// name.
 pub fn instance(name: &str) -> Instance {
     Instance {

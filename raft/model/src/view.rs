@@ -62,12 +62,12 @@ impl ClusterState {
         self.instances.get(id)
     }
 
-    /// Returns the instances whose home is `node`.
+    /// Returns the instances that `node` owns.
     pub fn assigned_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.concerning(node).filter(move |i| i.placement.home().is_some_and(|(home, _)| home == node))
     }
 
-    /// Returns the instances that `node` has to handle: those at home there and those moving there.
+    /// Returns the instances that `node` has to handle: those placed on it and those moving to it.
     pub fn concerning(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.instances.concerning(node)
     }

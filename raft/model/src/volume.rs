@@ -8,9 +8,9 @@
 //!
 //!  user Begin --> Job { number: 3, work: Some(..) } --home--> Job { number: 3, work: None, failed }
 //! ```
-//! The user requests a change; the home member makes it, and reports it under the volume's epoch. A volume never changes
-//! its pool, and its home only with an instance: see `carry`. Any other move is a copy that takes the place of its source once
-//! it is ready. On disk a volume is named by its id, so a rename changes only records.
+//! The user requests a change; the owner executes it and reports it under the volume's epoch. A volume never changes
+//! its pool, and changes its owner only along with an instance: see `attached_move`. Any other move is a copy that replaces its
+//! source once it is ready. On disk a volume is named by its id, so a rename changes only records.
 
 mod attached_move;
 mod find;
@@ -91,9 +91,9 @@ pub enum Origin {
     Copy(Box<CopyOf>),
     /// Another program or server sends the content, once: if it is lost on the way, the volume has failed.
     External,
-    /// Its home has found it complete, when the cluster did not know it.
+    /// Its owner found it complete while it was unknown to the cluster.
     Recovered,
-    /// Level 9: its home had an instance with this disk when it was lost, and another member has taken over since.
+    /// Level 9: its owner was lost while it had an instance with this disk, and another member has since taken over.
     Abandoned,
 }
 
@@ -105,7 +105,7 @@ impl Origin {
         }
     }
 
-    /// Whether the home has the whole volume before the cluster knows it.
+    /// Whether the owner has the complete volume before the cluster knows about it.
     pub(crate) fn is_found(&self) -> bool {
         matches!(self, Origin::Recovered | Origin::Abandoned)
     }
@@ -126,14 +126,14 @@ pub struct CopyOf {
 /// Stage in the life of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Requested by the user; not yet made by the home member.
+    /// Requested by the user; not yet created by the owner.
     #[serde(rename = "Wanted")]
     Pending,
     /// Available.
     Ready,
-    /// Could not be made, and never will be. Its home removes what there is of it.
+    /// Creation failed permanently. Its owner removes any partial data.
     Failed { reason: String },
-    /// The user requested its deletion; not yet removed by the home member. Its name is free.
+    /// The user requested its deletion; not yet removed by the owner. Its name is free.
     #[serde(rename = "Doomed")]
     Deleting,
 }
@@ -206,7 +206,7 @@ impl Volume {
         size(self.content, &self.config)
     }
 
-    /// Returns the source that the home is copying from now.
+    /// Returns the source that the owner is currently copying from.
     pub fn copies(&self) -> Option<&CopyOf> {
         match (&self.stage, &self.origin, &self.job.work) {
             (Stage::Pending, Origin::Copy(copy), _) | (Stage::Ready, _, Some(Work::Refresh(copy))) => Some(copy),
@@ -214,7 +214,7 @@ impl Volume {
         }
     }
 
-    /// Whether it is to take the place of another volume, which everybody uses until this one is complete.
+    /// Whether it will replace another volume, which remains in use until this one is complete.
     pub fn is_successor(&self) -> bool {
         self.copies().is_some_and(|copy| copy.moves)
     }

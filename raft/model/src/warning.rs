@@ -19,7 +19,7 @@ pub enum Kind {
     OfflineMember,
     PoolUnavailable,
     InstanceFailure,
-    /// A host lacks a facility that guests may need.
+    /// A host is missing a facility that guests may need.
     HostLacks,
     /// Fewer members vote than should: one more failure may stop the cluster.
     LowVoters,

@@ -188,7 +188,8 @@ fn projects_come_to_networks_of_their_own() {
     assert!(made.values().all(|often| *often > 3), "{made:?}");
 }
 
-/// The same of images: of their own alone, of files that others have too, and carried to another name.
+/// The same for images: exclusive to a project, sharing files with other projects, and moved along with a renamed
+/// project.
 #[test]
 fn projects_come_to_images_of_their_own() {
     use proptest::strategy::ValueTree;
@@ -304,7 +305,7 @@ fn every_kind_of_command_is_accepted_now_and_then() {
     let all = 93;
     for _ in 0..4000 {
         let ops = prop::collection::vec(any::<Op>(), 150).new_tree(&mut runner).unwrap().current();
-        // What is to hold after each command is for the other tests to look at.
+        // The other tests check the invariants after each command.
         let mut state = inhabited();
         for (now, op) in ops.iter().enumerate() {
             let command = command(&state, *op, now as u64 + 10);

@@ -176,7 +176,7 @@ fn whoever_has_the_files_has_them_for_all() {
     let divided = Image { format: Format::Split, ..image("other/a", &[1]) };
     let why = world.refused(Command::Image(ImageCommand::Add(Box::new(divided))));
     assert!(why.starts_with("fingerprint: "), "{why}");
-    // Both are told of, each to its own.
+    // Both are reported, each to its own project.
     let set = [("cluster.images_minimal_replica".to_owned(), Some("2".to_owned()))].into();
     world.ok(Command::Cluster(ClusterCommand::SetConfig { set, expect: None }));
     let causes = decision::warning::causes(&world.0, &[], Timestamp(1 << 60));

@@ -23,7 +23,7 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.ok(take(1));
     assert!(matches!(world.refused(forget(1)), Rejected::Busy(_)));
     world.ok(remove(1));
-    // Its name is free before the home has come to it.
+    // Its name is free before the owner has processed the deletion.
     let name = SnapshotName::new("s1").unwrap();
     let again =
         SnapshotCommand::Create { instance: id("a"), id: shot(9), name, at: Timestamp(6), expires_at: Timestamp(0) };
@@ -31,7 +31,7 @@ fn a_snapshot_that_is_gone_does_not_come_back() {
     world.ok(forget(1));
     world.ok(forget(1));
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
-    // What is said of one that was doomed meanwhile changes nothing.
+    // A report on one that has since been marked for deletion changes nothing.
     world.ok(remove(9));
     let late = SnapshotCommand::Taken { instance: id("a"), id: shot(9), epoch: Epoch(1), size: 1 };
     world.ok(Command::Snapshot(late));
@@ -62,7 +62,7 @@ fn a_restore_and_what_must_wait_for_it() {
     world.busy(again, "being taken");
     world.ok(remove(1));
     let gone = restore(&world, 1);
-    world.busy(gone, "not there");
+    world.busy(gone, "not ready");
 }
 
 #[test]

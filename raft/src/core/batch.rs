@@ -57,7 +57,7 @@ async fn submit(raft: Raft, mut queued: mpsc::Receiver<Queued>) {
             Some(()) = running.next() => continue,
         }
         running.extend(batch.drain(..).map(|command| write(&raft, command)));
-        // Those that take longer go on beside the next batch.
+        // Slower ones continue concurrently with the next batch.
         let _ = timeout(LINGER, async { while running.next().await.is_some() {} }).await;
     }
 }

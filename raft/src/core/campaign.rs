@@ -53,8 +53,8 @@ impl Core {
         }
     }
 
-    /// How many voters campaign before this one. `None` if it has no turn: it leads, does not vote, or has already voted
-    /// for a successor.
+    /// How many voters campaign before this one. `None` if it does not campaign: it is the leader, is not a voter, or
+    /// has already voted for a successor.
     fn turn(&self) -> Option<u32> {
         if *self.published.removed.borrow() {
             return None;

@@ -21,11 +21,11 @@ impl Core {
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             // The engine's own texts list its data structures.
             Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
-                Err("the leader does not reach a majority of the voters".into())
+                Err("the leader cannot reach a majority of the voters".into())
             }
             Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to)))) => Err(not_leading(to.reason)),
             Ok(Err(RaftError::Fatal(fatal))) => Err(fatal.to_string()),
-            Err(_) => Err(format!("no quorum answered within {READ_TIMEOUT:?}")),
+            Err(_) => Err(format!("no quorum responded within {READ_TIMEOUT:?}")),
         }
     }
 
@@ -53,7 +53,7 @@ impl Core {
         match reply.map_err(|status| status.message().to_owned())?.into_inner().outcome {
             Some(read_index_reply::Outcome::Index(index)) => Ok(index),
             Some(read_index_reply::Outcome::Refused(why)) => Err(why),
-            None => Err("the leader's answer is empty".into()),
+            None => Err("the leader's response is empty".into()),
         }
     }
 
@@ -82,7 +82,8 @@ impl Core {
         }
     }
 
-    /// Whether this follower still lacks changes from the time in which it heard no leader. Heartbeats arrive before them.
+    /// Whether this follower is still missing changes from the period without leader contact. Heartbeats arrive before
+    /// them.
     pub(super) fn is_catching_up(&self) -> bool {
         let missed = *self.missed.borrow();
         missed.is_none_or(|missed| *self.published.state.applied.borrow() < missed)

@@ -53,7 +53,7 @@ impl Core {
             tokio::select! {
                 () = &mut stopping => return None,
                 changed = changes.changed() => if changed.is_err() {
-                    return Some("the consensus engine is gone".into());
+                    return Some("the consensus engine has stopped".into());
                 },
                 changed = settings.changed() => if changed.is_err() {
                     return None;
@@ -66,7 +66,8 @@ impl Core {
     fn publish(&self, seen: &crate::types::Metrics) {
         let leads = seen.state.is_leader();
         let own_term = seen.last_applied.as_ref().is_some_and(|id| id.committed_leader_id().term == seen.current_term);
-        // A leader that was frozen or cut off considers itself the leader until told otherwise; its quorum does not.
+        // A leader that was frozen or partitioned considers itself the leader until notified otherwise; its quorum does
+        // not.
         let backed = quorum_age(seen).is_some_and(|age| age <= self.election_max);
         let now = Leadership {
             leader: seen.current_leader.map(NodeId),

@@ -39,7 +39,7 @@ impl RaftCluster {
         let _one = self.changing.lock().await;
         let current = matches!(&*self.state(), State::Running(running) if Arc::ptr_eq(running, core));
         if current {
-            error!(why, "this member no longer takes part in the group");
+            error!(why, "this member no longer participates in the Raft group");
             let refusal = match core.log.broken() {
                 Some(why) => ProposeError::Storage(why),
                 None => ProposeError::NoLeader(why),
@@ -64,14 +64,14 @@ impl RaftCluster {
             };
             match self.start(identity).await {
                 Ok(core) if core.log.admit().is_ok() => {
-                    info!("this member takes part in the group again");
+                    info!("this member has rejoined the Raft group");
                     return;
                 }
                 Ok(core) => {
                     let refusal = ProposeError::Storage("no space for the next log segment".into());
                     self.stop(State::Stopped(Arc::clone(&core.identity), refusal)).await;
                 }
-                Err(error) => warn!(%error, "this member cannot rejoin the group yet"),
+                Err(error) => warn!(%error, "this member cannot rejoin the Raft group yet"),
             }
         }
     }

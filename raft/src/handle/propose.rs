@@ -90,7 +90,7 @@ impl RaftCluster {
             Ok(()) => {}
             Err(Refusal::NoSpace(why)) => return Attempt::Storage(why),
             Err(Refusal::Backlog) => {
-                return Attempt::NotExecuted("too many changes wait for a snapshot or a majority".into());
+                return Attempt::NotExecuted("too many changes are waiting for a snapshot or a majority".into());
             }
         }
         let _without_vote = match self.without_vote(core, &request).await {
@@ -104,11 +104,11 @@ impl RaftCluster {
         match written {
             Ok(written) => match written.data {
                 Outcome(Some(answer)) => Attempt::Answered(written.log_id.index(), answer.map(drop)),
-                Outcome(None) => Attempt::Unknown("the engine answered for another kind of entry".into()),
+                Outcome(None) => Attempt::Unknown("the engine returned a response for a different entry type".into()),
             },
             Err(RaftError::APIError(error)) => match error {
                 ClientWriteError::ForwardToLeader(to) => Attempt::NotExecuted(not_leading(to.reason)),
-                ClientWriteError::LogEntryDiscarded(_) => Attempt::Unknown("the leader changed meanwhile".into()),
+                ClientWriteError::LogEntryDiscarded(_) => Attempt::Unknown("the leader changed in the meantime".into()),
                 ClientWriteError::ChangeMembershipError(e) => Attempt::NotExecuted(e.to_string()),
                 ClientWriteError::PreconditionFailed(e) => Attempt::NotExecuted(e.to_string()),
             },
@@ -156,7 +156,7 @@ impl RaftCluster {
             Err(rejected) => Attempt::Answered(0, Err(rejected)),
             // One hop only: a member that does not lead says so, and the caller looks for the leader again.
             Ok(()) if leader != Some(core.identity.node_id.0) => {
-                Attempt::NotExecuted("this member does not lead".into())
+                Attempt::NotExecuted("this member is not the leader".into())
             }
             Ok(()) => self.write(core, Request::from_wire(asked.command)).await,
         };
@@ -190,8 +190,7 @@ impl RaftCluster {
 }
 
 fn too_large(size: usize) -> Rejected {
-    let why =
-        format!("the object would take {size} bytes; the limit is {} MiB ({MAX_COMMAND} bytes)", MAX_COMMAND >> 20);
+    let why = format!("the object would be {size} bytes; the limit is {} MiB ({MAX_COMMAND} bytes)", MAX_COMMAND >> 20);
     Rejected::Invalid { field: "body".into(), why }
 }
 
@@ -210,12 +209,12 @@ fn from_reply(reply: ProposeReply) -> Attempt {
         Some(Answer::Applied(_)) => Attempt::Answered(reply.index, Ok(())),
         Some(Answer::Rejected(rejected)) => match codec::decode(&rejected) {
             Ok(rejected) => Attempt::Answered(reply.index, Err(rejected)),
-            Err(error) => Attempt::Unknown(format!("cannot decode the refusal: {error}")),
+            Err(error) => Attempt::Unknown(format!("cannot decode the rejection: {error}")),
         },
         Some(Answer::NotLeader(not)) => Attempt::NotExecuted(not.reason),
         Some(Answer::Storage(why)) => Attempt::Storage(why),
         Some(Answer::Unknown(why)) => Attempt::Unknown(why),
-        None => Attempt::Unknown("the leader's answer is empty".into()),
+        None => Attempt::Unknown("the leader's response is empty".into()),
     }
 }
 

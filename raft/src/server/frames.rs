@@ -45,7 +45,7 @@ impl RaftCluster {
         if let Some(ended) = core.stopping.run_until_cancelled(serving.join()).await
             && let Err(error) = ended.map_err(io::Error::other).and_then(|ended| ended)
         {
-            debug!(%error, "a connection of the leader cannot be served");
+            debug!(%error, "cannot serve a connection from the leader");
         }
     }
 }

@@ -143,7 +143,7 @@ impl Log {
         });
         match joined.await {
             Ok(true) => closed,
-            Ok(false) | Err(_) => Err(io::Error::other("a thread of the log panicked")),
+            Ok(false) | Err(_) => Err(io::Error::other("a log thread panicked")),
         }
     }
 

@@ -81,7 +81,7 @@ pub(crate) fn recover(options: &Options, me: NodeId) -> Result<Recovered, Error>
              NAME`, here delete only `raft` and `identity` in the state directory, then join again with a new token",
         );
     }
-    let Some(last) = damage.last else { return refused("it has no good entry, and there is no snapshot") };
+    let Some(last) = damage.last else { return refused("it has no valid entry, and there is no snapshot") };
     let backup = back_up(dir, &damage)?;
     let vote = Vote::new(last.committed_leader_id().term, me.0);
     let vote = damage.vote.filter(|held| *held >= vote).unwrap_or(vote);

@@ -162,7 +162,7 @@ pub(super) fn apply_records(path: &Path, payload: &[u8], content: &mut Content) 
                 let index = entry.log_id.index();
                 // The first entry may follow entries of a deleted segment; `replay` checks that those were purged.
                 if content.entries().back().is_some_and(|last| last.log_id.index() + 1 != index) {
-                    return Err(Error::damaged(path, format!("entry {index} does not follow the one before it")));
+                    return Err(Error::damaged(path, format!("entry {index} does not follow the previous entry")));
                 }
                 content.push(entry);
                 greatest = greatest.max(Some(index));

@@ -20,7 +20,7 @@ pub(super) fn write_in_place(dir: &Path) {
     if is_on(dir, BTRFS)
         && let Err(error) = set()
     {
-        warn!(%error, dir = %dir.display(), "btrfs reserves no space for the replicated log: a full disk stops votes");
+        warn!(%error, dir = %dir.display(), "btrfs reserves no space for the replicated log: a full disk prevents voting");
     }
 }
 
@@ -29,8 +29,8 @@ pub(super) fn write_in_place(dir: &Path) {
 pub(super) fn advise(dir: &Path) {
     if is_on(dir, ZFS) {
         warn!(
-            "ZFS reserves no space for the replicated log: when its pool is full, this member cannot vote, unless {} \
-             is a dataset of its own with refreservation=1G",
+            "ZFS reserves no space for the replicated log: when its pool is full, this member cannot vote, \
+             unless {} is a separate dataset with refreservation=1G",
             dir.display()
         );
     }

@@ -96,7 +96,7 @@ impl Head {
             return Err("it is not a log segment");
         }
         if u32_at(head, 36) != crc32fast::hash(&head[..36]) {
-            return Err("its header has a wrong checksum");
+            return Err("its header checksum does not match");
         }
         if u32_at(head, 8) != VERSION {
             return Err(NEWER);
@@ -172,7 +172,8 @@ pub(crate) fn read(bytes: &[u8], last: bool) -> Result<(Scanned<'_>, Option<Stri
     }
     // After a clean end as after a torn frame, no good frame may follow.
     let later = later_frame(bytes, found.end, &head, found.next_sequence);
-    let what = later.map(|at| format!("a record is missing or wrong at offset {}, before the one at {at}", found.end));
+    let what =
+        later.map(|at| format!("a record is missing or corrupt at offset {}, before the one at {at}", found.end));
     Ok((found, what))
 }
 
@@ -217,7 +218,7 @@ fn next_frame<'a>(rest: &'a [u8], offset: usize, head: &Head, sequence: u64) -> 
     let end = offset + FRAME_HEADER + length + TRAILER.len();
     let first = (offset + 1).next_multiple_of(SECTOR);
     let unwritten = (first..end).step_by(SECTOR).any(|s| zero(&rest[s - offset..(s + SECTOR).min(end) - offset]));
-    if unwritten { NextFrame::Torn } else { NextFrame::Damaged("the checksum of a record is wrong") }
+    if unwritten { NextFrame::Torn } else { NextFrame::Damaged("a record checksum does not match") }
 }
 
 /// Sequence and payload length in a frame header, if it belongs to this segment.
@@ -253,7 +254,7 @@ pub(crate) fn records(payload: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8
     std::iter::from_fn(move || {
         let (code, tail) = rest.split_first()?;
         let record = (|| {
-            let kind = Kind::from_code(*code).ok_or("a record is of a kind that this version does not know")?;
+            let kind = Kind::from_code(*code).ok_or("a record has a type that this version does not know")?;
             let (length, tail) = tail.split_at_checked(4).ok_or("a record is cut off")?;
             let (body, tail) = tail.split_at_checked(u32_at(length, 0) as usize).ok_or("a record is cut off")?;
             Ok(((kind, body), tail))

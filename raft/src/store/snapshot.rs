@@ -207,7 +207,7 @@ fn lengths(head: &[u8]) -> Result<(usize, usize), String> {
         return Err("it is not a snapshot".into());
     }
     if field(32, 4) != u64::from(crc32fast::hash(&head[..32])) {
-        return Err("its header has a wrong checksum".into());
+        return Err("its header checksum does not match".into());
     }
     if field(8, 4) != u64::from(VERSION) {
         return Err("it was written by a newer version".into());
@@ -223,7 +223,7 @@ fn decode(bytes: &[u8]) -> Result<(SnapshotMeta, ClusterState), String> {
     }
     let crc = u32::from_le_bytes(bytes[28..32].try_into().expect("four bytes"));
     if crc != crc32fast::hash(&bytes[HEAD..]) {
-        return Err("its checksum is wrong".into());
+        return Err("its checksum does not match".into());
     }
     let (meta, state) = bytes[HEAD..].split_at_checked(meta).ok_or("its metadata is cut off")?;
     let read = |e: codec::DecodeError| format!("it cannot be read: {e}");

@@ -75,7 +75,7 @@ impl Spare {
             let wait = match made {
                 Ok(()) => {
                     if matches!(*state, State::Failed(..)) {
-                        info!("there is space for the replicated log again");
+                        info!("space is available for the replicated log again");
                     }
                     *state = State::Ready(self.length);
                     None

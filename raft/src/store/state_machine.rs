@@ -36,7 +36,7 @@ impl AppliedState {
     }
 }
 
-/// State that the machine shares with [`Snapshots`].
+/// State that the state machine shares with [`Snapshots`].
 #[derive(Debug)]
 pub(crate) struct Shared {
     dir: PathBuf,
@@ -64,7 +64,7 @@ pub(crate) struct StateMachine {
     watchers: Watchers,
 }
 
-/// Writes snapshots while the machine keeps applying.
+/// Writes snapshots while the state machine keeps applying.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshots(Arc<Shared>);
 
@@ -143,7 +143,7 @@ impl StateMachine {
             if !broken.is_empty() {
                 error!(index, ?broken, "THE REPLICATED STATE VIOLATES ITS INVARIANTS");
                 if cfg!(test) {
-                    panic!("invariants broken at {index}: {broken:?}");
+                    panic!("invariants violated at {index}: {broken:?}");
                 }
             }
         }
@@ -153,7 +153,7 @@ impl StateMachine {
             std::mem::replace(&mut *self.shared.latest.lock().unwrap_or_else(PoisonError::into_inner), latest);
         debug_assert!(
             *self.watchers.channels.settings.borrow() != self.settings || same_settings(&previous.state, &state),
-            "a command about an instance changed a setting at {index}, and who waits for that is not woken"
+            "a command for an instance changed a setting at {index} without notifying watchers"
         );
         self.shared.metrics.applied_index.set(i64::try_from(index).unwrap_or(i64::MAX));
         self.watchers.store(StateView::new(Version(index), state));

@@ -47,7 +47,8 @@ impl Watchers {
         });
     }
 
-    /// Tells of the stored state. `only_edits` says that nothing but configurations of instances changed since the last call.
+    /// Notifies watchers of the stored state. `only_edits` indicates that only instance configurations changed since
+    /// the last call.
     pub(super) fn wake(&mut self, settings: Version, only_edits: bool) {
         let version = self.channels.view.borrow().version;
         self.channels.applied.send_replace(version);

@@ -85,7 +85,7 @@ pub(crate) fn open_segment(path: &Path) -> io::Result<File> {
 }
 
 impl Writer {
-    /// Runs until it is told to stop, its queue is closed, or a write fails.
+    /// Runs until a stop is requested, its queue is closed, or a write fails.
     pub(crate) fn run(mut self, queue: &Queue) {
         let _abandoned = Abandon(queue);
         while let Some(first) = queue.pop() {

@@ -133,8 +133,8 @@ impl Dialer {
         let connector = tower::service_fn(move |_: Uri| {
             let connecting = dial(tls.clone(), id, address.clone());
             async move {
-                // In a task of its own: the call that needs the connection may time out before it is up. The next call
-                // must find it further on, or a slow machine would never connect.
+                // In a separate task: the call that needs the connection may time out before it is up. The attempt must
+                // continue across calls, or a slow host would never connect.
                 let connecting = basalt_runtime::spawn("raft-connect", connecting);
                 let stream = connecting.join().await.map_err(io::Error::other)??;
                 Ok::<_, io::Error>(TokioIo::new(stream))

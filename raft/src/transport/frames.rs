@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::MAX_MESSAGE;
 
-/// After this much silence, and again at this interval, the kernel checks that the other machine is still there.
+/// After this idle time, and then at this interval, the kernel checks that the remote host is still reachable.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// One end of a connection.

@@ -25,7 +25,7 @@ pub(super) type Connecting = BoxFuture<'static, Result<Option<Frames>, Status>>;
 pub(super) enum Link {
     #[default]
     Closed,
-    /// Kept across calls: a heartbeat may time out sooner than a slow machine connects.
+    /// Kept across calls: a heartbeat may time out before a slow host connects.
     Connecting(Connecting),
     Open(Box<Connection>),
     /// The member only speaks gRPC; valid until this time.
@@ -115,6 +115,6 @@ fn progress(reply: FrameReply) -> Result<Progress, Status> {
         Some(Outcome::Progress(body)) => decode(&body),
         Some(Outcome::Refused(refusal)) if refusal.removed => Err(removed::refusal(refusal.message)),
         Some(Outcome::Refused(refusal)) => Err(Status::new(Code::from_i32(refusal.code), refusal.message)),
-        None => Err(Status::internal("the member's answer is empty")),
+        None => Err(Status::internal("the member's response is empty")),
     }
 }

@@ -68,7 +68,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
                 reply = self.connection.reply() => match (reply?, self.stale) {
                     (progress, 0) => return Ok(Some(progress)),
                     (Ok(_), _) => self.stale -= 1,
-                    (Err(_), _) => return Err(Status::unavailable("an earlier message was refused")),
+                    (Err(_), _) => return Err(Status::unavailable("an earlier message was rejected")),
                 },
                 request = next_of(&mut self.requests), if !self.outbox.is_full() => match request {
                     Some(request) => self.outbox.add(request, Instant::now()),

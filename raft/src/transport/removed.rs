@@ -1,4 +1,4 @@
-//! The refusal that tells a caller that it was removed from the cluster.
+//! The rejection that notifies a caller of its removal from the cluster.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};

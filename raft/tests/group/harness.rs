@@ -75,7 +75,7 @@ pub async fn call_append(service: axum::Router, from: u8, certificate: Option<Pe
 }
 
 impl Node {
-    /// A fresh machine.
+    /// An uninitialised host.
     pub async fn fresh() -> Node {
         let address = free_address().await;
         let dir = Arc::new(TempDir::new().unwrap());
@@ -243,7 +243,7 @@ pub async fn bootstrapped() -> Node {
     node
 }
 
-/// Admits another machine through `through`, like the join procedure of the node.
+/// Admits another host through `through`, like the node's join procedure.
 pub async fn join(through: &RaftCluster) -> Node {
     let mut node = Node::fresh().await;
     let view = through.linearizable().await.unwrap();

@@ -48,7 +48,7 @@ async fn a_voter_that_alone_misses_the_leader_does_not_depose_it() {
     let term = nodes[leading].cluster.standing().term;
     let deaf = &mut nodes[(leading + 1) % 3];
     deaf.stop_listening().await;
-    // By then it has had its turn, and the engine's own timer has fired too.
+    // By then its campaign slot has passed, and the engine's own timer has fired too.
     let campaigned = || deaf.cluster.standing().last_contact.is_some_and(|age| age > Duration::from_millis(1500));
     until("it has campaigned", campaigned).await;
     assert!(nodes.iter().all(|node| node.cluster.standing().term == term));
@@ -73,7 +73,7 @@ async fn frames_that_are_forged_or_malformed_are_refused() {
     let nodes = group(3).await;
     // Fields 1 and 2 of a message are its sender and its receiver.
     let cases: [(&[u8], &str); 5] = [
-        (&[0, 0, 0, 4, 8, 1, 16, 2], "the certificate is not the one of member 1"),
+        (&[0, 0, 0, 4, 8, 1, 16, 2], "the certificate does not belong to member 1"),
         (&[0, 0, 0, 4, 8, 3, 16, 1], "this is member 2, not 1"),
         (&[0, 0, 0, 4, 8, 3, 16, 2], "a message cannot be read"),
         (&[0, 0, 0, 1, 255], "a message cannot be read"),

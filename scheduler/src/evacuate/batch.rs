@@ -14,7 +14,7 @@ use super::next::{Next, empty, fill};
 use super::{Planner, command, runs};
 
 impl Planner<'_> {
-    /// Returns the steps for instances that have their turn now.
+    /// Returns the steps for the instances in the current batch.
     pub(super) fn carry_out(&self, member: &Member, order: Order) -> Vec<Command> {
         let (mut under_way, mut waiting) = (Vec::new(), Vec::new());
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
@@ -49,7 +49,7 @@ impl Planner<'_> {
         under_way: &[&Instance],
         waiting: &[&Instance],
     ) -> Vec<Command> {
-        // Those that are still to be stopped need room, too.
+        // Those not yet stopped also need capacity.
         let is_leaving = |instance: &&Instance| {
             let is_here = matches!(instance.placement, Placement::On { node, .. } if node == member.id);
             is_here && instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away)

@@ -1,4 +1,4 @@
-//! Finds members with room for the instances of one that is evacuated.
+//! Finds members with capacity for the instances of an evacuated member.
 //!
 //! [`Destinations`] are chosen for all of them when the evacuation begins, each with the room that the earlier ones leave, as
 //! in its forecast. An instance goes there when it has its turn, unless that member cannot take it any more. A choice that was
@@ -53,7 +53,7 @@ impl Destinations {
         }
     }
 
-    /// Returns where an instance of `node` is to go.
+    /// Returns the target for an instance on `node`.
     pub(super) fn of(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
         self.0.get(&node)?.homes.get(&id).copied()
     }
@@ -87,7 +87,7 @@ impl<'a> Rooms<'a> {
         (Rooms(Board::new(view, liveness, &able)), requests)
     }
 
-    /// Returns the member that gets an instance: `chosen` if that still has room, else the best one.
+    /// Returns the target member for an instance: `chosen` if it still has capacity, otherwise the best one.
     ///
     /// # Errors
     /// Why no member can take it.

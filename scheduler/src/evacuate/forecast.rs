@@ -1,4 +1,4 @@
-//! Tells what an evacuation or a restore would do, as things are now.
+//! Predicts what an evacuation or a restore would do in the current state.
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Kind, Phase};
@@ -11,7 +11,7 @@ use super::capacity::ways;
 use super::{absence, runs};
 
 /// Only both members know whether the memory of a virtual machine can be moved, and they find out when it is.
-const MAY_RESTART: &str = "it is shut down and started again if its memory cannot be moved";
+const MAY_RESTART: &str = "it is shut down and restarted if live migration is not possible";
 /// What it has in memory is lost, so there is nothing left that could stay paused.
 const RUNS_AGAIN: &str = "it is paused: it is shut down, and runs when it is started again";
 
@@ -23,7 +23,7 @@ const STARTS_AGAIN: &str = "it starts again";
 pub enum Guest {
     /// It runs on, even if it is moved. A virtual machine may have to be restarted for that: see [`Forecast::why`].
     RunsOn,
-    /// It is stopped. If it is moved, it starts at its new home.
+    /// It is stopped. If it is moved, it starts on the target.
     Stops,
     /// It does not run.
     Down,
@@ -33,10 +33,10 @@ pub enum Guest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forecast {
     pub id: InstanceId,
-    /// Its new home; `None` if it stays.
+    /// Its target member; `None` if it stays.
     pub to: Option<NodeId>,
     pub guest: Guest,
-    /// Why it stays, if it was to move, and why its guest does not go on as it is.
+    /// Why it stays although it should move, and why its guest does not continue uninterrupted.
     pub why: Option<String>,
 }
 

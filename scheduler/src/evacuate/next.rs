@@ -1,4 +1,4 @@
-//! Which instances an order concerns, and whether it is their turn.
+//! Which instances an order concerns, and whether they are next.
 
 use basalt_model::evacuation::{Order, Task};
 use basalt_model::instance::{Instance, Placement};
@@ -23,7 +23,7 @@ pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance
         Some(evacuation) if evacuation.under_way() && (here || evacuation.order == order.at) => return Next::Wait,
         Some(evacuation) if evacuation.order == order.at => return Next::Nothing,
         Some(_) | None if !here => return Next::Nothing,
-        // Whoever waits for its return is still to be told that it is here.
+        // Callers waiting for its return must still be notified that it is here.
         Some(evacuation) if is_restoring(view, evacuation.order) => return Next::Wait,
         Some(_) | None => {}
     }
@@ -37,7 +37,7 @@ pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance
 
 /// Returns what a restore of the member has to do for the instance.
 pub(super) fn fill(view: &ClusterState, member: &Member, order: Order, instance: &Instance) -> Next {
-    // Another evacuation goes on there once its member is back, which may take any time.
+    // Another evacuation resumes there once its member is back, which may take indefinitely long.
     let is_stuck = matches!(instance.placement, Placement::On { node, .. } if node != member.id && !view.online(node));
     match instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == member.id) {
         None => Next::Nothing,

@@ -1,4 +1,4 @@
-//! A cluster whose homes do what is asked of them.
+//! A cluster whose owners execute their requests.
 
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, PoolCommand, VolumeCommand};
 use basalt_model::evacuation::{Mode, Order, Task};
@@ -103,8 +103,8 @@ impl World {
         self.0.apply(&Command::Member(MemberCommand::Order { id: NodeId(node), order })).unwrap();
     }
 
-    /// Each home does what is asked of it; those called `stubborn` stop by force only, `lost…` cannot be moved,
-    /// `unstartable` ones do not start but at `node1`, and `stiff` ones stay paused elsewhere.
+    /// Each owner executes its requests; instances named `stubborn` stop only by force, `lost…` cannot be moved,
+    /// `unstartable` ones start only on `node1`, and `stiff` ones stay paused elsewhere.
     pub(crate) fn homes(&mut self) {
         let all: Vec<Instance> = self.0.instances.values().cloned().collect();
         let is_up = |instance: &Instance| instance.placement.home().is_none_or(|(node, _)| self.0.online(node));

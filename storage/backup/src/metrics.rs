@@ -27,11 +27,17 @@ impl BackupMetrics {
             Ok(gauge)
         };
         Ok(BackupMetrics {
-            runs: counter("basalt_backup_runs_total", "Backups that this member has sent to targets, or tried to.")?,
+            runs: counter(
+                "basalt_backup_runs_total",
+                "Backups that this member has sent, or attempted to send, to targets.",
+            )?,
             failures: counter("basalt_backup_failures_total", "Those that failed.")?,
-            bytes: counter("basalt_backup_stored_bytes_total", "Bytes that they take in the targets.")?,
+            bytes: counter("basalt_backup_stored_bytes_total", "Bytes that these backups occupy on the targets.")?,
             verified: gauge("basalt_backup_verified", "1 when the last trial restore from the target succeeded.")?,
-            verified_at: gauge("basalt_backup_verified_timestamp_seconds", "Time of that trial restore.")?,
+            verified_at: gauge(
+                "basalt_backup_verified_timestamp_seconds",
+                "Time of the last trial restore from the target.",
+            )?,
         })
     }
 

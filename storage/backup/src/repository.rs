@@ -6,7 +6,7 @@
 //!                  /d000000, ...                  description of the state, for the next ones to compare with
 //!  backups/SERIES/TIME.GUID.BASE.BYTES            the manifest, written last: only now is there a backup
 //!
-//!  save --compare with the description of a base--> changes --parts, compressed, sealed--> Shelf
+//!  save --compare with the description of a base--> changes --parts, compressed, sealed--> ObjectStore
 //!  restore --the whole one, then what builds on it--> Build
 //! ```
 //!
@@ -48,7 +48,7 @@ pub use save::{Draft, Source};
 pub(crate) const WHAT: &str = "backup target";
 /// The first object.
 const HEAD: &str = "basalt-vault";
-const OTHER_KEY: &str = "was made with another key: use the one that these backups were begun with";
+const OTHER_KEY: &str = "was made with another key: use the original key of these backups";
 /// Number of series whose newest manifest is tried if the first object does not prove the key.
 const TRIED: usize = 8;
 
@@ -66,7 +66,7 @@ impl Repository {
         if repository.is_begun().await? {
             Ok(repository)
         } else {
-            let why = "nothing of Basalt is there: was it emptied, or is its disk not mounted?";
+            let why = "no Basalt data found: was it emptied, or is its disk not mounted?";
             Err(Error::invalid(WHAT, why))
         }
     }
@@ -98,12 +98,12 @@ impl Repository {
             (Some(true), _) => {
                 // The place may be read-only, as after a disaster.
                 if let Err(error) = self.mark().await {
-                    tracing::warn!(error = basalt_runtime::chain(&error), "cannot mend a backup target");
+                    tracing::warn!(error = basalt_runtime::chain(&error), "cannot repair a backup target");
                 }
                 Ok(true)
             }
             (None, ErrorKind::NotFound) => Ok(false),
-            (Some(false), ErrorKind::NotFound) => Err(Error::invalid(WHAT, format!("what is there {OTHER_KEY}"))),
+            (Some(false), ErrorKind::NotFound) => Err(Error::invalid(WHAT, format!("the existing data {OTHER_KEY}"))),
             (Some(false) | None, _) => Err(error),
         }
     }

@@ -4,8 +4,8 @@
 //!  Series { current } --> hidden backup: Wanted --agent--> Ready --save--> target --End--> Series { last, newest }
 //!                                           '---> Failed, or gone --------------^    the agent removes the snapshot
 //! ```
-//! **Invariants.** Only the home of a volume sends it. A backup appears in its target only after a quorum has confirmed that
-//! it is still wanted. Each run ends with a report, and the leader requests the next one.
+//! **Invariants.** Only the owner of a volume sends it. A backup appears in its target only after a quorum has
+//! confirmed that it is still requested. Each run ends with a report, and the leader requests the next one.
 //!
 //! **Failure.** A killed member begins again with the same snapshot, and a backup that was complete already is only
 //! reported. If the volume moves away meanwhile, the run has failed.
@@ -102,7 +102,7 @@ impl Sender {
                 tokio::time::sleep(PAUSE).await;
                 self.cluster.changed_since(view.version).await
             };
-            // Cancelling any arm loses nothing: backups on their way stay in `runs`.
+            // Every arm is cancel-safe: backups in progress stay in `runs`.
             tokio::select! {
                 Some(key) = runs.next() => {
                     busy.remove(&key);
@@ -169,7 +169,7 @@ impl Sender {
         loop {
             match self.send(key, id).await {
                 Err(error) if error.kind() == ErrorKind::Host && tries < TRIES => {
-                    tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "trying to back up again");
+                    tracing::info!(volume = %key.0, backup_target = %key.1, error = chain(&error), "retrying the backup");
                 }
                 ended => return ended,
             }
@@ -191,7 +191,7 @@ impl Sender {
         let Some(draft) = draft else { return Ok(()) };
         let fresh = self.cluster.linearizable().await.map_err(|error| Error::Host {
             place: "the cluster".into(),
-            step: "confirm that the backup is still wanted".into(),
+            step: "confirm that the backup is still needed".into(),
             source: error.into(),
         })?;
         if Wanted::find(&fresh, key, id, self.cluster.standing().me).is_none() {
@@ -235,7 +235,7 @@ impl Sender {
         }
     }
 
-    /// Removes what need not be kept any more, and with each whole backup what is left of volumes that are gone.
+    /// Removes backups that are no longer retained and, with each full backup, the leftovers of deleted volumes.
     async fn tidy(&self, view: &StateView, backup_target: &Repository, key: &Key, saved: &Saved) -> Result<(), Error> {
         if let (Some(series), Some(target)) = (view.series.get(key), view.backup_targets.get(&key.1)) {
             backup_target.prune(series.id, target.keep()).await?;
@@ -279,6 +279,6 @@ fn home(view: &StateView, volume: VolumeId) -> Option<NodeId> {
 }
 
 fn over(key: &Key) -> Error {
-    let why = "has moved, was replaced or deleted, or the target was, before the backup was complete";
+    let why = "was moved, replaced or deleted, or its backup target was, before the backup completed";
     Error::Invalid { what: format!("volume {}", key.0), why: why.into() }
 }

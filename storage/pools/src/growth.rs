@@ -1,4 +1,4 @@
-//! How fast a pool fills, and when somebody has to make room. Pure.
+//! How fast a pool fills, and when space must be freed. Pure.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -9,9 +9,9 @@ const WINDOW: Duration = Duration::from_secs(6 * 3600);
 /// Shortest time that says anything about growth.
 const RECENT: Duration = Duration::from_secs(3600);
 const DAY: u64 = 24 * 3600;
-/// A pool has little space from the first of these percentages on, and each further one is told again.
+/// A pool is low on space from the first of these percentages, and each further one is reported again.
 const STEPS: [u64; 3] = [10, 5, 2];
-/// How many more percent must be free until that is over. Otherwise it would be told with every other file.
+/// How many more percent must be free to clear the condition. Otherwise it would be reported with every other file.
 const SLACK: u64 = 2;
 
 /// Free space of one pool over time.
@@ -58,7 +58,7 @@ impl Growth {
 
     /// Says why the pool needs more space. The text stays the same while nothing changes much.
     pub(super) fn warning(&self) -> Option<String> {
-        let soon = "it will be full within a day if it goes on filling like this";
+        let soon = "it will be full within a day at the current rate";
         match (self.low, self.soon) {
             (Some(low), true) => Some(format!("Less than {low}% is free, and {soon}")),
             (Some(low), false) => Some(format!("Less than {low}% is free")),
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!((growth.rate(), growth.warning()), (24 * GIB / 3600, None));
         let at = fill(&mut growth, at, (13..=72).map(|step| 600 - 2 * step));
         assert!(growth.warning().unwrap().contains("within a day"));
-        // Somebody has made room.
+        // Space has been freed.
         fill(&mut growth, at, [700; 13]);
         assert_eq!((growth.rate(), growth.warning()), (0, None));
     }

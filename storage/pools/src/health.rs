@@ -25,7 +25,7 @@ const LONGEST: Duration = Duration::from_secs(600);
 /// A pool that needs longer for a look hangs.
 const HANGS: Duration = Duration::from_secs(300);
 
-/// What is worth telling about a pool.
+/// What is worth reporting about a pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Health {
     /// What is wrong with its disks.
@@ -110,7 +110,7 @@ impl PoolWatch {
             match pool.asked {
                 Some(since) if now.duration_since(since) > HANGS => {
                     let unknown = pool.found.as_ref().map_or(0, |found| found.unknown);
-                    pool.found = Some(Found { fault: Some("it does not respond".into()), unknown });
+                    pool.found = Some(Found { fault: Some("it is not responding".into()), unknown });
                 }
                 Some(_) => {}
                 None if pool.next.is_none_or(|next| next <= now) => {
@@ -144,7 +144,7 @@ impl PoolWatch {
 async fn look(cluster: &dyn Cluster, store: &Store) -> Found {
     let fault = store.volumes.fault().await;
     let found = store.volumes.list().await;
-    // A view from before could lack volumes that were made meanwhile.
+    // An earlier view could miss volumes that were created in the meantime.
     let view = cluster.view();
     let (unknown, failed) = match found {
         Ok(found) => (unknown(&view, found).count(), None),

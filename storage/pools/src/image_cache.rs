@@ -119,7 +119,7 @@ impl ImageCache {
         }
         self.fetch_any(me, image, online).await?;
         let files = self.store.get(fingerprint).await?;
-        files.ok_or_else(|| StepError::Host(format!("image {fingerprint} vanished after it was fetched")))
+        files.ok_or_else(|| StepError::Host(format!("image {fingerprint} disappeared after it was fetched")))
     }
 
     async fn fetch_any(&self, me: NodeId, image: &Image, online: impl Fn(NodeId) -> bool) -> Result<(), StepError> {

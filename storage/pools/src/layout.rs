@@ -49,8 +49,8 @@ pub fn accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
     }
 }
 
-/// Returns the volumes among the devices of an instance on member `node`, each with the device's name. A machine that
-/// is moved while it runs needs them at its new home before they are at home there.
+/// Returns the volumes among the devices of an instance on member `node`, each with the device's name. A live-migrating
+/// VM needs them on the target before they are placed there.
 pub fn attached_volumes<'a>(
     state: &'a ClusterState,
     node: NodeId,
@@ -82,7 +82,7 @@ pub fn volume_accounting(volume: &Volume) -> Accounting {
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves: ZFS_RESERVE_SPACE.of(config) }
 }
 
-/// Leaves out the size of a file system in a pool that cannot limit any. Users are told when they choose it.
+/// Omits the size of a file system in a pool that does not support size limits. Users are notified when they set it.
 fn possible(store: &Store, volume: &Volume, size: Option<u64>) -> Option<u64> {
     size.filter(|_| volume.content != Content::Files || store.volumes.limits_files())
 }

@@ -63,7 +63,7 @@ pub struct Pools {
     space: Mutex<BTreeMap<String, (u64, u64)>>,
     /// Pools whose status this host has reported since it last looked at them.
     reported: Mutex<BTreeSet<PoolName>>,
-    /// Volumes that are on their way to this host.
+    /// Volumes in transit to this host.
     pub transfers: Transfers,
     /// Standby copies that are on this host.
     pub copies: Copies,
@@ -135,7 +135,7 @@ impl Pools {
         self.space.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Whether a pool lacks the status that this host reported: another pool of the same name has replaced it.
+    /// Whether a pool is missing the status that this host reported: another pool of the same name has replaced it.
     pub fn replaced(&self, view: &StateView, me: NodeId) -> bool {
         let reported = self.reported();
         view.pools.values().any(|pool| !pool.status.contains_key(&me) && reported.contains(&pool.name))
@@ -197,7 +197,7 @@ impl Pools {
     async fn update(&self, me: NodeId, pool: &Pool) {
         let config = config_of(pool, me);
         if let Err(error) = basalt_storage::update_pool(&self.host, &pool.name, pool.kind, &config).await {
-            tracing::warn!(pool = %pool.name, %error, "the storage pool keeps its former options");
+            tracing::warn!(pool = %pool.name, %error, "the storage pool keeps its previous options");
         }
     }
 

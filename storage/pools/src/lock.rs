@@ -1,14 +1,15 @@
 //! Locks of volumes.
 //!
 //! ```text
-//!  at the same time   read   lend   snapshot   write
+//!  at the same time   read   send   snapshot   write
 //!  read                +      +
-//!  lend                +      +        +
+//!  send                +      +        +
 //!  snapshot                   +
 //!  write
 //! ```
-//! A volume is lent while it is sent to a standby copy. That may take days, and its snapshots are taken and removed meanwhile.
-//! Whoever needs the whole volume waits until the loan has ended, for which its holder [looks](VolumeLock::is_recalled).
+//! A volume is exported while it is sent to a standby copy. That may take days, and its snapshots are taken and removed
+//! meanwhile. A caller that needs the whole volume waits until the export has ended; the exporter
+//! [polls](VolumeLock::is_recalled) for such callers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -72,12 +73,12 @@ impl VolumeLock {
         VolumeGuard::VolumeExporter(self.exports.read_owned().await)
     }
 
-    /// Locks the volume for taking or removing a snapshot that no loan needs.
+    /// Locks the volume for taking or removing a snapshot that no export needs.
     pub async fn snapshot(self) -> VolumeGuard {
         VolumeGuard::Snapshot(self.content.write_owned().await)
     }
 
-    /// The same if nobody but those who have lent the volume uses it now. This keeps no reader waiting.
+    /// The same, if the volume is currently used only by exports. Never blocks a reader.
     pub fn try_snapshot(self) -> Option<VolumeGuard> {
         self.content.try_write_owned().ok().map(VolumeGuard::Snapshot)
     }
@@ -99,7 +100,7 @@ impl VolumeLock {
         self.content.try_read().is_err()
     }
 
-    /// Whether somebody needs the whole volume, and waits for the end of all loans.
+    /// Whether a caller needs the whole volume and is waiting for all exports to end.
     pub fn is_recalled(&self) -> bool {
         self.exports.try_read().is_err()
     }

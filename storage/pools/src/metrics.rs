@@ -29,10 +29,10 @@ impl PoolMetrics {
             free: gauge("basalt_storage_pool_free_bytes", "Free space of the storage pool on this member.")?,
             growth: gauge(
                 "basalt_storage_pool_growth_bytes_per_second",
-                "By how much the free space has shrunk in each second of the last hours.",
+                "Decrease in free space per second over the last few hours.",
             )?,
             healthy: gauge("basalt_storage_pool_healthy", "1 when the disks of the storage pool have no fault.")?,
-            unknown: gauge("basalt_storage_pool_unknown_volumes", "Volumes that the cluster does not know.")?,
+            unknown: gauge("basalt_storage_pool_unknown_volumes", "Volumes that the cluster does not know about.")?,
         })
     }
 

@@ -74,7 +74,7 @@ pub struct Unfit {
 }
 
 impl Unfit {
-    /// Whether the same would happen again, as far as one can tell.
+    /// Whether the same would happen again, as far as can be determined.
     pub fn lasts(&self, now: Timestamp, snapshots: &BTreeSet<SnapshotId>) -> bool {
         now < self.since.plus_secs(DAY) || !self.snapshots.is_disjoint(snapshots)
     }

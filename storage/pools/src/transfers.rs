@@ -1,4 +1,4 @@
-//! Volumes that are on their way to this host.
+//! Volumes in transit to this host.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -34,7 +34,7 @@ pub(crate) fn apply(target: Target<'_>, head: Head, stream: &mut Stream<impl Rea
     let tree = Tree::open(target.directory)?;
     let mut changes = Changes { tree, before, is_volume: target.is_volume, head, written: None };
     loop {
-        match stream.next()? {
+        match stream.next_command()? {
             Command { kind: Kind::End, .. } => return Ok(()),
             command => changes.make(command)?,
         }
@@ -74,7 +74,7 @@ impl Changes {
             Kind::Owner => owner(&tree.node(path)?, command, &Ids::default()),
             Kind::Times => tree.node(path)?.set_modified(command.time(Attribute::Modified)?),
             Kind::SetXattr | Kind::RemoveXattr => xattr(&tree.node(path)?, command),
-            Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("begins anew before its end")),
+            Kind::Subvolume | Kind::Snapshot | Kind::End => Err(bad("restarts before its end")),
         }?;
         // The name may mean another file now.
         self.written = None;
@@ -123,7 +123,7 @@ impl Changes {
 /// Changes the owner of an entry. `ids` says how the other server has shifted it.
 pub fn owner(node: &Node, command: Command<'_>, ids: &Ids) -> io::Result<()> {
     let id = |attribute| match command.small(attribute)? {
-        u32::MAX => Err(bad("has an owner that cannot be")),
+        u32::MAX => Err(bad("has an invalid owner")),
         id => Ok(id),
     };
     node.chown(ids.user(id(Attribute::Uid)?), ids.group(id(Attribute::Gid)?))?;
@@ -156,7 +156,7 @@ fn device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<()> {
     let kind = match command.small(Attribute::Mode)? & 0o170_000 {
         0o020_000 => NodeKind::CharDevice,
         0o060_000 => NodeKind::BlockDevice,
-        _ => return Err(bad("has a device of an unknown kind")),
+        _ => return Err(bad("has a device of an unknown type")),
     };
     tree.mknod(path, kind, 0o600, command.number(Attribute::Device)?)
 }

@@ -3,7 +3,7 @@
 //! A directory is found by the number of its subvolume and its own number there, never by a path: whatever a guest does with
 //! its directories meanwhile, nothing else is reached.
 
-#![expect(unsafe_code, reason = "there are no safe functions for them")]
+#![expect(unsafe_code, reason = "no safe wrappers exist for them")]
 
 use std::ffi::OsStr;
 use std::io;

@@ -56,7 +56,7 @@ impl Limits for Subvolumes {
         if let Some(counted) = pool.counted(id)? {
             return Ok(counted.all);
         }
-        tracing::info!(pool = %directory.display(), "btrfs begins to count the space of subvolumes");
+        tracing::info!(pool = %directory.display(), "btrfs starts space accounting for subvolumes");
         call::count_space(&pool.directory)?;
         Ok(pool.counted(id)?.map_or(0, |counted| counted.all))
     }

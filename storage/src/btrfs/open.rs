@@ -102,10 +102,10 @@ pub(crate) async fn remove(
 /// The version of the tools, or why this host cannot have such pools.
 pub(crate) async fn probe(runner: &dyn CommandRunner) -> Result<String, String> {
     if !Path::new("/dev/btrfs-control").exists() {
-        return Err("the kernel has no btrfs".to_owned());
+        return Err("the kernel does not support btrfs".to_owned());
     }
     if !filesystem::kernel().is_ok_and(|found| found >= SINCE) {
-        return Err(format!("pools on btrfs need Linux {}.{}", SINCE.0, SINCE.1));
+        return Err(format!("btrfs pools require Linux {}.{}", SINCE.0, SINCE.1));
     }
     let done = runner.run(Invocation::new("btrfs").arg("--version")).await.map_err(|error| error.to_string())?;
     let text = done.text();
@@ -178,7 +178,8 @@ impl Setup {
             (Content::Btrfs, _) => Ok(true),
             (Content::Nothing, _) | (Content::Other, Source::Device(_) | Source::Directory(_)) => Ok(false),
             (Content::Other, Source::File { .. }) => {
-                let why = format!("{} holds no btrfs: restore it, or remove it to start over", disk.display());
+                let why =
+                    format!("{} contains no btrfs file system: restore it, or remove it to start over", disk.display());
                 Err(Error::invalid(&self.place, why))
             }
         }
@@ -204,7 +205,7 @@ impl Setup {
         }
         let stored = std::fs::rename(&new, path).and_then(|()| File::open(parent)?.sync_all());
         stored.map_err(|error| self.io("make file", error))?;
-        tracing::info!(file = %path.display(), "made a btrfs for {}", self.place);
+        tracing::info!(file = %path.display(), "created a btrfs file system for {}", self.place);
         Ok(())
     }
 
@@ -220,7 +221,7 @@ impl Setup {
         let directory = self.directory.display().to_string();
         if is_mounted {
             if let Err(error) = self.remount().await {
-                tracing::warn!(%error, "{} keeps its former mount options", self.place);
+                tracing::warn!(%error, "{} keeps its previous mount options", self.place);
             }
             return Ok(());
         }
@@ -244,7 +245,7 @@ impl Setup {
     /// Unmounts what was mounted only for a call that has failed. Returns its error.
     async fn give_up(&self, was_mounted: bool, error: Error) -> Error {
         if !was_mounted && let Err(error) = self.unmount().await {
-            tracing::warn!(%error, "a file system that is not used stays mounted");
+            tracing::warn!(%error, "an unused file system remains mounted");
         }
         error
     }

@@ -88,14 +88,16 @@ impl BtrfsBuild {
         let (head, mut stream) = spawn_blocking("read stream", move || (stream.begin(), stream)).await?;
         let head = head.map_err(|error| refused(&self.place, error))?;
         if let Some(parent) = head.parent.filter(|parent| !self.names.contains(parent)) {
-            return Err(Error::invalid("stream", format!("changes state {parent}, which is not the present one")));
+            return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
         let attached = self.build.state(head.parent.is_some(), None).await?;
         let (trees, directory) = (self.trees.clone(), attached.volume().to_owned());
         let receive = move || Receiver::new(&trees, &directory).and_then(|receiver| receiver.run(head, &mut stream));
         spawn_blocking("receive volume", receive).await?.map_err(|error| refused(&self.place, error))?;
         match attached.root() {
-            Some(root) if !root.path.is_dir() => Err(Error::invalid("stream", "holds no files of a volume")),
+            Some(root) if !root.path.is_dir() => {
+                Err(Error::invalid("stream", "does not contain the files of a volume"))
+            }
             Some(_) | None => Ok(head.state),
         }
     }

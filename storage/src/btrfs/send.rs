@@ -60,8 +60,8 @@ impl BtrfsStreams {
     async fn prepare(&self, id: VolumeId, snapshot: SnapshotId, directory: PathBuf) -> Result<Vec<Part>, Error> {
         let (guid, view) = (self.guid(id, snapshot).await?, self.store.view(id, Point::Snapshot(snapshot)).await?);
         if view.shifted().is_some() {
-            let why = "its owner ids are shifted, and would arrive like that";
-            return Err(Error::unsupported(format!("snapshot {snapshot} as a stream of btrfs"), why));
+            let why = "its owner IDs are shifted and would be transferred that way";
+            return Err(Error::unsupported(format!("snapshot {snapshot} as a btrfs stream"), why));
         }
         let trees = self.trees.clone();
         let parts = spawn_blocking("prepare stream", move || parts(&trees, &view, guid, &directory)).await?;

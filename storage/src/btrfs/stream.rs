@@ -53,7 +53,7 @@ pub(super) struct Frame {
 impl Frame {
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         let path = self.path.as_os_str().as_bytes();
-        let length = u16::try_from(path.len()).map_err(|_| bad("has a subvolume with too long a path"))?;
+        let length = u16::try_from(path.len()).map_err(|_| bad("has a subvolume path that is too long"))?;
         Ok([&FRAME[..], &[u8::from(self.read_only)], &length.to_le_bytes(), path].concat())
     }
 }
@@ -82,7 +82,7 @@ impl<R: Read> Stream<R> {
         let mut magic = [0; MAGIC.len()];
         self.fill(&mut magic)?;
         if magic != *MAGIC {
-            return Err(bad("is not one of btrfs"));
+            return Err(bad("is not a btrfs stream"));
         }
         let mut version = [0; 4];
         self.fill(&mut version)?;
@@ -90,12 +90,12 @@ impl<R: Read> Stream<R> {
             VERSION => {}
             other => return Err(bad(&format!("has version {other}, and only {VERSION} is supported"))),
         }
-        let first = self.next()?;
+        let first = self.next_command()?;
         let state = first.uuid(Attribute::Uuid)?;
         match first.kind {
             Kind::Subvolume => Ok(Head { state, parent: None }),
             Kind::Snapshot => Ok(Head { state, parent: Some(first.uuid(Attribute::CloneUuid)?) }),
-            other => Err(bad(&format!("begins with {other:?} and does not say what it holds"))),
+            other => Err(bad(&format!("begins with {other:?} and does not say what it contains"))),
         }
     }
 
@@ -107,7 +107,7 @@ impl<R: Read> Stream<R> {
         }
         self.fill(&mut magic[1..])?;
         if magic != *FRAME {
-            return Err(bad("continues after its end"));
+            return Err(bad("has trailing data"));
         }
         self.fill(&mut head)?;
         let mut path = vec![0; usize::from(u16::from_le_bytes([head[1], head[2]]))];
@@ -117,7 +117,7 @@ impl<R: Read> Stream<R> {
     }
 
     /// Reads the next command.
-    pub fn next(&mut self) -> io::Result<Command<'_>> {
+    pub fn next_command(&mut self) -> io::Result<Command<'_>> {
         let mut head = [0; HEAD];
         self.fill(&mut head)?;
         let [a, b, c, d, kind @ .., e, f, g, h] = head;
@@ -183,9 +183,9 @@ impl<'a> Command<'a> {
     pub fn time(&self, wanted: Attribute) -> io::Result<(i64, u32)> {
         let found = match self.value(wanted)?.split_first_chunk() {
             Some((seconds, [a, b, c, d])) => (i64::from_le_bytes(*seconds), u32::from_le_bytes([*a, *b, *c, *d])),
-            Some(_) | None => return Err(bad("has a time of the wrong length")),
+            Some(_) | None => return Err(bad("has a timestamp of the wrong length")),
         };
-        if found.1 < 1_000_000_000 { Ok(found) } else { Err(bad("has a time that cannot be")) }
+        if found.1 < 1_000_000_000 { Ok(found) } else { Err(bad("has an invalid timestamp")) }
     }
 }
 
@@ -230,13 +230,13 @@ mod tests {
         let mut stream = Stream::new(bytes.as_slice());
         let head = Head { state: ONE, parent: Some(TWO) };
         assert_eq!(stream.begin().unwrap(), head);
-        let times = stream.next().unwrap();
+        let times = stream.next_command().unwrap();
         assert_eq!((times.kind, times.path(Attribute::Path).unwrap()), (Kind::Times, Path::new("a/b")));
         assert_eq!(times.time(Attribute::Modified).unwrap(), (0x0101_0101_0101_0101, 0x0101_0101));
         assert!(times.number(Attribute::Path).is_err() && times.value(Attribute::Data).is_err());
-        assert_eq!(stream.next().unwrap().kind, Kind::End);
+        assert_eq!(stream.next_command().unwrap().kind, Kind::End);
         assert_eq!(stream.begin_inner().unwrap(), Some((frame, head)));
-        while stream.next().unwrap().kind != Kind::End {}
+        while stream.next_command().unwrap().kind != Kind::End {}
         assert_eq!(stream.begin_inner().unwrap(), None);
     }
 
@@ -246,7 +246,7 @@ mod tests {
         let run = |bytes: &[u8]| -> io::Result<()> {
             let mut stream = Stream::new(bytes);
             stream.begin()?;
-            while stream.next()?.kind != Kind::End {}
+            while stream.next_command()?.kind != Kind::End {}
             Ok(())
         };
         run(&whole).unwrap();

@@ -176,11 +176,14 @@ impl Trees for Subvolumes {
         let top = call::subvolume(&source)?.id;
         let below = pool.below(top)?;
         if below.len() > MOST {
-            return Err(io::Error::other(format!("it contains {} subvolumes, and {MOST} can be copied", below.len())));
+            return Err(io::Error::other(format!(
+                "it contains {} subvolumes; at most {MOST} can be copied",
+                below.len()
+            )));
         }
         call::snapshot(&source, parent, name)?;
         let copy = call::subvolume(File::open(to)?)?.id;
-        // It has the limit of the other one, and may be full: there would be no room for what it gets now.
+        // It has the original's limit and may be full, which would leave no space for what is added now.
         pool.set_limit(copy, None)?;
         let (mut copies, mut read_only) = (HashMap::from([(top, copy)]), Vec::new());
         for nested in below {

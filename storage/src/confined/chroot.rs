@@ -156,7 +156,7 @@ impl Node {
     /// Opens exactly this regular file.
     pub fn reopen(&self, read: bool, write: bool, append: bool) -> io::Result<File> {
         if self.attributes().kind != NodeKind::File {
-            return Err(invalid_path("names no regular file"));
+            return Err(invalid_path("does not refer to a regular file"));
         }
         let mut flags = match (read, write) {
             (true, true) => OFlags::RDWR,

@@ -147,7 +147,7 @@ impl Node {
     pub fn set_xattr(&self, name: impl AsRef<OsStr>, value: &[u8]) -> io::Result<()> {
         let name = name.as_ref();
         if name.as_bytes().contains(&0) {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the attribute's name holds a zero byte"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the attribute name contains a zero byte"));
         }
         Ok(fs::setxattr(self.proc_path().as_str(), name, value, XattrFlags::empty())?)
     }

@@ -226,7 +226,7 @@ impl Inner {
             self.abilities.trees.sync_copies(&staged.directory.path)
         };
         synced.map_err(failed)?;
-        // Only what is on disk is counted, and the content may leave no room for another file.
+        // Only what is on disk is counted, and the content may leave no space for another file.
         self.fit_files(&staged.volume(), to)?;
         let snapshots = stamp.arrived().unwrap_or_else(|| stamp.snapshots());
         cancellation.commit(|| {

@@ -50,7 +50,7 @@ impl Inner {
         };
         let used = limits.used(directory).map_err(failed)?;
         if used > size {
-            return Err(Error::invalid("size", format!("must be at least {used} bytes, which the content takes")));
+            return Err(Error::invalid("size", format!("must be at least {used} bytes, the size of the content")));
         }
         limits.set_limit(directory, Some(size)).map_err(failed)
     }

@@ -20,8 +20,8 @@ use crate::{Attached, Content, Error, NewVolume, Owner};
 const ASIDE: &str = "old";
 
 impl Inner {
-    /// The volume if it is complete. A volume with another epoch is an error, unless it is to be replaced. If the
-    /// volume has to be made, this removes what is left of earlier attempts.
+    /// The volume if it is complete. A volume with another epoch is an error, unless it will be replaced. If the volume
+    /// has to be created, this removes the leftovers of earlier attempts.
     pub(super) fn existing_or_clean(&self, wanted: &NewVolume) -> Result<Option<Attached>, Error> {
         self.check_size(wanted)?;
         match self.stamp(wanted.id)? {

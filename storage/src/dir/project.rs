@@ -36,7 +36,7 @@ impl Projects {
         match call::quota(&directory, 1) {
             Ok(_) => Ok(Some(Projects { directory })),
             Err(error) => {
-                tracing::warn!(path = %base.display(), %error, "the quotas of this file system cannot be used");
+                tracing::warn!(path = %base.display(), %error, "quotas cannot be used on this file system");
                 Ok(None)
             }
         }

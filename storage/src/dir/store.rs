@@ -154,7 +154,7 @@ impl Volumes for DirStore {
     }
 
     async fn fault(&self) -> Result<Option<String>, Error> {
-        self.blocking("look at file system", |inner| {
+        self.blocking("inspect file system", |inner| {
             let readonly = filesystem::is_readonly(&inner.base).map_err(|error| inner.failed("look at", error))?;
             Ok(readonly.then(|| "its file system is read-only".to_owned()))
         })
@@ -172,7 +172,7 @@ impl Inner {
     }
 
     pub(super) fn no_quota(&self) -> Error {
-        let why = "plain directories limit the size of files only on ext4 and xfs that are mounted with prjquota";
+        let why = "plain directories support size limits only on ext4 and xfs mounted with prjquota";
         Error::unsupported(self.place(), why)
     }
 
@@ -200,7 +200,7 @@ impl Inner {
         } else {
             Err(Error::Host {
                 place: self.place(),
-                step: format!("the pool in {} is gone", self.base.display()),
+                step: format!("the pool in {} no longer exists", self.base.display()),
                 source: "its disk is not mounted any more: mount it again, or restart basaltd".into(),
             })
         }
@@ -256,7 +256,7 @@ impl Inner {
         let (stamp, temp) = (self.new_stamp(volume)?, self.temp_path());
         let made = self.fill(&temp, volume, image).and_then(|()| {
             stamp.write(&temp).map_err(|error| self.failed("stamp volume", error))?;
-            // After the last file, as the content may leave no room for it.
+            // After the last file, as the content may leave no space for it.
             self.fit_files(&temp, volume)?;
             if stamp.replaced {
                 // It must be on disk before the old volume goes.
@@ -305,7 +305,7 @@ impl Inner {
     pub(super) fn measure(&self, directory: &Path, what: &str) -> Result<u64, Error> {
         let used = self.abilities.trees.used(directory).map_err(|error| self.failed("measure volume", error))?;
         used.ok_or_else(|| {
-            Error::unsupported(what, "its space is not counted: no volume in the pool has had a size yet")
+            Error::unsupported(what, "its usage is not tracked: no volume in the pool has had a size yet")
         })
     }
 }

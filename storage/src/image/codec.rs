@@ -51,7 +51,7 @@ pub fn classify(head: &[u8]) -> Result<Format, &'static str> {
         [b'Q', b'F', b'I', 0xfb, ..] => Ok(Format::Qcow2),
         [b'B', b'Z', b'h', ..] => Ok(Format::Tar(Compression::Bzip2)),
         [4, 0x22, 0x4d, 0x18, ..] => Ok(Format::Tar(Compression::Lz4)),
-        [2, 0x21, 0x4c, 0x18, ..] => Err("is in the old format of lz4, which is not supported: use gzip, xz or zstd"),
+        [2, 0x21, 0x4c, 0x18, ..] => Err("uses the legacy lz4 format, which is not supported: use gzip, xz or zstd"),
         _ if is_tar(head) => Ok(Format::Tar(Compression::Plain)),
         // No magic number: the usual parameters, and the low bytes of a window of whole pages.
         [0x5d, 0, 0, ..] => Ok(Format::Tar(Compression::Lzma)),

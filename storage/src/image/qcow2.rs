@@ -64,7 +64,7 @@ impl Header {
             return Err("is not a qcow2 disk");
         }
         if !(2..=3).contains(&version) {
-            return Err("has an unsupported version of qcow2");
+            return Err("has an unsupported qcow2 version");
         }
         if backing != 0 {
             return Err("is an overlay on another disk (it has a backing file)");
@@ -160,8 +160,8 @@ fn convert(source: &Path, target: &Path, size: u64) -> Invocation {
 fn limited(deadline: Duration, length: u64) -> Invocation {
     let length = if length == u64::MAX { "unlimited".to_owned() } else { length.to_string() };
     let seconds = deadline.as_secs();
-    // At the soft limit the program gets a signal that tells why. If both limits were equal it would be killed, as if
-    // memory had run out.
+    // At the soft limit the program gets a signal that identifies the cause. If both limits were equal it would be
+    // killed, as if out of memory.
     Invocation::new("prlimit")
         .args([format!("--cpu={seconds}:{}", seconds + 10), format!("--as={MEMORY}"), format!("--fsize={length}")])
         .arg(PROGRAM)
@@ -201,7 +201,8 @@ fn says_unwritten(stderr: &str) -> bool {
     stderr.lines().any(|line| line.contains("error while writing") && line.contains("Input/output error"))
 }
 
-/// The program reports data that it cannot unpack like a file that the host cannot read: only reading the file tells.
+/// The program reports data that it cannot unpack the same way as a file that the host cannot read: only reading the
+/// file distinguishes them.
 async fn reread(source: &Path) -> Result<(), Error> {
     let path = source.to_owned();
     let read = spawn_blocking("read disk", move || io::copy(&mut File::open(path)?, &mut io::sink())).await?;

@@ -76,7 +76,7 @@ impl Action {
 pub(crate) enum Refusal {
     #[error("{} {why}", shown(.path))]
     Member { path: Vec<u8>, why: &'static str },
-    #[error("it holds more than {0} members")]
+    #[error("it contains more than {0} entries")]
     TooMany(u64),
     #[error("it unpacks to more than {0} bytes, which is too much for an image of its size")]
     TooLarge(u64),
@@ -147,7 +147,7 @@ impl Rules {
         self.count(member.stored())?;
         let refuse = |why| Refusal::Member { path: member.path.clone(), why };
         if i64::try_from(member.size).is_err() {
-            return Err(refuse("is larger than a file can be"));
+            return Err(refuse("is larger than the maximum file size"));
         }
         let parts = self.split(&member.path).map_err(refuse)?;
         let (first, depth) = match (part, parts.first()) {
@@ -169,7 +169,7 @@ impl Rules {
                     self.tree(inner, part, member).map_err(refuse)
                 }
                 MemberKind::Symlink | MemberKind::Fifo | MemberKind::Device => {
-                    Err(refuse("is neither a file nor a directory, and templates must be"))
+                    Err(refuse("is neither a file nor a directory, as required for templates"))
                 }
             };
         }

@@ -79,7 +79,7 @@ pub(super) fn read(
     let most = rules.allowed().saturating_mul(2).saturating_add(64 << 20);
     let stream: Box<dyn Read + Send> = Box::new(Bounded { inner: stream, left: most });
     let mut reader = TarReader::new(stream);
-    while let Some(member) = reader.next().map_err(|error| broken(IMAGE, &error))? {
+    while let Some(member) = reader.next_member().map_err(|error| broken(IMAGE, &error))? {
         let action = rules.admit(part, &member).map_err(refused)?;
         let mut data = Data { reader: &mut reader, member: &member };
         visit(&action, &member, &mut data)?;
@@ -115,7 +115,7 @@ pub(super) fn whole(files: &ImageFiles, limits: &Limits) -> Result<Found, Error>
     if let Some(rootfs) = &files.rootfs {
         kind = Some(root_kind(rootfs, &mut rules)?);
     }
-    let kind = kind.ok_or_else(|| Error::invalid("image", "holds neither rootfs/ nor a disk image"))?;
+    let kind = kind.ok_or_else(|| Error::invalid("image", "contains neither rootfs/ nor a disk image"))?;
     Ok(Found { metadata, kind })
 }
 
@@ -168,12 +168,12 @@ pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
 pub fn broken(what: &str, error: &io::Error) -> Error {
     match error.raw_os_error() {
         Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
-        None => Error::invalid(what, format!("is corrupt, cut off or not supported: {error}")),
+        None => Error::invalid(what, format!("is corrupt, truncated or not supported: {error}")),
     }
 }
 
 pub(super) fn two_roots() -> Error {
-    Error::invalid("image", "holds both a rootfs and a disk")
+    Error::invalid("image", "contains both a rootfs and a disk")
 }
 
 struct Bounded<R> {
@@ -185,7 +185,10 @@ impl<R: Read> Read for Bounded<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let got = self.inner.read(buffer)?;
         self.left = self.left.checked_sub(got as u64).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "it unpacks to far more bytes than an image of its size should")
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it unpacks to far more bytes than expected for an image of its size",
+            )
         })?;
         Ok(got)
     }

@@ -31,7 +31,7 @@ pub fn readable() -> bool {
     directories.iter().any(|directory| Path::new(directory).join(PROGRAM).exists())
 }
 
-/// Checks the superblock: enough to tell a complete file from one that was cut off.
+/// Checks the superblock: enough to distinguish a complete file from a truncated one.
 pub(super) fn check(path: &Path) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io(path.display().to_string(), "read squashfs", error);
     let mut file = File::open(path).map_err(failed)?;
@@ -48,7 +48,7 @@ pub(super) fn check(path: &Path) -> Result<(), Error> {
 fn fault(block: &[u8; 96], length: u64) -> Option<&'static str> {
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| block[at + i]));
     if u16::from_le_bytes([block[28], block[29]]) != 4 {
-        return Some("is not of version 4");
+        return Some("is not version 4");
     }
     if number(40) > length { Some("is cut off") } else { None }
 }
@@ -159,7 +159,7 @@ fn remove_devices(root: &Path) -> Result<(), Error> {
     // Those in /dev are no loss: every guest gets its own there.
     let count = devices.iter().filter(|path| !path.starts_with("dev")).count();
     if count > 0 {
-        tracing::info!(count, "left out device nodes of an image");
+        tracing::info!(count, "skipped device nodes in an image");
     }
     devices.iter().try_for_each(|path| tree.remove(path)).map_err(failed)
 }

@@ -87,7 +87,7 @@ impl<R: Read> TarReader<R> {
 
     /// The next member; `None` after the end marker, however often it is asked for. A stream without an end marker was cut
     /// off.
-    pub fn next(&mut self) -> io::Result<Option<Member>> {
+    pub fn next_member(&mut self) -> io::Result<Option<Member>> {
         if self.ended {
             return Ok(None);
         }
@@ -146,7 +146,7 @@ impl<R: Read> TarReader<R> {
             [] | [Segment { offset: 0, .. }] if member.stored() == member.size => {
                 Ok(MemberData { reader: self, left: member.size })
             }
-            _ => Err(bad("a member has holes where none can be")),
+            _ => Err(bad("an entry has holes but cannot be sparse")),
         }
     }
 
@@ -167,7 +167,7 @@ impl<R: Read> TarReader<R> {
             } else if ended {
                 return Ok(None);
             } else {
-                return Err(bad("a header has a wrong checksum"));
+                return Err(bad("a header checksum does not match"));
             }
         }
         if ended { Ok(None) } else { Err(cut_off()) }
@@ -212,7 +212,7 @@ impl<R: Read> TarReader<R> {
         self.pending = padded(stored)?;
         let sparse = match (header.as_gnu(), header.entry_type().is_gnu_sparse()) {
             (Some(gnu), true) => Some(sparse::gnu(gnu, &mut self.stream)?),
-            (None, true) => return Err(bad("a sparse member has no GNU header")),
+            (None, true) => return Err(bad("a sparse entry has no GNU header")),
             (_, false) if pax.has_prefix("GNU.sparse.") => {
                 let (map, taken) = sparse::pax(pax, &mut self.stream, stored)?;
                 self.pending -= taken;
@@ -288,7 +288,7 @@ fn kind(header: &Header) -> io::Result<MemberKind> {
         b'3' | b'4' => MemberKind::Device,
         b'5' | INCREMENTAL => MemberKind::Dir,
         b'6' => MemberKind::Fifo,
-        other => return Err(bad(&format!("a member has the unknown type {:?}", char::from(other)))),
+        other => return Err(bad(&format!("an entry has unknown type {:?}", char::from(other)))),
     })
 }
 

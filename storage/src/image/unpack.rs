@@ -315,16 +315,17 @@ impl<'a> Unpacker<'a> {
             self.context(path, self.tree.node(path).and_then(|node| node.set_modified(*modified)))?;
         }
         if self.devices > 0 {
-            tracing::info!(pool = self.place, of = self.what, count = self.devices, "left out device nodes");
+            tracing::info!(pool = self.place, of = self.what, count = self.devices, "skipped device nodes");
         }
         Ok(())
     }
 
     fn context<T, E: Into<io::Error>>(&self, path: &Path, result: Result<T, E>) -> Result<T, Error> {
         result.map_err(Into::into).map_err(|error: io::Error| match error.kind() {
-            io::ErrorKind::FileTooLarge => {
-                Error::invalid(self.what, format!("{} is larger than files can be in {}", path.display(), self.place))
-            }
+            io::ErrorKind::FileTooLarge => Error::invalid(
+                self.what,
+                format!("{} is larger than the maximum file size in {}", path.display(), self.place),
+            ),
             _ => Error::io(self.place, format!("unpack {}", path.display()), error),
         })
     }

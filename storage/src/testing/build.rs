@@ -46,7 +46,7 @@ async fn states(store: &Store) {
     is_invisible(store, to.id).await;
     ok(build.snapshot(names[0], guid).await);
     let root = root_of(build.state(true, None).await);
-    assert_eq!(read(&root.path), "a: only-a", "it begins with the state before");
+    assert_eq!(read(&root.path), "a: only-a", "it starts from the previous state");
     write(&root, "b");
     ok(build.snapshot(names[1], names[1].into()).await);
     is_invisible(store, to.id).await;
@@ -125,14 +125,14 @@ async fn refreshes(store: &Store) {
         is_untouched(store, id, taken).await;
     }
     if let Some(mut build) = ok(store.streams.renew(&to).await) {
-        assert_eq!(read(&root_of(build.state(true, None).await).path), NOW, "it begins with the present content");
+        assert_eq!(read(&root_of(build.state(true, None).await).path), NOW, "it starts from the current content");
         drop(build);
         is_untouched(store, id, taken).await;
     }
     let (name, guid) = (new_snapshot(), foreign());
     let mut build = begin(store, &to, Some(taken[0])).await;
     let root = root_of(build.state(true, None).await);
-    assert_eq!(read(&root.path), "a: only-a", "it begins with the base");
+    assert_eq!(read(&root.path), "a: only-a", "it starts from the base");
     write(&root, "c");
     ok(build.snapshot(name, guid).await);
     write(&root_of(build.state(true, None).await), "d");

@@ -23,7 +23,7 @@ async fn top_directories(store: &Store) {
     for (initial, expect) in [(Initial::default(), (0, 0, 0o711)), (given, (7, 8, 0o2750))] {
         let volume = NewVolume { initial, ..NewVolume::custom(id(), Epoch(2), Content::Files, None) };
         let top = |attached: Result<Attached, Error>| {
-            let found = std::fs::metadata(directory(ok(attached)).path).expect("the top directory exists");
+            let found = std::fs::metadata(directory(ok(attached)).path).expect("the root directory exists");
             (found.uid(), found.gid(), found.mode() & 0o7777)
         };
         assert_eq!(top(store.volumes.ensure(&volume, Origin::Empty).await), expect);

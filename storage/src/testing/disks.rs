@@ -43,7 +43,7 @@ impl Disk {
         let mut text = [0; 1];
         let disk = File::open(&self.disk).expect("a disk can be opened");
         disk.read_exact_at(&mut text, AT).expect("a disk can be read");
-        let nvram = std::fs::read_to_string(self.state.join("nvram")).expect("the engine's files are there");
+        let nvram = std::fs::read_to_string(self.state.join("nvram")).expect("the engine's files exist");
         format!("{}{nvram}", char::from(text[0]))
     }
 }
@@ -139,7 +139,7 @@ async fn transfers(subject: &Subject) {
     let (to, name, mut stream) = (new_disk(None), new_snapshot(), Vec::new());
     let selection = Selection { point: Point::Now, snapshots: vec![(snapshot, name)] };
     ok(store.streams.send(from.id, &selection, &mut stream, &progress).await);
-    assert!(stream.len() < 1 << 20, "{} bytes: a stream holds no zeros", stream.len());
+    assert!(stream.len() < 1 << 20, "{} bytes: a stream contains no zeros", stream.len());
     let wrong = new_files(id(), Epoch(1), None);
     assert_eq!(kind(store.streams.receive(&wrong, &mut stream.as_slice(), &progress).await), ErrorKind::Invalid);
     ok(store.volumes.destroy(wrong.id).await);
@@ -151,7 +151,7 @@ async fn transfers(subject: &Subject) {
     ok(store.volumes.destroy(from.id).await);
 }
 
-/// Streams in the pool's own format carry the disk and the engine's files.
+/// Streams in the pool's native format contain the disk and the engine's files.
 async fn native_streams(subject: &Subject) {
     let (store, progress) = (&subject.store, Progress::new());
     let Some(native) = &store.native else { return };
@@ -183,7 +183,7 @@ async fn states(subject: &Subject) {
         ok(build.snapshot(name, name.into()).await);
     }
     let disk = Disk::of(build.state(true, None).await);
-    assert_eq!((disk.read().as_str(), disk.size), ("bb", 64 << 20), "it is the state before");
+    assert_eq!((disk.read().as_str(), disk.size), ("bb", 64 << 20), "it is the previous state");
     let disk = Disk::of(build.state(false, Some(256 << 20)).await);
     disk.write("c");
     assert_eq!(Disk::of(build.finish().await).size, 256 << 20);

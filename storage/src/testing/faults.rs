@@ -113,7 +113,7 @@ async fn fill(store: &Store, ballast: &Root) {
     is_free_again(store).await;
 }
 
-/// Whether a call has failed, for which only a lack of space is accepted. The space that it took comes back.
+/// Whether a call has failed; only an out-of-space error is accepted. The space that it used is released.
 async fn lacks_space<T>(store: &Store, result: Result<T, Error>) -> bool {
     let Err(error) = result else { return false };
     assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}: {error:?}");

@@ -12,7 +12,7 @@ pub(super) fn new_snapshot() -> SnapshotId {
     SnapshotId(Uuid::new_v4())
 }
 
-/// Marks the current state of a volume, so that [`read`] can tell it from others.
+/// Marks the current state of a volume, so that [`read`] can distinguish it from others.
 pub(super) fn write(root: &Root, text: &str) {
     let directory = root.path.join("d");
     std::fs::create_dir_all(&directory).expect("a root can be written");
@@ -80,7 +80,7 @@ async fn restores(subject: &Subject) {
     for (at, turn) in [2, 0, 0, 1, 2, 2, 0].into_iter().enumerate() {
         let root = root_of(snapshots.restore(id, taken[turn]).await);
         assert_eq!(read(&root.path), moments[turn], "restore {at}");
-        assert_eq!(ok(snapshots.list(id).await), taken, "all snapshots stay (restore {at})");
+        assert_eq!(ok(snapshots.list(id).await), taken, "all snapshots remain (restore {at})");
         let found = ok(store.volumes.list().await);
         assert_eq!((found.len(), found[0].epoch, found[0].complete), (1, Epoch(3), true), "and so does the stamp");
         assert_eq!(ok(make_files(store, id, Epoch(3), Origin::Empty, size).await), root);

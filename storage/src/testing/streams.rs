@@ -131,7 +131,7 @@ async fn refusals(subject: &Subject) {
         assert!(ok(store.volumes.find(to.id).await).is_none_or(|found| !found.complete));
     }
     ok(make_files(store, to.id, to.epoch, Origin::Empty, None).await);
-    assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing of a refused copy is left");
+    assert!(ok(store.snapshots.list(to.id).await).is_empty(), "nothing is left of a rejected copy");
     ok(store.volumes.destroy(to.id).await);
     if !subject.quotas {
         let sized = NewVolume { size: Some(1 << 20), ..to };

@@ -112,7 +112,7 @@ fn check_head(head: &[u8; HEAD]) -> io::Result<()> {
 fn length(header: &[u8]) -> io::Result<usize> {
     let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
     let length = usize::try_from(length).ok().filter(|length| *length <= PAYLOAD);
-    length.ok_or_else(|| bad("holds a block that is too long"))
+    length.ok_or_else(|| bad("contains a block that is too long"))
 }
 
 fn sum(number: u64, block: &[u8]) -> [u8; 4] {
@@ -315,7 +315,7 @@ impl Reader {
     pub(super) fn end(mut self) -> io::Result<()> {
         match self.at == self.block.len() && !self.next()? {
             true => Ok(()),
-            false => Err(bad("continues after its end")),
+            false => Err(bad("has trailing data")),
         }
     }
 
@@ -326,7 +326,7 @@ impl Reader {
         }
         let block = (self.blocks)()?;
         if block[4..HEADER] != sum(self.number, &block) {
-            return Err(bad("is damaged: a checksum is wrong"));
+            return Err(bad("is damaged: checksum mismatch"));
         }
         self.number += 1;
         self.at = HEADER;

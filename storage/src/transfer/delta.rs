@@ -88,7 +88,7 @@ pub async fn send_changes(
             (Ok(Known::Described(Box::new(description))), Some((sender, input)))
         }
     };
-    let known = known.map_err(|error| Error::io(&place, "open the state before", error))?;
+    let known = known.map_err(|error| Error::io(&place, "open the previous state", error))?;
     let compare = spawn_blocking("compare volumes", move || compare::changes(known, &now, blocks));
     let work = async { tokio::join!(compare, block::write(made, out, &unseen)) };
     let (compared, written) = match described {

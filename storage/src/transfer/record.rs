@@ -139,7 +139,7 @@ impl Record {
             }
             Record::Special(meta, kind, device) => {
                 meta.write(b'S', out)?;
-                out.put(&[special(*kind).ok_or_else(|| bad("cannot hold such an entry"))?])?;
+                out.put(&[special(*kind).ok_or_else(|| bad("cannot represent this entry type"))?])?;
                 out.put(&device.to_le_bytes())
             }
             Record::HardLink { name, existing } => {
@@ -178,7 +178,7 @@ impl Record {
             b'S' => {
                 let (meta, kind) = (Meta::read(input)?, byte(input)?);
                 let kind = SPECIAL.iter().find(|(code, _)| *code == kind).map(|(_, kind)| *kind);
-                Record::Special(meta, kind.ok_or_else(|| bad("holds an entry of an unknown kind"))?, number(input)?)
+                Record::Special(meta, kind.ok_or_else(|| bad("contains an entry of an unknown type"))?, number(input)?)
             }
             b'H' => {
                 let name = name(input)?;
@@ -193,7 +193,7 @@ impl Record {
             b'P' => Record::Patch(Meta::read(input)?, number(input)?),
             b'B' => Record::Disk(number(input)?),
             b'M' => Record::Mark(number(input)?),
-            _ => return Err(bad("holds a record of an unknown kind")),
+            _ => return Err(bad("contains a record of an unknown type")),
         })
     }
 }
@@ -218,7 +218,7 @@ fn label(input: &mut Reader) -> io::Result<Label> {
             input.exact(&mut id)?;
             Ok(Label::Snapshot(SnapshotId(uuid::Uuid::from_bytes(id))))
         }
-        _ => Err(bad("holds a tree of an unknown kind")),
+        _ => Err(bad("contains a tree of an unknown type")),
     }
 }
 
@@ -233,7 +233,7 @@ impl Meta {
         out.put(&self.modified.1.to_le_bytes())?;
         let bytes: usize = self.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum();
         if self.xattrs.len() > XATTRS || bytes > XATTRS_BYTES {
-            return Err(bad("cannot hold so many extended attributes of one entry"));
+            return Err(bad("cannot represent this many extended attributes on one entry"));
         }
         out.put(&u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX).to_le_bytes())?;
         for (name, value) in &self.xattrs {
@@ -277,7 +277,7 @@ fn is_name(name: &[u8]) -> bool {
 
 fn text(out: &mut Writer, text: &[u8], most: usize) -> io::Result<()> {
     let length = u32::try_from(text.len()).ok().filter(|_| text.len() <= most);
-    let length = length.ok_or_else(|| bad(&format!("cannot hold more than {most} bytes of this")))?;
+    let length = length.ok_or_else(|| bad(&format!("cannot represent a field of more than {most} bytes")))?;
     out.put(&length.to_le_bytes())?;
     out.put(text)
 }
@@ -285,7 +285,7 @@ fn text(out: &mut Writer, text: &[u8], most: usize) -> io::Result<()> {
 fn read_text(input: &mut Reader, most: usize) -> io::Result<Vec<u8>> {
     let length = small(input)? as usize;
     if length > most {
-        return Err(bad("holds a text that is too long"));
+        return Err(bad("contains a string that is too long"));
     }
     input.bytes(length)
 }

@@ -163,7 +163,7 @@ impl<'a> Unpacker<'a> {
 
     fn end(self, entries: u64) -> Result<(), Error> {
         if !self.open.is_empty() || self.entries != entries {
-            return self.stream_context(Err(bad("lacks entries of a tree")));
+            return self.stream_context(Err(bad("is missing entries of a tree")));
         }
         self.remove_rest(self.root, &self.left)
     }

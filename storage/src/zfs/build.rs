@@ -31,9 +31,9 @@ pub(super) struct ZfsBuild {
     pub(super) base: Option<UserSnapshot>,
     /// Whether the dataset exists.
     pub(super) begun: bool,
-    /// Whether its disk is to be a zvol.
+    /// Whether its disk will be a zvol.
     pub(super) makes_zvol: bool,
-    /// Whether the limit of its files is in force.
+    /// Whether the limit on its files is in effect.
     pub(super) is_limited: bool,
     /// What is left of a stream that was cut off.
     pub(super) cut: Option<Cut>,

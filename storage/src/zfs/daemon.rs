@@ -34,13 +34,13 @@ impl Flavour {
     }
 }
 
-/// Held while a command runs that may make zfs-fuse mount something. The daemon tells its threads of a new mount
-/// through a pipe, in two writes. Those of two simultaneous mounts can mix; from then on the daemon may answer for none
-/// of its file systems, and release none that is unmounted.
+/// Held while a command runs that may make zfs-fuse mount something. The daemon notifies its threads of a new mount
+/// through a pipe, in two writes. The writes of two concurrent mounts can interleave; after that the daemon may stop
+/// serving all its file systems and releasing unmounted ones.
 #[derive(Debug)]
 pub(super) struct MountLock(#[allow(dead_code, reason = "the lock ends when this is dropped")] File);
 
-/// Waits until nobody else on this machine makes zfs-fuse mount anything.
+/// Waits until nothing else on this host is making zfs-fuse mount anything.
 pub(super) async fn lock_mounts() -> io::Result<MountLock> {
     let lock = || {
         let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(MOUNT_LOCK)?;

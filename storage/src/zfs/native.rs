@@ -1,4 +1,4 @@
-//! Streams in the format of ZFS. zfs-fuse, which can neither receive a clone nor go on after a cut, has none.
+//! Native ZFS streams. Unsupported with zfs-fuse, which can neither receive a clone nor resume after an interruption.
 //!
 //! ```text
 //!   volume of files       the output of `zfs send`
@@ -91,7 +91,7 @@ impl Native for ZfsStore {
         let changes = self.changes(id, base, point).await?;
         let part = [Part::Volume, Part::Disk].into_iter().find(|part| token.starts_with(part.letter()));
         let plain = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        let (Some(part), true) = (part, plain) else { return Err(Error::invalid("token", "is not one of ZFS")) };
+        let (Some(part), true) = (part, plain) else { return Err(Error::invalid("token", "is not a ZFS token")) };
         let token = &token[1..];
         self.check_token(token, &part.of(&changes.point.name())).await?;
         let out = Output { out, progress, in_pieces: changes.point.has_zvol };
@@ -223,7 +223,7 @@ impl NativeBuild for ZfsBuild {
             if rest == Some(Part::Disk) && *part == Part::Volume {
                 match input.read(&mut [0]).await.map_err(|error| self.unreadable(error))? {
                     0 => continue,
-                    _ => return Err(Error::invalid("stream refused", "it repeats what has come before")),
+                    _ => return Err(Error::invalid("stream refused", "it repeats data already received")),
                 }
             }
             let command = self.command(*part, &coming, rest == Some(*part));
@@ -284,13 +284,13 @@ impl ZfsBuild {
         match given.map_err(|error| self.unreadable(error))? {
             _ if received.is_err() => received.map_err(|error| self.refused(error)),
             true => Ok(()),
-            false => Err(Error::invalid("stream refused", "it continues after its end")),
+            false => Err(Error::invalid("stream refused", "it has trailing data")),
         }
     }
 
     fn unreadable(&self, error: io::Error) -> Error {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Error::invalid("stream refused", "it was cut off"),
+            io::ErrorKind::UnexpectedEof => Error::invalid("stream refused", "it is truncated"),
             _ => self.store.io("read stream", error),
         }
     }

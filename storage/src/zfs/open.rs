@@ -214,7 +214,7 @@ impl PoolSetup {
         }
         let name = member.and_then(|name| MemberName::new(name).ok());
         let copy = name.map(|name| state_id::is_copy(Path::new(&owner.state_dir), Path::new(state_dir), &name));
-        let copy = copy.transpose().map_err(|error| self.io("look for the pool's former directory", error))?;
+        let copy = copy.transpose().map_err(|error| self.io("look for the pool's previous directory", error))?;
         Ok(if copy == Some(false) { Ownership::Moved } else { Ownership::Theirs })
     }
 

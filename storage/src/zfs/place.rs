@@ -25,8 +25,8 @@ pub(super) enum Place {
 }
 
 impl ZfsStore {
-    /// Finds the place of a volume. One with another epoch is an error, unless it is to be replaced. What earlier
-    /// attempts have left is removed.
+    /// Finds the location of a volume. One with another epoch is an error, unless it will be replaced. Leftovers of
+    /// earlier attempts are removed.
     pub(super) async fn place(&self, wanted: &NewVolume) -> Result<Place, Error> {
         let (id, epoch, volume) = (wanted.id, wanted.epoch, self.names.volume(wanted.id));
         match self.stamp_of(id).await? {
@@ -61,7 +61,7 @@ impl ZfsStore {
         if *made != place {
             self.replace(volume.id, made).await?;
         }
-        // Only now: the pool need not have room for both. It is too late for an error, as the old volume is gone.
+        // Only now, so that the pool does not need space for both. It is too late to fail, as the old volume is gone.
         if volume.replaces
             && let Err(error) = self.reserve(volume, &place).await
         {

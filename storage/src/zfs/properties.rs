@@ -1,4 +1,4 @@
-//! Properties that a volume gets: stamps that tell whose it is, its limit, and the size of its blocks.
+//! Properties that a volume gets: stamps that identify whose it is, its limit, and its block size.
 
 use super::names::{CUSTOM, EPOCH, INSTANCE, OWNER};
 use super::quotas::Quotas;

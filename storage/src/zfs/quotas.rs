@@ -6,8 +6,8 @@
 //!   files and their snapshots    quota         reservation
 //!   disk                         its length    refreservation, of the zvol if it is one
 //! ```
-//! A volume has its limit from the start. Space is reserved when it has its content, or, if it replaces a volume or other
-//! content, when that has given up its own: the pool need not have room for both.
+//! A volume has its limit from the start. Space is reserved once it has its content or, if it replaces a volume or
+//! other content, once that has released its reservation: the pool does not need space for both.
 
 use std::collections::BTreeMap;
 

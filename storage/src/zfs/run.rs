@@ -58,7 +58,7 @@ impl Zfs {
         Error::Host {
             place: self.place.clone(),
             step: format!("{} is gone", self.names.root),
-            source: "another program has exported or destroyed it; basaltd imports it again when it starts".into(),
+            source: "another program has exported or destroyed it; basaltd imports it again at startup".into(),
         }
     }
 
@@ -83,7 +83,7 @@ impl Zfs {
         let found = self.get(snapshot, &["referenced"]).await.ok().flatten();
         match found.and_then(|found| found.bytes("referenced")) {
             Some(content) if content > limit => {
-                Error::invalid("size", format!("must be at least {content} bytes, which the content takes"))
+                Error::invalid("size", format!("must be at least {content} bytes, the size of the content"))
             }
             Some(_) | None => failed,
         }
@@ -267,14 +267,14 @@ impl Zfs {
         let look = spawn_blocking("look at mount", move || filesystem::is_mount_point(&looked_at));
         let found = match tokio::time::timeout(BUSY, look).await {
             Ok(found) => found?,
-            Err(_) => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the file system does not answer")),
+            Err(_) => Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the file system is not responding")),
         };
         found.map_err(|error| Error::io(&self.place, format!("look at {}", names::text(path)), error))
     }
 }
 
-/// Whether the command failed because its object does not exist. OpenZFS has words of its own for a snapshot that is to be
-/// destroyed.
+/// Whether the command failed because its object does not exist. OpenZFS uses a different message when destroying a
+/// snapshot.
 pub(super) fn is_missing(error: &ExecError) -> bool {
     const SAID: [&str; 4] =
         ["does not exist", "no such pool", "no such dataset", "could not find any snapshots to destroy"];

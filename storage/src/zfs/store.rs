@@ -185,7 +185,7 @@ impl ZfsStore {
             // Busy while its guest runs: it is reachable again once the guest has stopped and the pool is opened again.
             let moved = self.zfs.run("move mount point", argv::set(&dataset.name, ("mountpoint", &mount))).await;
             if let Err(error) = moved {
-                tracing::warn!(dataset = dataset.name, %error, "volume is still mounted at its former path");
+                tracing::warn!(dataset = dataset.name, %error, "volume is still mounted at its previous path");
             }
         }
         Ok(())
@@ -272,7 +272,7 @@ impl Volumes for ZfsStore {
         match self.account(&dataset, found, (size, accounting)).await {
             // An instance follows the defaults of its pool. Where these have changed and do not fit, it must still start.
             Err(error) if has_size && !custom => {
-                tracing::warn!(volume = %id, %error, "the volume does not follow the new defaults of its pool");
+                tracing::warn!(volume = %id, %error, "the pool's new defaults were not applied to the volume");
                 Ok(())
             }
             done => done,

@@ -30,7 +30,7 @@ impl Streams for ZfsStore {
             Place::Free(dataset) => dataset,
         };
         self.require(from).await?;
-        // A volume that is to be replaced can be used until then, and must not be taken for an unfinished one.
+        // A volume that will be replaced stays usable until then, and must not be mistaken for an unfinished one.
         let unfinished = (dataset == self.names.volume(to.id)).then(|| self.begin_change(to.id));
         if let Err(error) = self.clone_all(from, selection, (to, &dataset)).await {
             self.clean_up(to.id, &dataset).await;
@@ -133,7 +133,7 @@ impl ZfsStore {
         match self.view_frozen(id).await {
             // A full pool takes no snapshot, and is a common reason to move volumes away.
             Err(error) if error.kind() == ErrorKind::NoSpace => {
-                tracing::warn!(volume = %id, %error, "sending the volume without a snapshot: it may change meanwhile");
+                tracing::warn!(volume = %id, %error, "sending the volume without a snapshot: it may change during the transfer");
                 Ok((self.view(id, Point::Now).await?, true))
             }
             view => Ok((view?, false)),

@@ -55,7 +55,7 @@ pub(super) fn read_storage(
     let zpool = match (&source, keys::pool::ZFS_POOL_NAME.text(config)) {
         (Source::Existing(dataset), None) => dataset.split('/').next().unwrap_or(dataset).to_owned(),
         (Source::Existing(_), Some(_)) => {
-            return Err(bad("zfs.pool_name and a source that is a dataset exclude each other".into()));
+            return Err(bad("zfs.pool_name and a dataset source are mutually exclusive".into()));
         }
         (Source::File { path, own: true, .. }, None) => {
             let made = zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;

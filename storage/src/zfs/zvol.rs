@@ -59,7 +59,7 @@ impl ZfsStore {
             }
             there = true;
             if since.elapsed() > ANNOUNCE {
-                let why = format!("{} does not appear: does udev run?", device::link(&name).display());
+                let why = format!("{} did not appear: is udev running?", device::link(&name).display());
                 return Err(self.io("look for device", io::Error::new(io::ErrorKind::TimedOut, why)));
             }
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -12,7 +12,7 @@ fn new_snapshot() -> SnapshotId {
     SnapshotId(uuid::Uuid::new_v4())
 }
 
-/// Snapshots count towards a limit, until its volume is told otherwise.
+/// Snapshots count towards a limit until the volume is configured otherwise.
 pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
     let (size, accounting) = (Some(16 << 20), Accounting { counts_snapshots: true, ..Accounting::default() });
     for volume in [NewVolume::custom(id(), Epoch(1), Content::Files, size), new_files(id(), Epoch(1), size)] {

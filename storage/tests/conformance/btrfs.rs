@@ -248,7 +248,7 @@ async fn a_full_btrfs_pool_can_grow() {
     disk.set_len(600 << 20).unwrap();
     let before = store.volumes.space().await.unwrap().total;
     let smaller = grow("500MiB").await.unwrap_err().to_string();
-    assert!(smaller.ends_with("size must be at least 600MiB, which it has: a pool can only grow"), "{smaller}");
+    assert!(smaller.ends_with("size must be at least 600MiB, its current size: a pool can only grow"), "{smaller}");
     grow("600MiB").await.unwrap();
     assert!(store.volumes.space().await.unwrap().total > before + (50 << 20));
     store.volumes.destroy(volume).await.unwrap();

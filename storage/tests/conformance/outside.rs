@@ -11,7 +11,7 @@ use basalt_storage::{Error, Origin, StorageHost, open_pool, remove_pool};
 use crate::conformance::zfs::Zpool;
 use crate::conformance::{id, pool};
 
-/// What other programs have done to a pool is told, and nothing takes the place of what is gone.
+/// Changes to a pool by other programs are reported, and nothing that is missing is replaced.
 pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let (name, config) = (pool("shared"), BTreeMap::from([("size".to_owned(), "64MiB".to_owned())]));

@@ -10,7 +10,7 @@ use basalt_storage::{Origin, Point, Progress, Selection, open_pool};
 
 use crate::conformance::{host, id, is_root, noise, pool};
 
-/// Eight clients create empty volumes: the rate is printed, and must reach a tenth of the goal for the slowest machine.
+/// Eight clients create empty volumes: the rate is printed, and must reach a tenth of the goal for the slowest host.
 #[tokio::test(flavor = "multi_thread")]
 async fn makes_empty_volumes_fast() {
     if !is_root() {

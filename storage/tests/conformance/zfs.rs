@@ -81,7 +81,7 @@ async fn conforms() {
     .await;
 }
 
-/// Crashes, lack of space, and what operators do.
+/// Crashes, out-of-space conditions, and operator actions.
 #[tokio::test(flavor = "multi_thread")]
 async fn pools_survive() {
     with_pool(survive).await;

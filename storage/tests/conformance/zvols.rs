@@ -10,7 +10,7 @@ use basalt_storage::{
 
 use crate::conformance::id;
 
-/// New disks are zvols, where ZFS has them. The disk of an earlier release stays a file, and goes on as before.
+/// New disks are zvols where ZFS supports them. A disk from an earlier release stays a file and continues to work.
 pub(crate) async fn disks(host: &StorageHost, name: &PoolName, zpool: &str, store: &Store) -> Result<(), Error> {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let disk_of = |attached: Option<Attached>| match attached {

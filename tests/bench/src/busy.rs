@@ -1,5 +1,5 @@
-//! Tells whether the machine is busy with other work: the processor time of processes that are not the bench's own.
-//! The load average cannot tell, as the bench raises it itself.
+//! Detects whether the host is busy with other work, from the CPU time of processes outside the benchmark. The load
+//! average is unsuitable, as the benchmark itself raises it.
 //!
 //! The bench's own processes are the descendants of one *keeper*. It adopts orphans, such as the monitors of
 //! containers, which would otherwise become children of init and look like strangers. Threads of the kernel and
@@ -19,7 +19,7 @@ use nix::unistd::{Pid, getpid, getppid};
 
 use basalt_tests::host;
 
-/// The machine is busy if others use more than this share of one core during one [`STRETCH`].
+/// The host is busy if other processes use more than this share of one core during one [`STRETCH`].
 const BUSY: f64 = 0.25;
 const STRETCH: Duration = Duration::from_secs(2);
 /// `USER_HZ`, the unit of times in `/proc`.
@@ -78,7 +78,7 @@ impl Watch {
         watch
     }
 
-    /// If the machine was busy since that moment or just before: the largest share of a core that others used.
+    /// If the host was busy since that moment or just before: the largest share of a core that other processes used.
     pub(super) fn busy_since(&self, since: Instant) -> Option<f64> {
         let mut readings = self.readings().clone();
         readings.push(Reading::now());

@@ -21,11 +21,11 @@ const RELEASE: &str = "05a1929";
 const LABEL: &str = "release 05a1929";
 /// A smaller difference counts as none.
 const TARGET: Target = Target::AtMost(1.05);
-/// Turns of each side, for work of tens and of hundreds of milliseconds.
+/// Runs per side, for work that takes tens and hundreds of milliseconds.
 const MANY: usize = repeats(30);
 const FEW: usize = repeats(16);
 const STREAM_MIB: usize = 16;
-/// Instances that each turn creates. They stay, as the large state for the last figures.
+/// Instances that each run creates. They remain as the large state for the last figures.
 const CREATED: usize = 96;
 /// Most clients that write at once; each has an instance of its own.
 const CLIENTS: usize = 16;

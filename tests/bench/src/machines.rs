@@ -42,7 +42,7 @@ pub(super) fn remark_on_accelerator(report: &mut Report, node: &Node) {
     });
 }
 
-/// Whose turn it is in each of these rounds, A-B-B-A: `true` is ours.
+/// Which side runs in each of these rounds, A-B-B-A: `true` is ours.
 fn turns(rounds: usize) -> impl Iterator<Item = bool> {
     [true, false, false, true].into_iter().cycle().take(2 * rounds)
 }

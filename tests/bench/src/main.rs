@@ -1,5 +1,5 @@
-//! `make bench`: compares Basalt with bare LXC, etcd and Incus on this machine. Its argument names parts, separated by
-//! commas. The parts, the rules of measuring and the current figures are in `node/docs/bench.md`.
+//! `make bench`: compares Basalt with bare LXC, etcd and Incus on this host. Its argument is a comma-separated list of
+//! parts. The parts, the methodology and the current figures are in `node/docs/bench.md`.
 
 use std::process::ExitCode;
 

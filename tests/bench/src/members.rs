@@ -1,5 +1,5 @@
 //! Clusters of 3, 10 and 30 members with the fake engine: each member should add the same small cost. All share this
-//! machine's cores, so processor time says more here than rates do.
+//! host's cores, so CPU time is more meaningful here than rates.
 
 use std::time::{Duration, Instant};
 

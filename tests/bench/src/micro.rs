@@ -118,14 +118,14 @@ fn overhead(pid: u32) -> Result<f64> {
         / 1024.0)
 }
 
-/// The same of QEMU's smallest machine, which has no devices but a serial port.
+/// The same for QEMU's smallest VM, whose only device is a serial port.
 fn overhead_of_qemu() -> Result<f64> {
     let directory = tempfile::tempdir()?;
     let socket = directory.path().join("qmp");
     let mut qemu = Command::new("qemu-system-x86_64");
     qemu.args("-machine microvm -accel kvm -m 128 -nodefaults -display none -serial null -S -qmp".split(' '));
     let mut qemu = qemu.arg(format!("unix:{},server=on,wait=off", socket.display())).spawn()?;
-    // It greets once the machine is made.
+    // It sends its greeting once the VM is created.
     let greets = || Ok(std::io::Read::read(&mut std::os::unix::net::UnixStream::connect(&socket)?, &mut [0])? > 0);
     let found = wait::until_true("QEMU greets", Duration::from_secs(60), greets).and_then(|()| overhead(qemu.id()));
     qemu.kill().and_then(|()| qemu.wait())?;

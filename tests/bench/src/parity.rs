@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// `Err` lists what our response lacks, in a form that the report can show.
+/// `Err` lists what is missing from our response, in a form that the report can show.
 pub type Verdict = Result<(), String>;
 
 /// Compares two lists of objects: both must have the same length, and every field that has a value anywhere in theirs

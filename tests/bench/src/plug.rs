@@ -44,7 +44,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Adds the device and removes it again, in turn; measures the time until the guest has it.
+/// Alternately adds and removes the device; measures the time until the guest sees it.
 fn plug(api: &Api, device: &Value, is_there: &(dyn Fn() -> bool + Sync)) -> Result<Sample> {
     let mut sample = Sample::default();
     for _ in 0..ROUNDS {

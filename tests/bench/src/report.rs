@@ -1,4 +1,4 @@
-//! The rows of one part: figures, their targets, and whether the machine was busy.
+//! The rows of one part: figures, their targets, and whether the host was busy.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ pub(super) struct Row {
     /// Empty if there is none.
     pub(super) target: String,
     pub(super) verdict: Option<Verdict>,
-    /// The share of a core that others used, if that made the machine busy.
+    /// The share of a core that other processes used, if that made the host busy.
     pub(super) busy: Option<f64>,
 }
 
@@ -125,7 +125,7 @@ impl Report {
         self.add_unmeasured(figure, format!("skipped: {}", without_paths(why)), None);
     }
 
-    /// Marks a comparison as unfair, because our response lacks something that theirs has.
+    /// Marks a comparison as unfair because our response is missing something that theirs has.
     pub fn not_comparable(&mut self, figure: &str, missing: &str) {
         self.add_unmeasured(figure, format!("not compared: ours lacks {missing}"), Some(Verdict::Missed));
     }
@@ -171,7 +171,7 @@ fn ratios(ours: &Sample, theirs: &Sample) -> Sample {
     ours.0.iter().zip(&theirs.0).map(|(ours, theirs)| ours / theirs).collect()
 }
 
-/// Shortens each absolute path to its last name: rows are published, and a path is true of one machine only.
+/// Shortens each absolute path to its last component: rows are published, and paths are host-specific.
 fn without_paths(text: &str) -> String {
     let shorten = |word: &str| match (word.split_once('/'), word.rsplit_once('/')) {
         (Some((before, _)), Some((_, name))) if !before.ends_with(char::is_alphanumeric) => format!("{before}{name}"),

@@ -56,7 +56,7 @@ fn between(report: &mut Report, kind: Kind, name: &str) -> Result<()> {
         if is_ours && round > 0 {
             api.delete("c")?;
         }
-        // What was written or removed before must not count for this turn.
+        // Earlier writes and removals must not count towards this run.
         host::run(&["sync"])?;
         let took = if is_ours { timed(|| api.run("POST", &path, &copy(false)).map(drop))? } else { pipe.run()? };
         Ok((FILES * 16) as f64 / took[0] * 1000.0)

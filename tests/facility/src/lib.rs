@@ -1,4 +1,4 @@
-//! Handles tests whose requirements the host lacks. Tests of every crate use it, and nothing else does.
+//! Handles tests whose requirements the host does not meet. Used by the tests of every crate, and by nothing else.
 //!
 //! Such a test fails, unless the user has asked to skip it (`BASALT_SKIP=1`) or the kernel lacks a feature, which no
 //! package can provide. Then it prints `skipped: TEST: WHY` and passes.

@@ -1,4 +1,4 @@
-//! Small images, made on the machine itself from Debian's static busybox, without an image server.
+//! Small images, built locally from Debian's static busybox, without an image server.
 //!
 //! ```text
 //!   busybox    container: an init that shuts down at once, a shell, DHCP on eth0, a web server

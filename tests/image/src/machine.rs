@@ -17,7 +17,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::archive::{Archive, metadata_with};
 use crate::busybox::{INIT, busybox_root};
 
-/// Downloaded packages and finished images, shared by all users of this machine.
+/// Downloaded packages and finished images, shared by all users of this host.
 const CACHE: &str = "/var/cache/basalt-image";
 
 /// Packs the disk; runs on the host.

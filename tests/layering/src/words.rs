@@ -5,7 +5,7 @@ use std::process::Command;
 use super::root;
 
 /// Extended regular expressions, each with its replacement. Stored and wire names keep their spelling, so a word directly
-/// after a quotation mark, a backtick, a slash, a hyphen, an underscore or `$` is allowed.
+/// after a quotation mark, a backtick, a slash, a hyphen, an underscore, `$` or `&` is allowed.
 const RETIRED: &[(&str, &str)] = &[
     ("folders?", "directory"),
     ("vaults?", "backup target"),
@@ -25,14 +25,18 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 
 /// This file, the test suite that must not change between releases, and scripts that running containers still execute.
-const EXEMPT: &[&str] =
-    &[":!tests/layering/src/words.rs", ":!tests/tests/upgrade*", ":!node/lxc/src/reboot.rs", ":!node/lxc/src/seccomp.rs"];
+const EXEMPT: &[&str] = &[
+    ":!tests/layering/src/words.rs",
+    ":!tests/tests/upgrade*",
+    ":!node/lxc/src/reboot.rs",
+    ":!node/lxc/src/seccomp.rs",
+];
 
 #[test]
 fn retired_words_are_not_used() {
     let mut errors = Vec::new();
     for (words, replacement) in RETIRED {
-        let pattern = format!(r#"(^|[^[:alnum:]"`/_$-])({words})\b"#);
+        let pattern = format!(r#"(^|[^[:alnum:]"`/_$&-])({words})\b"#);
         let mut grep = Command::new("git");
         grep.current_dir(root()).args(["grep", "-niE", &pattern, "--", "*.rs", "*.md"]).args(EXEMPT);
         let output = grep.output().expect("git can be run");

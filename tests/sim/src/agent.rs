@@ -1,5 +1,5 @@
-//! The agent of one member: it carries out the plans of the real planner one effect at a time, so that it can be killed
-//! between any two. This mirrors `basalt_agent::instance::{task, execute}`, which do the same with real drivers.
+//! The agent of one member: it executes the real planner's plans one effect at a time, so that it can be killed between
+//! any two. This mirrors `basalt_agent::instance::{task, execute}`, which do the same with real drivers.
 
 mod execute;
 
@@ -18,7 +18,7 @@ use super::{consensus, transfer};
 /// The work on one instance.
 #[derive(Debug)]
 pub(super) struct Task {
-    /// `None` if the instance has no home here.
+    /// `None` if the instance is not placed here.
     desired: Option<Desired>,
     steps: Vec<Step>,
     next: usize,
@@ -59,7 +59,7 @@ pub(super) fn instances_here(node: &Node) -> Vec<InstanceId> {
     ids
 }
 
-/// Carries out one effect for an instance, or plans anew.
+/// Executes one effect for an instance, or replans.
 pub(super) fn advance(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
     match world.node(at).tasks.get(&id) {
         Some(task) if task.waiting => Ok(()),
@@ -119,7 +119,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
         None => {
             let steps: Vec<Step> =
                 plan::plan_orphan(&actual).into_iter().map(|leftover| HostStep::Destroy(leftover).into()).collect();
-            // Only a quorum can tell that the instance has no home here.
+            // Only a quorum can confirm that the instance is not placed here.
             if !steps.is_empty() && (!catch_up(world, at) || at_home(world, at, id)) {
                 return;
             }
@@ -137,7 +137,7 @@ fn at_home(world: &World, at: NodeId, id: InstanceId) -> bool {
     world.nodes[&at].replica.state.concerning(at).any(|i| i.id == id)
 }
 
-/// Carries out the next step of a plan.
+/// Executes the next step of a plan.
 fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
     let node = world.node(at);
     let Some(task) = node.tasks.get(&id) else { return Ok(()) };
@@ -207,7 +207,7 @@ pub(super) fn idle(node: &Node) -> bool {
         })
 }
 
-/// Whether an instance waits for a home and has not been refused one.
+/// Whether an instance is awaiting placement and has not been rejected.
 pub(super) fn waits_for_home(placement: &Placement) -> bool {
     matches!(placement, Placement::Unplaced { refused: None })
 }

@@ -138,7 +138,7 @@ pub(super) fn change_members(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// A machine asks to join the cluster.
+/// A host requests to join the cluster.
 pub(super) fn join(world: &mut World) -> Result<(), String> {
     if world.log.head().members.len() < 5 {
         let id = NodeId(world.log.head().next_node);
@@ -152,8 +152,8 @@ fn fingerprint(by: u32) -> Fingerprint {
     Fingerprint::new(format!("{by:064x}")).expect("a valid fingerprint")
 }
 
-/// Deletes failed snapshots and instances that could not be placed or created, as the API does by itself. Also removes
-/// members whose machine is lost, as an operator would.
+/// Deletes failed snapshots and instances that could not be placed or created, as the API does automatically. Also
+/// removes members whose host is lost, as an operator would.
 pub(super) fn clean_up(world: &mut World, at: NodeId) {
     let failed = |i: &Instance| match &i.placement {
         Placement::Unplaced { refused } => refused.is_some(),

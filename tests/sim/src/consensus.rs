@@ -1,4 +1,4 @@
-//! Simulated consensus: proposals on their way to the log, replicas that apply it, elections, and who votes.
+//! Simulated consensus: proposals in transit to the log, replicas that apply it, elections, and the voter set.
 
 pub(super) mod membership;
 
@@ -33,7 +33,7 @@ pub(super) fn apply_all(world: &mut World, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Some replica that reaches the leader applies some of the entries that it lacks.
+/// A replica that can reach the leader applies some of its missing entries.
 pub(super) fn apply_some(world: &mut World) -> Result<(), String> {
     let end = world.log.entries.len();
     let behind = |id: &NodeId| world.nodes[id].replica.applied < end && world.connected(*id);

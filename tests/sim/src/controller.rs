@@ -43,13 +43,13 @@ fn moves(world: &mut World, leader: NodeId) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
             (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() },
             (Some(node), _) if !view.online(node) => {
-                InstanceCommand::AbortMove { id, target_epoch, reason: "its new home is offline".into() }
+                InstanceCommand::AbortMove { id, target_epoch, reason: "its target is offline".into() }
             }
             (Some(_), _)
                 if matches!(on_its_way.stage(), Some(LiveStage::Copying | LiveStage::Stopping))
                     && !view.online(on_its_way.from) =>
             {
-                InstanceCommand::AbortMove { id, target_epoch, reason: "its old home is offline".into() }
+                InstanceCommand::AbortMove { id, target_epoch, reason: "its source is offline".into() }
             }
             (Some(_) | None, _) => continue,
         };

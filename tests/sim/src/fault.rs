@@ -90,7 +90,7 @@ pub(super) fn heal_partitions(world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-/// Some machine is lost for good; the operator removes it from the cluster later.
+/// A host is permanently lost; the operator removes it from the cluster later.
 pub(super) fn lose_machine(world: &mut World) -> Result<(), String> {
     // The next one is lost only after the operator has removed the last one.
     if !member::lost(world).is_empty() {

@@ -1,4 +1,4 @@
-//! One machine with its guests and volumes. They outlive the agent; guests do not survive a reboot.
+//! One host with its guests and volumes. They outlive the agent; guests do not survive a reboot.
 
 use std::collections::BTreeMap;
 

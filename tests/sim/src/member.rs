@@ -10,7 +10,7 @@ use basalt_model::{Command, NodeId, Timestamp, TokenId, testing};
 use super::node::{AgentState, Node};
 use super::world::World;
 
-/// A machine as it joins: 4 CPUs, 4 GiB, in one of two failure domains.
+/// A joining host: 4 CPUs, 4 GiB, in one of two failure domains.
 pub(super) fn member(id: NodeId) -> Member {
     let mut member = testing::member(id, &format!("node{id}"));
     member.failure_domain = format!("d{}", id.0 % 2);
@@ -46,7 +46,7 @@ pub(super) fn join_commands(id: NodeId, at: Timestamp) -> (Command, Command) {
     (Command::Identity(IdentityCommand::AddToken(granted)), Command::Member(join))
 }
 
-/// Members whose machine is lost, but which are not removed yet.
+/// Members whose host is lost, but which are not yet removed.
 pub(super) fn lost(world: &World) -> BTreeSet<NodeId> {
     let members = world.log.head().members.keys();
     members.filter(|id| world.nodes.get(id).is_some_and(|n| n.state == AgentState::Gone)).copied().collect()

@@ -41,7 +41,7 @@ pub(super) enum AgentState {
     Up,
     /// The agent is down; the host and its guests may be running.
     Down,
-    /// The machine is lost for good, or no longer a member.
+    /// The host is permanently lost, or no longer a member.
     Gone,
 }
 

@@ -16,13 +16,13 @@ pub(super) use commit::after_commit;
 pub(super) use convergence::{after_convergence, unfinished};
 pub(super) use effect::{may_make_volume, may_restore, may_send, may_start, may_stop};
 
-/// Number of voters whose machine is not lost, other than `except`.
+/// Number of voters whose host is not lost, other than `except`.
 pub(super) fn voters_left(world: &World, except: Option<NodeId>) -> usize {
     let left = |id: &NodeId| Some(*id) != except && world.nodes.get(id).is_some_and(|n| n.state != AgentState::Gone);
     world.group.voters.iter().map(|id| NodeId(*id)).filter(left).count()
 }
 
-/// After each step: there can be a quorum, and each running guest runs only once, and at its home.
+/// After each step: a quorum is possible, and each running guest runs only once, on its owner.
 pub(super) fn after_step(world: &World) -> Result<(), String> {
     if voters_left(world, None) * 2 <= world.group.voters.len() {
         return Err(format!("there can never be a quorum again: {:?}", world.group));
@@ -47,7 +47,7 @@ pub(super) fn after_step(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// The content of a snapshot on the instance's home.
+/// The content of a snapshot on the instance's owner.
 fn snapshot_content(world: &World, state: &ClusterState, instance: InstanceId, id: SnapshotId) -> Option<u64> {
     let (home, _) = state.instances.get(&instance)?.placement.home()?;
     world.nodes.get(&home)?.host.volumes.get(&instance)?.snapshots.get(&id).copied()

@@ -12,7 +12,7 @@ use super::host::Volume;
 use super::world::World;
 use super::{consensus, oracle};
 
-/// The volume as sent by the instance's home, if that can be reached and has it.
+/// The volume as sent by the instance's owner, if the owner is reachable and has it.
 fn sent(world: &mut World, at: NodeId, source: InstanceId, home: NodeId) -> Result<Volume, String> {
     let reachable =
         |world: &World| world.nodes[&home].up() && world.nodes[&home].partition == world.nodes[&at].partition;
@@ -60,7 +60,7 @@ fn copied(world: &mut World, at: NodeId, copy: &CopyOf) -> Result<Volume, String
     Ok(volume)
 }
 
-/// Carries out one effect of a move: of an incoming one, the first half of the volume, the rest of it, or the commit.
+/// Executes one effect of a move: for an incoming move, the first half of the volume, the rest of it, or the commit.
 pub(super) fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
     let Some(moving) = world.nodes[&at].tasks.get(&id).and_then(|t| t.moving.clone()) else { return Ok(()) };
     let target_epoch = moving.target_epoch;
@@ -107,7 +107,7 @@ pub(super) fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), 
     Ok(())
 }
 
-/// The old home stops the guest, and says so.
+/// The source stops the guest and reports it.
 fn outgoing(world: &mut World, at: NodeId, id: InstanceId, target_epoch: Epoch) -> Result<(), String> {
     if world.nodes[&at].host.guests.get(&id).is_some_and(|guest| guest.state != State::Stopped) {
         // One that does not react is killed.

@@ -25,11 +25,11 @@ pub(super) struct World {
     pub(super) log: Log,
     /// Who votes.
     pub(super) group: Group,
-    /// Members that are to be removed once they have no vote, and when that was first asked.
+    /// Members to remove once they have no vote, and when that was first requested.
     pub(super) removals: BTreeMap<u64, u64>,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) client: Client,
-    /// Every home that was ever committed.
+    /// Every owner that was ever committed.
     pub(super) homes: BTreeSet<(InstanceId, NodeId, Epoch)>,
     /// Guests of earlier placements that the simulation has left on hosts.
     pub(super) leftovers: BTreeSet<(InstanceId, NodeId)>,
@@ -169,7 +169,7 @@ impl World {
         let (command, verdict) = self.log.entries[at - 1].clone();
         self.note(|| format!("entry {at}: {command:?} -> {verdict:?}"));
         super::oracle::after_commit(self, &command, &verdict)?;
-        // New members get a machine; removed ones stop taking part.
+        // New members get a host; removed ones stop participating.
         let members: BTreeSet<NodeId> = self.log.head().members.keys().copied().collect();
         for id in &members {
             self.nodes.entry(*id).or_insert_with(|| Node::new(*id));

@@ -1,7 +1,6 @@
-//! `make demo` and `make demo-down`: starts three nodes on this machine, shows what they can do, and leaves them
-//! running.
+//! `make demo` and `make demo-down`: starts three nodes on this host, shows what they can do, and leaves them running.
 //!
-//! `demo up FOLDER` writes `FOLDER/env`, a shell file with everything that a script needs; `demo down FOLDER` removes
+//! `demo up DIR` writes `DIR/env`, a shell file with everything that a script needs; `demo down DIR` removes
 //! everything. `up` may be repeated: it first removes a demo that is up, or only half up.
 
 #![allow(clippy::disallowed_methods)] // it runs commands as a user would
@@ -21,7 +20,7 @@ const VM_MEMORY: &str = "limits.memory=256MiB";
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        // The machines have other working directories.
+        // The nodes have different working directories.
         ["up", directory] => {
             absolute(directory).context("find the demo's directory").and_then(|directory| up(&directory))
         }
@@ -148,7 +147,7 @@ fn hot_plug(node: &Node, directory: &Path) -> Result<()> {
     show(node, &seen)
 }
 
-/// Lets two containers of one machine share a storage volume, and brings back a file from a snapshot of it.
+/// Shares a storage volume between two containers on one host, and restores a file from a snapshot of it.
 fn share_volume(node: &Node) -> Result<()> {
     heading("Creating a storage volume, which c1 and a second container on its machine share");
     let volume = |line: &str| show(node, &["storage", "volume"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
@@ -247,8 +246,8 @@ fn exec_in_machine(node: &Node) -> Result<()> {
     show(node, &["exec", "v1", "--", "uname", "-a"])
 }
 
-/// Connects two containers on two machines, and with `machine` a virtual machine on the third, over an OVN network.
-/// Returns the number of containers.
+/// Connects two containers on two hosts, and with `machine` a VM on the third, over an OVN network. Returns the number
+/// of containers.
 fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
     let [first, second, third] = &bed.nodes[..] else { bail!("three nodes") };
     heading("Creating a logical network with OVN: one switch and one router across all machines");

@@ -124,7 +124,7 @@ impl Cli {
             .env_remove("BASALT_DIR")
             .env("TERM", "xterm")
             .stdin(Stdio::null());
-        // Clients in the testbed must ignore this machine's proxies and certificates.
+        // Clients in the testbed must ignore this host's proxies and certificates.
         for name in ["REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE", "SSL_CERT_DIR"] {
             command.env_remove(name);
         }
@@ -149,7 +149,7 @@ impl Cli {
             .stderr(Stdio::piped())
             .spawn()
             .expect("nsenter can be started");
-        // A client may exit before it has read everything; its exit status tells whether that is an error.
+        // A client may exit before it has read everything; its exit status indicates whether that is an error.
         let _ = child.stdin.take().expect("it is piped").write_all(input);
         child.wait_with_output().expect("a child can be waited for")
     }

@@ -113,7 +113,7 @@ fn objects(api: &Api) -> Result<BTreeMap<String, Value>> {
             let Some(object) = api.get(&url).ok().filter(|object| object["managed"] != false) else { continue };
             let (path, query) = url.split_once('?').unwrap_or((&url, ""));
             for list in inner {
-                // Some kinds of networks lack some of these lists.
+                // Some network types do not have all of these lists.
                 for url in urls(api, &format!("{path}/{list}?{query}")).unwrap_or_default() {
                     found.insert(url, Value::Null);
                 }

@@ -61,7 +61,8 @@ impl Fabric {
         (format!("{a}.{b}.{}.254/24", c + 2), format!("fd00:{b:x}:2::fe/64"))
     }
 
-    /// Configuration of a physical network that leads there from every node, with room for 50 routers and listeners.
+    /// Configuration of a physical network that leads there from every node, with capacity for 50 routers and
+    /// listeners.
     pub fn uplink(&self) -> Vec<String> {
         let (v4, v6) = self.outside();
         let subnet = v4.rsplit_once('.').map(|(subnet, _)| subnet).unwrap_or_default();

@@ -21,7 +21,7 @@ use crate::{host, wait};
 /// See [`Options::slow_raft`].
 const SLOW_RAFT: &str = "heartbeat_ms = 400\nelection_min_ms = 1400\nelection_max_ms = 2000\n";
 
-/// A machine of the testbed.
+/// A host in the testbed.
 #[derive(Debug)]
 pub struct Node {
     /// The member's name.
@@ -47,8 +47,8 @@ pub struct Node {
 
 impl Node {
     pub(super) fn new(slot: &Slot, number: usize, netns: String, address: Ipv4Addr, options: &Options) -> Result<Self> {
-        // The name of a zpool contains its member's name, and a machine has one set of zpools: members of different
-        // testbeds must not share names.
+        // A zpool's name contains its member's name, and a host has one set of zpools: members of different testbeds
+        // must not share names.
         let name =
             if slot.record().number == 0 { format!("node{number}") } else { format!("{}n{number}", slot.prefix()) };
         let dir = slot.dir().join(&name);
@@ -141,7 +141,7 @@ impl Node {
         self.process.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// A program in the node's namespaces. This does not use `ip netns exec`, whose `/sys` lacks the cgroups.
+    /// A program in the node's namespaces. This does not use `ip netns exec`, whose `/sys` has no cgroups.
     pub fn inside(&self, program: &Path) -> Command {
         // Looked up here, as the caller may change the program's PATH.
         let mut command = Command::new(host::which("nsenter").unwrap_or_else(|| "nsenter".into()));

@@ -1,4 +1,4 @@
-//! Slots: the testbeds that exist on this machine. Each has a locked file with everything that clean-up needs.
+//! Slots: the testbeds that exist on this host. Each has a locked file with everything needed for cleanup.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, Write};

@@ -1,4 +1,4 @@
-//! `basalt-vmm` with guests of a few instructions. These tests need KVM, so they are run in an emulated machine that has it.
+//! `basalt-vmm` with guests of a few instructions. These tests need KVM, so they run in an emulated VM that has it.
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -27,7 +27,7 @@ fn a_guest_ends_by_itself_or_with_the_reason() {
     }
 }
 
-/// Checks that the counter goes on in `next` where it was paused in `last`.
+/// Checks that the counter resumes in `next` where it was paused in `last`.
 fn goes_on(last: &Monitor, next: &Monitor) -> anyhow::Result<()> {
     assert_eq!(next.ask::<Status>(&Request::Status, None)?.stage, Stage::Paused);
     next.tell(&Request::Resume, None)?;

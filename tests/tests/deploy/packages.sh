@@ -61,7 +61,7 @@ step "a switch for OVN that does not run holds up no guest of a bridge"
 on m1 'printf "[ovn]\nencap_address = \"10.99.0.1\"\n" >>/etc/basalt/basaltd.toml; systemctl restart basaltd'
 eventually on m1 'basalt exec db -- true'
 told=$(on m1 'basalt profile set default limits.processes=500 2>&1')
-[[ $told != *"not in force"* ]] || fail "the agent has waited for the switch"
+[[ $told != *"not yet applied"* ]] || fail "the agent has waited for the switch"
 
 # Each guest notes when it is told to shut down. The one that has to be first is the slower one.
 on m1 'basalt -q launch busybox web -c boot.stop.priority=5; mkdir -m 777 /srv/log

@@ -97,12 +97,12 @@ fn interface_limits_are_enforced() {
     let limit = json!({"limits.egress": "10Mbit"});
     lab.launch("a", &Value::Null);
     let b = lab.launch("b", &Value::Null);
-    // 10 MB take 8 s at 10 Mbit/s, 4 s at 20 and 1.6 s at 50. On a busy machine this may need several attempts.
+    // 10 MB take 8 s at 10 Mbit/s, 4 s at 20 and 1.6 s at 50. On a busy host this may need several attempts.
     let unlimited = |what: &str| wait::until_true(what, TIMEOUT, || Ok(lab.seconds("a", "b", b) < 1.6)).unwrap();
     unlimited("nothing is limited");
     lab.set("a", &limit);
     let applied = || Ok(lab.rules("basalt_ports").contains("limit rate over"));
-    wait::until_true("the limit is in force", TIMEOUT, applied).unwrap();
+    wait::until_true("the limit is applied", TIMEOUT, applied).unwrap();
     let took = lab.seconds("a", "b", b);
     assert!(took > 4.0, "{took}");
 

@@ -15,7 +15,7 @@ fn applies(node: &Node, command: &[&str], script: &str, expected: &str) {
     let begun = Instant::now();
     let prints = || Ok(node.basalt_raw(&["exec", "c1", "--", "sh", "-c", script])?.stdout == expected.as_bytes());
     wait::until_true(&format!("{command:?} applies"), TIMEOUT, prints).unwrap();
-    println!("{command:?}: in force after {:?}, with the time that exec takes", begun.elapsed());
+    println!("{command:?}: applied after {:?}, with the time that exec takes", begun.elapsed());
 }
 
 const INTERFACES: &str = "cd /sys/class/net; echo -n *";
@@ -83,7 +83,7 @@ fn interfaces_change_while_a_container_runs() {
     // Here the device is kept, for other instances: the error and a warning name those that do not get it.
     let bad = ["profile", "device", "add", "more", "bad", "nic", "nictype=bridged", "parent=missing"];
     let error = format!("{:#}", node.basalt(&bad).unwrap_err());
-    assert!(error.contains("saved, but not in force on: c1 (") && error.contains("device bad"), "{error}");
+    assert!(error.contains("saved, but not applied on: c1 (") && error.contains("device bad"), "{error}");
     let warned = || Ok(api.get("/1.0/warnings?recursion=1")?.to_string().contains("device bad"));
     wait::until_true("there is a warning", TIMEOUT, warned).unwrap();
     node.basalt(&["profile", "device", "remove", "more", "bad"]).unwrap();

@@ -72,7 +72,7 @@ fn the_firewall_leads_into_a_container_while_it_runs() {
         let listen = format!("listen=tcp:{own}:{port}");
         node.basalt(&["config", "device", "add", "c1", name, "proxy", "nat=true", &listen, connect])
     };
-    // From a machine outside. The image serves its name on port 80.
+    // From an external host. The image serves its name on port 80.
     let outside = format!("--net=/run/netns/{}", bed.fabric.netns());
     let works = || {
         let script = format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 {own} 8000");

@@ -63,7 +63,7 @@ fn another_gateway_takes_over() {
     let outage = begun.elapsed();
     println!("measured: {:.1} s without the outside world after the death of the gateway", outage.as_secs_f64());
     wait::until_true("the database has another gateway", TIMEOUT, || Ok(active_gateway(&world)? != gateway)).unwrap();
-    // The tunnels notice the death within 5 s; the rest is a margin for a busy machine.
+    // The tunnels detect the failure within 5 s; the rest is a margin for a busy host.
     assert!(outage < 40 * SECOND, "{outage:?}");
 }
 

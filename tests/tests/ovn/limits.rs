@@ -36,8 +36,8 @@ pub(super) fn interface_limits_are_enforced(world: &World) {
         nic.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
         world.run("PATCH", &format!("/1.0/instances/{name}"), &json!({"devices": {"eth0": nic}}));
     };
-    // 10 MB take 8 s at 10 Mbit/s. Without a limit the time depends on the load of this machine, and must be less than
-    // half of that to tell the difference.
+    // 10 MB take 8 s at 10 Mbit/s. Without a limit the time depends on this host's load, and must be less than half of
+    // that to be distinguishable.
     let unlimited_time = || Ok(Some(seconds(world)).filter(|took| *took < 4.0));
     let unlimited = wait::until("10 MB without a limit", 2 * TIMEOUT, unlimited_time).unwrap();
     println!("measured: 10 MB in {unlimited:.1} s");

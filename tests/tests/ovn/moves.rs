@@ -11,15 +11,15 @@ use serde_json::json;
 
 use super::world::{SECOND, TIMEOUT, World};
 
-/// The machine's addresses on the networks `inner` and `lan`.
+/// The VM's addresses on the networks `inner` and `lan`.
 const INNER: Ipv4Addr = Ipv4Addr::new(10, 200, 1, 50);
 const LAN: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const PORT: u16 = 7000;
 /// Time between two numbers.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Creates the network `lan`, a bridge on each member. In the outside world, a switch connects them, and a server has an
-/// address for the machine.
+/// Creates the network `lan`, a bridge on each member. Externally, a switch connects them, and a server has an address
+/// for the VM.
 fn lan(world: &World) {
     let switch = world.bed.fabric.netns();
     let ip = |arguments: &[&str]| host::run(&[&["ip", "-n", switch.as_str()], arguments].concat()).unwrap();
@@ -41,7 +41,7 @@ fn lan(world: &World) {
     world.network("lan", "bridge", &config);
 }
 
-/// Starts the machine `v1` on the first node. It has not booted yet.
+/// Starts the VM `v1` on the first node. It has not booted yet.
 fn start_machine(world: &World) {
     let file = world.bed.dir().join("tiny.tar.gz");
     image::machine(&file).unwrap();
@@ -101,7 +101,7 @@ fn counted(stream: &TcpStream, work: impl FnOnce() -> Result<()>) -> Result<Dura
     })
 }
 
-/// Moves the machine to the second node, and checks that OVN sends its packets to both nodes before that is done.
+/// Live-migrates the VM to the second node, and checks that OVN sends its packets to both nodes before that completes.
 fn relocate(world: &World) -> Result<()> {
     let (node, to) = (world.first(), &world.bed.nodes[1].name);
     std::thread::scope(|scope| {
@@ -112,7 +112,7 @@ fn relocate(world: &World) -> Result<()> {
             Ok((is_at_both || moving.is_finished()).then_some(is_at_both))
         });
         println!("{}", moving.join().unwrap()?.trim());
-        ensure!(is_at_both?, "OVN learned of the machine's new home after the move");
+        ensure!(is_at_both?, "OVN learned of the VM's target after the move");
         Ok(())
     })
 }
@@ -141,6 +141,6 @@ fn connections_survive_the_move_of_a_vm() {
     let home = world.first().api().get("/1.0/instances/v1").unwrap()["location"].clone();
     assert_eq!(home, world.bed.nodes[1].name.as_str());
     world.wait_output("c3", "nslookup v1.basalt 2>&1 || true", &[&INNER.to_string()]);
-    // Its old home has nothing of it left.
+    // Nothing of it remains on the source.
     wait::until_true("each interface is on one switch", 30 * SECOND, || Ok(world.bound() == [0, 1, 1])).unwrap();
 }

@@ -1,4 +1,4 @@
-//! A cluster goes on from one member's copy of the state, or from a backup of that.
+//! A cluster resumes from one member's copy of the state, or from a backup of it.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;

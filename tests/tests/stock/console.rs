@@ -38,7 +38,7 @@ fn attach(bed: &Bed) {
     let refused = bed.refused(&["console", "c1"]);
     assert!(!refused.is_empty());
     detach(&mut terminal);
-    // The console is free again once its home knows that the first user is gone.
+    // The console is free again once its owner knows that the first user has disconnected.
     let mut terminal = wait::until("the console is free again", TIMEOUT, || Ok(attach_terminal(bed, "c1"))).unwrap();
     detach(&mut terminal);
 }
@@ -49,7 +49,7 @@ pub(crate) fn detach(terminal: &mut Terminal) {
         terminal.type_in("\x01")?;
         std::thread::sleep(BETWEEN_KEYS);
         terminal.type_in("q")?;
-        // Not again at once: stock clients crash if they are told to detach while they are doing so.
+        // Do not repeat immediately: stock clients crash on a detach request while they are already detaching.
         wait::until("the client exits", TIMEOUT / 6, || Ok(terminal.exit_status())).map(Some)
     });
     let status = status.unwrap();

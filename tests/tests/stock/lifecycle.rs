@@ -78,7 +78,7 @@ fn init(bed: &Bed) {
 fn restart(bed: &Bed) {
     bed.run(&[bed.create(), "busybox", "t1"]);
     bed.run(&["start", "t1"]);
-    // Other members get a guest's state from its home with a delay of some seconds.
+    // Other members get a guest's state from its owner with a delay of a few seconds.
     let pid = || column_of(bed, "t1", "p").parse::<u32>().ok().filter(|pid| *pid > 0);
     let first = wait::until("the process id of init", TIMEOUT, || Ok(pid())).unwrap();
     bed.run(&["restart", "t1"]);

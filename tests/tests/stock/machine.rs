@@ -331,7 +331,7 @@ fn suspend(bed: &Bed) {
 
 fn restart(bed: &Bed) {
     ready(bed);
-    // Asks its home, as other members show the state of some seconds ago.
+    // Queries its owner, as the state on other members is a few seconds old.
     let home = bed.bed.node(&bed.home).unwrap().api();
     let pid = || Ok(home.get("/1.0/instances/v1/state")?["pid"].as_i64().filter(|pid| *pid > 0));
     bed.run(&["stop", "v1"]);

@@ -112,7 +112,7 @@ fn query(bed: &Bed) {
     assert_eq!((raw["type"].as_str(), raw["status_code"].as_u64()), (Some("sync"), Some(200)));
     bed.run(&["query", "-X", "PATCH", "-d", r#"{"config": {"user.q": "1"}}"#, "/1.0/instances/c1"]);
     assert_eq!(bed.line(&["config", "get", "c1", "user.q"]), "1");
-    // Asks its home, as other members show the state of some seconds ago.
+    // Queries its owner, as the state on other members is a few seconds old.
     let home = bed.bed.node(&bed.home).unwrap().api();
     let pid = || home.get("/1.0/instances/c1/state").unwrap()["pid"].as_i64().filter(|pid| *pid > 0);
     let first = pid().unwrap();

@@ -41,12 +41,12 @@ fn file(home: &Node, id: &str, kind: Kind) -> Result<Option<PathBuf>> {
     };
     let others = census::of(home)?.volumes.into_iter().filter(|volume| volume != id);
     let files = others.map(|volume| home.dir.join("storage-pools/default/instances").join(volume).join(name));
-    // A machine also has an ISO image.
+    // A VM also has an ISO image.
     Ok(files.filter(|file| file.exists()).max_by_key(|file| file.metadata().map_or(0, |found| found.len())))
 }
 
-/// Checks that the volume is at the home of its instance, with its snapshot, and has everything that the counter has `written`
-/// to the root disk. It is read on the host: a guest may remember what is not on its disk.
+/// Checks that the volume is on its instance's owner, with its snapshot, and has everything that the counter has
+/// `written` to the root disk. It is read on the host: a guest may cache data that is not on its disk.
 pub(super) fn check(home: &Node, (id, kind): (&str, Kind), written: &str) -> Result<()> {
     let found = home.api().get("/1.0/storage-pools/default/volumes/custom/data")?;
     ensure!(found["location"] == home.name.as_str(), "the volume is not on {}: {found}", home.name);

@@ -1,4 +1,4 @@
-//! A container that others may take over: where it runs, and its disks at its old home and at the new one.
+//! A container that can fail over: where it runs, and its disks on the previous and the new owner.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(super) struct Container {
 }
 
 impl Container {
-    /// Starts a container at its home.
+    /// Starts a container on its owner.
     pub(super) fn start(api: &Api, home: &Node, name: &'static str) -> Result<Self> {
         api.act(name, "start", false)?;
         let pid = api.get(&format!("/1.0/instances/{name}/state"))?["pid"].as_i64();

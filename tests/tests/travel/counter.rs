@@ -5,9 +5,9 @@ use anyhow::{Context, Result, ensure};
 /// The line with which the guest's init keeps the program running.
 pub(super) const INIT: &str = "::respawn:/bin/sh /root/counter\n";
 
-/// The program, `/root/counter`. It goes on from the last number in its file, and writes beside each one which run of it that
-/// was: a number that was lost and written again makes another line. `first` runs before the line is written, and `saved` once
-/// it is on the disk. Another file, `/root/begun`, has the time at which it was last started.
+/// The program, `/root/counter`. It resumes from the last number in its file, and tags each number with the run that
+/// wrote it: a number that was lost and rewritten produces a different line. `first` runs before the line is written,
+/// and `saved` once it is on disk. Another file, `/root/begun`, holds the time of its last start.
 pub(super) fn program((first, saved): (&str, &str), pause: &str) -> String {
     format!(
         "echo > /root/begun\nrun=$(cat /proc/sys/kernel/random/uuid)\nn=$(tail -n 1 /root/count 2> /dev/null)\nn=${{n%% *}}\n\

@@ -1,6 +1,6 @@
-//! Members that are lost: others take over their containers with the standby copies, and none ever runs at two homes.
+//! Lost members: others take over their containers from the standby copies, and none ever runs on two members.
 //!
-//! A container changes one file when it starts, and another one until it ends. At its old home and at the new one, the
+//! A container changes one file when it starts, and another one until it ends. At its source and at the new one, the
 //! times of these files say for how long it was down.
 
 use std::time::{Duration, Instant, SystemTime};
@@ -108,7 +108,7 @@ fn fenced(bed: &Testbed, api: &Api, home: &Node, container: &Container) {
     container.taken_over(bed, api, home).unwrap();
 }
 
-/// The agent of a home hangs: its guard ends the container, which is paused, and no other one.
+/// An owner's agent hangs: its guard terminates the container, which is paused, and no other.
 fn hangs(bed: &Testbed, home: &Node, container: &Container, unguarded: &Container) {
     let other = bed.nodes.iter().find_map(|node| unguarded.guest(node)).unwrap();
     let api = beside(bed, home);

@@ -2,12 +2,12 @@
 //! new one starts.
 //!
 //! ```text
-//!   old home   . . . . . . .                 the container notes the time, every 10 ms
-//!   new home                . . . . . .
+//!   source     . . . . . . .                 the container notes the time, every 10 ms
+//!   target                  . . . . . .
 //!                         <->                this gap is reported as a negative overlap
 //! ```
-//! The init of the container heeds no signal, so it runs for as long as it is let. All members run on one machine, which has one
-//! clock.
+//! The container's init ignores signals, so it runs for as long as it is allowed to. All members run on one host and
+//! share its clock.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,9 +33,9 @@ const NAME: &str = "ticker";
 /// Seconds of silence after which a member counts as offline, and so the length of the leases. It cannot be shorter.
 const LEASE: i64 = 5;
 
-/// The init of the container. Each line has hundredths of a second since the machine's boot, and which run of the container that
-/// is. The time is that at which a process begins, as lxcfs may hide the machine's own in `/proc/uptime`. To wait, the shell reads
-/// from a pipe in vain. It begins with an empty line: what it goes on from may end within one.
+/// The container's init. Each line holds hundredths of a second since host boot, and identifies the container's run.
+/// The time is a process start time, as lxcfs may hide the host's uptime in `/proc/uptime`. To wait, the shell times
+/// out reading from a pipe. It writes an empty line first: the output that it appends to may end mid-line.
 const TICKER: &str = "\
 mknod /run/never p
 exec 3<> /run/never
@@ -65,7 +65,7 @@ enum Fault {
     Cut(Cut),
     /// The agent is killed, and started again later.
     Killed,
-    /// The agent is stopped (SIGSTOP), and goes on later as if nothing had happened.
+    /// The agent is stopped (SIGSTOP), and resumes later as if nothing had happened.
     Stopped,
     /// The agent is stopped, and killed later.
     Hung,
@@ -204,12 +204,12 @@ fn wait_for_successor(bed: &Testbed, container: &Container, old: &Node) -> Resul
     wait_for_guard(old)
 }
 
-/// Milliseconds since the machine's boot.
+/// Milliseconds since host boot.
 fn now() -> Result<i64> {
     Ok(clock_gettime(ClockId::CLOCK_BOOTTIME)?.num_milliseconds())
 }
 
-/// The times that the container has noted, in milliseconds since the machine's boot, each with its run.
+/// The times that the container has recorded, in milliseconds since host boot, each with its run.
 fn ticks(text: &str) -> impl DoubleEndedIterator<Item = (i64, &str)> {
     text[..text.rfind('\n').unwrap_or_default()].lines().filter_map(|line| {
         let (at, run) = line.split_once(' ').filter(|(_, run)| run.len() == RUN)?;

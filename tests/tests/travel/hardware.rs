@@ -6,12 +6,12 @@ use basalt_tests::testbed::{Node, Options, Testbed};
 use basalt_tests::travel::{SMALL, launch_machine, wait_for_agent};
 use basalt_tests::{facility, machines, require};
 
-/// The machine type as the firmware tells it, and the place of an interface.
+/// The machine type as reported by the firmware, and the slot of an interface.
 const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
                         address=$(grep -l 00:16:3e:00:00:02 /sys/class/net/*/address) && \
                         dirname $(readlink -f $(dirname $address)/device)";
 
-/// What the system of a machine sees, once it has booted and has the interface.
+/// What a VM's guest OS sees once it has booted and has the interface.
 fn hardware(node: &Node) -> String {
     wait_for_agent(node, "v1").unwrap();
     let look = || Ok(node.basalt(&["exec", "v1", "--", "sh", "-c", HARDWARE]).ok());
@@ -34,7 +34,7 @@ fn a_vm_keeps_its_hardware() {
     let before = hardware(first);
     assert!(before.starts_with("pc-q35-7.1\n"), "{before}");
 
-    // Neither its newer QEMU, nor the place that becomes free, nor its new home changes what it has.
+    // Neither a newer QEMU, nor the freed slot, nor a new owner changes its hardware.
     first.basalt(&["stop", "v1", "--force"]).unwrap();
     first.basalt(&["config", "unset", "v1", "raw.qemu"]).unwrap();
     first.basalt(&["config", "device", "remove", "v1", "more1"]).unwrap();
@@ -42,13 +42,13 @@ fn a_vm_keeps_its_hardware() {
     first.basalt(&["start", "v1"]).unwrap();
     assert_eq!(hardware(second), before);
 
-    // A member without the machine type refuses the machine, until this is to have new hardware.
+    // A member without the machine type rejects the VM until new hardware is requested for it.
     first.basalt(&["stop", "v1", "--force"]).unwrap();
     let forge = format!("sed -i s/pc-q35-/pc-q35-9/ $(find {} -name hardware.json)", second.dir.display());
     assert!(second.inside(Path::new("sh")).args(["-c", &forge]).status().unwrap().success());
     let move_back = ["move", "v1", "--target", &first.name];
     let refused = format!("{:#}", first.basalt(&move_back).unwrap_err());
-    assert!(refused.contains("lacks the machine type pc-q35-97.1"), "{refused}");
+    assert!(refused.contains("does not support the machine type pc-q35-97.1"), "{refused}");
     first.basalt(&["config", "set", "v1", "hardware.version=2"]).unwrap();
     first.basalt(&move_back).unwrap();
     first.basalt(&["start", "v1"]).unwrap();

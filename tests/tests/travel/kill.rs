@@ -3,9 +3,9 @@
 //! ```text
 //!   8 phases  x  the agents of both homes, the leader, the guest's engine, the network between the homes  x  seeds
 //! ```
-//! Afterwards one copy runs, with everything that the guest had saved; no member keeps anything else of it; and the
-//! operation has told where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each phase of containers and a
-//! few for machines, `make deep` the whole [matrix](super::matrix).
+//! Afterwards one copy runs, with everything that the guest had saved; no member keeps any leftovers; and the operation
+//! has reported where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each container phase
+//! and a few for VMs, `make deep` the whole [matrix](super::matrix).
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ pub(super) enum Victim {
     NewHome,
     /// The agent that leads the cluster, whichever of the three members that is.
     Leader,
-    /// The network between the two homes.
+    /// The network between source and target.
     Link,
     /// The container's init process, or QEMU.
     Engine,
@@ -108,7 +108,7 @@ impl Run {
             Victim::Link => Fault::Link,
             Victim::Engine => Fault::Engine,
         };
-        // The member that has the operation lives on: it has to tell how the move ends.
+        // The member that runs the operation survives: it must report the outcome of the move.
         let asked = match fault {
             Fault::Agent(node) if node.name == third.name => from,
             Fault::Agent(_) | Fault::Link | Fault::Engine => third,
@@ -178,8 +178,8 @@ impl Run {
         Ok((is_hit, killed))
     }
 
-    /// The engine to kill, and where it runs. While a machine is sent, there are two of it. A container that is down has none: its
-    /// next one is killed as soon as it is there.
+    /// The engine to kill, and where it runs. A VM has two during live migration. A container that is down has none:
+    /// its next one is killed as soon as it appears.
     fn engine<'a>(self, watch: &Watch<'a>) -> Result<(&'a Node, Guest)> {
         let [from, to] = watch.homes;
         let is_other = self.seed.is_multiple_of(2) && (Phase::Memory..=Phase::Sent).contains(&self.phase);
@@ -187,7 +187,7 @@ impl Run {
             return Ok((from, watch.guest));
         }
         let next = || Ok(census::guests(to).remove(&watch.subject.id));
-        Ok((to, wait::until("it has an engine at its new home", LIMIT, next)?))
+        Ok((to, wait::until("it has an engine at its target", LIMIT, next)?))
     }
 }
 

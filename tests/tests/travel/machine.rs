@@ -78,7 +78,7 @@ fn a_vm_keeps_its_memory() {
     let moved = relocate(&api, "v1", &second.name, None).unwrap();
     let down = moved["metadata"]["downtime_ms"].as_u64().unwrap_or_else(|| panic!("{moved}"));
     println!("the VM was paused for {down} ms");
-    // Its new home copies the disk once. All further rounds are made while it runs, and not in the pause.
+    // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
     assert_eq!((home(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
     let after = counted(second).unwrap();

@@ -1,4 +1,4 @@
-//! What has become of an instance after a move with a fault: it has to be as the operation has told.
+//! The state of an instance after a move with a fault: it must match what the operation reported.
 
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
@@ -13,11 +13,11 @@ use crate::travel::subject::Subject;
 #[derive(Debug)]
 pub(super) struct Outcome<'a> {
     subject: &'a Subject<'a>,
-    /// Its old home, and the one that it was to get.
+    /// Its source and its intended target.
     homes: [&'a Node; 2],
     /// A member that had no fault. It has the operation.
     asked: &'a Node,
-    /// Whether the instance has its new home, and all that the user was told.
+    /// Whether the instance is on the target, and everything reported to the user.
     has_moved: bool,
     told: String,
     /// Where its engine was killed, if that was the fault.
@@ -25,7 +25,7 @@ pub(super) struct Outcome<'a> {
 }
 
 impl<'a> Outcome<'a> {
-    /// Reads what the operation has told.
+    /// Reads what the operation reported.
     pub(super) fn read(
         subject: &'a Subject<'a>,
         homes: [&'a Node; 2],
@@ -52,7 +52,7 @@ impl<'a> Outcome<'a> {
         self.killed.is_some_and(|node| node.name == self.homes[0].name || self.has_moved)
     }
 
-    /// Waits until the instance runs on at the home that the user was told, and nowhere else is anything of it.
+    /// Waits until the instance is running on the member reported to the user, and nothing of it remains elsewhere.
     pub(super) fn settles(&self) -> Result<()> {
         let settled = || -> Result<()> {
             self.subject.runs_on(self.home(), self.asked, self.was_killed())?;
@@ -79,7 +79,7 @@ impl<'a> Outcome<'a> {
     }
 }
 
-/// Whether the instance has its new home, according to an error.
+/// Whether the instance is on the target, according to an error.
 fn has_moved(why: &str) -> Result<bool> {
     let has_moved = ["was moved, but does not run there", "which hosts instance"].iter().any(|text| why.contains(text));
     let has_stayed = why.contains("Failed moving instance");

@@ -25,23 +25,23 @@ pub(super) enum Phase {
     Accepted,
     /// The volume is copied while the guest runs.
     FirstCopy,
-    /// So is what has changed since. Of a machine, this is the moment before its new home waits for it.
+    /// Later changes are copied. For a VM, this is the moment before the target waits for it.
     LaterCopies,
     /// The container shuts down.
     Stopping,
     /// The last changes of the container are copied.
     Stopped,
-    /// The machine is sent while it runs: the changes of its disk, then its memory.
+    /// Precopy: the running VM's disk changes are sent, then its memory.
     Memory,
-    /// The machine is paused, and the rest of it is sent.
+    /// The VM is paused, and its remaining state is sent.
     Paused,
-    /// Both members have the paused machine.
+    /// Both members have the paused VM.
     Sent,
-    /// The instance has its new home, and is about to go on there.
+    /// The target owns the instance, which is about to resume there.
     Committed,
-    /// Its old home removes what it has. That may end before or after the next phase begins.
+    /// The source removes its copy. That may finish before or after the next phase begins.
     CleaningUp,
-    /// It runs at its new home.
+    /// It runs on the target.
     Arrived,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Watch<'a> {
     /// The member that has its operation.
     pub(super) api: &'a Api,
     pub(super) operation: &'a str,
-    /// Its old home and its new one.
+    /// Its source and its target.
     pub(super) homes: [&'a Node; 2],
     /// The instance as it runs at the old one.
     pub(super) guest: Guest,
@@ -108,7 +108,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Whether something that takes long comes first, as far as the disks and processes of both members tell.
+    /// Whether a slow step comes first, judging by the disks and processes of both members.
     fn is_far(&self, wanted: Phase) -> bool {
         let (subject, [_, to]) = (self.subject, self.homes);
         let is_held_up = match subject.kind {

@@ -1,4 +1,4 @@
-//! A copy of a container that runs. The agent of its home is killed while the copy is brought up to date.
+//! A copy of a running container. Its owner's agent is killed while the copy is being updated.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

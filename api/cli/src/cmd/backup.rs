@@ -28,23 +28,23 @@ pub(crate) enum Command {
     /// Manage backup targets: directories and S3 stores
     #[command(subcommand)]
     Target(target::Command),
-    /// Create a key that encrypts backups
+    /// Create a backup encryption key
     ///
     /// `basaltd` looks for the key of a target in /etc/basalt/backup/TARGET.key, on each member. Keep a copy outside of the
     /// cluster: whoever has lost the key has lost the backups.
     Key {
-        /// The new file
+        /// Key file to create
         #[arg(value_name = "FILE")]
         path: PathBuf,
     },
-    /// Back up instances or volumes now, beside their schedule
+    /// Back up instances or volumes now, outside their schedule
     Run {
         #[arg(value_name = "TARGET")]
         backup_target: String,
         /// Instances by name, volumes as POOL/VOLUME
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// Member that has the volume, if several have one of this name
+        /// Member that has the volume, if the name is ambiguous
         #[arg(long, value_name = "MEMBER")]
         target: Option<String>,
     },
@@ -53,7 +53,7 @@ pub(crate) enum Command {
     List {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Only of this instance, or volume as POOL/VOLUME[@MEMBER]
+        /// Only list backups of this instance or volume (POOL/VOLUME[@MEMBER])
         name: Option<String>,
         #[command(flatten)]
         output: Output,
@@ -66,42 +66,42 @@ pub(crate) enum Command {
     Restore {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Instance, or volume as POOL/VOLUME[@MEMBER], for its newest backup; or a backup as `list` prints it
+        /// Instance or volume (POOL/VOLUME[@MEMBER]) to use its latest backup, or a backup as shown by `list`
         name: String,
-        /// [default: the old name]
+        /// [default: the original name]
         new_name: Option<String>,
-        /// Storage pool [default: one of the same name, or that of the default profile]
+        /// Storage pool [default: the pool of the same name, or the default profile's pool]
         #[arg(short, long, value_name = "POOL")]
         storage: Option<String>,
-        /// Member for the instance or volume, or @GROUP
+        /// Target member or @GROUP
         #[arg(long, value_name = "MEMBER")]
         target: Option<String>,
     },
-    /// Try a backup: restore it into a throw-away instance, start that, and delete it
+    /// Verify a backup by restoring it to a temporary instance, which is started and then deleted
     ///
     /// The content is compared with what was saved. The instance gets no network and no other disks, so it reaches nobody. If
     /// anything fails, a warning says so until a later trial succeeds; the metric basalt_backup_verified has the result, too.
-    /// Run this from cron, for example each night: without a name, each instance and volume gets its turn by chance.
+    /// Run this from cron, for example each night: without a name, an instance or volume is picked at random.
     Verify {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Instance, or volume as POOL/VOLUME[@MEMBER], for its newest backup; or a backup as `list` prints it
+        /// Instance or volume (POOL/VOLUME[@MEMBER]) to use its latest backup, or a backup as shown by `list`
         name: Option<String>,
-        /// Storage pool [default: one of the same name, or that of the default profile]
+        /// Storage pool [default: the pool of the same name, or the default profile's pool]
         #[arg(short, long, value_name = "POOL")]
         storage: Option<String>,
-        /// Try it on this member, or on one of @GROUP
+        /// Member or @GROUP to verify on
         #[arg(long, value_name = "MEMBER")]
         target: Option<String>,
     },
-    /// Delete backups before their time
+    /// Delete backups before they expire
     ///
     /// Backups on which others build can only be deleted after those.
     #[command(visible_alias = "rm")]
     Delete {
         #[arg(value_name = "TARGET")]
         backup_target: String,
-        /// Backups as `list` prints them
+        /// Backups as shown by `list`
         #[arg(required = true, value_name = "BACKUP")]
         backups: Vec<String>,
     },

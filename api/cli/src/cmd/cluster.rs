@@ -21,17 +21,17 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a token with which one machine can join under this name
+    /// Create a single-use join token for a new member
     #[command(visible_alias = "add")]
     Token { name: String },
-    /// List the tokens of machines that have not joined yet
+    /// List unused join tokens
     ListTokens {
         #[command(flatten)]
         output: Output,
     },
-    /// Make the token of a machine that has not joined yet unusable
+    /// Revoke the token of a host that has not joined yet
     RevokeToken { name: String },
-    /// Join this machine to the cluster that created the token
+    /// Join this host to the cluster that issued the token
     Join {
         token: String,
         /// API address of this member, HOST or HOST:PORT
@@ -46,13 +46,13 @@ pub(crate) enum Command {
     },
     /// Show a member
     Show { name: String },
-    /// Show load and space of a member
+    /// Show the load and storage usage of a member
     Info { name: String },
     /// Remove a member from the cluster
     #[command(visible_alias = "rm")]
     Remove {
         name: String,
-        /// Remove its instances too, and the images that only it has
+        /// Also remove its instances and any images stored only on it
         #[arg(short, long)]
         force: bool,
     },
@@ -60,10 +60,10 @@ pub(crate) enum Command {
     #[command(visible_alias = "evac")]
     Evacuate {
         name: String,
-        /// Treat all instances like this, regardless of their `cluster.evacuate`
+        /// Apply this action to all instances, overriding `cluster.evacuate`
         #[arg(long, value_name = "MODE", value_parser = ["migrate", "stop", "force-stop"])]
         action: Option<String>,
-        /// Only list what would happen to each instance now
+        /// Only list the planned action for each instance
         #[arg(long)]
         plan: bool,
         #[command(flatten)]
@@ -72,23 +72,23 @@ pub(crate) enum Command {
     /// End an evacuation: move the instances back, and accept new ones again
     Restore {
         name: String,
-        /// Only list what would happen to each instance now
+        /// Only list the planned action for each instance
         #[arg(long)]
         plan: bool,
         #[command(flatten)]
         output: Output,
     },
-    /// Let other members take over the instances of a member whose machine is off
+    /// Fail over the instances of a powered-off member to other members
     ///
     /// Instances with a standby copy on another member are taken over, with or without `replication.failover`. All others stay
     /// down.
     Fence(fence::Fence),
-    /// Move running instances away from members whose memory or CPUs are used much more than those of others
+    /// Move running instances off members whose memory or CPU is loaded much more than on other members
     ///
     /// Containers restart at the end of their move. Instances that were placed on a member by name stay where they are, and so
     /// do those that would have to be stopped.
     Rebalance {
-        /// Only list the moves
+        /// Only list the planned moves
         #[arg(long)]
         plan: bool,
         #[command(flatten)]
@@ -99,35 +99,35 @@ pub(crate) enum Command {
     Rename { name: String, new_name: String },
     /// Edit a member as YAML: roles, failure domain, groups, configuration
     Edit { name: String },
-    /// Print the value of a key of a member
+    /// Print the value of a member configuration key
     Get {
         name: String,
         #[command(flatten)]
         key: Key,
     },
-    /// Set keys of a member
+    /// Set member configuration keys
     Set {
         name: String,
         #[command(flatten)]
         pairs: Pairs,
     },
-    /// Unset a key of a member
+    /// Unset a member configuration key
     Unset {
         name: String,
         #[command(flatten)]
         key: Key,
     },
-    /// Manage groups of members
+    /// Manage member groups
     #[command(subcommand)]
     Group(group::Command),
-    /// Manage roles of members: ovn-chassis, database-client
+    /// Manage member roles: ovn-chassis, database-client
     #[command(subcommand)]
     Role(RoleCommand),
-    /// Replace the certificate of the API on all members
+    /// Replace the API certificate on all members
     UpdateCertificate {
-        /// PEM file with the certificate
+        /// Certificate file (PEM)
         certificate: PathBuf,
-        /// PEM file with its private key
+        /// Private key file (PEM)
         private_key: PathBuf,
     },
 }
@@ -188,7 +188,7 @@ async fn member(context: &Context, command: Command) -> Result<()> {
         Command::Token { name } => {
             let token = client.join_token(&name).await?;
             if !context.is_quiet() {
-                output::note(format!("Token for {name}, valid once, until {}:", output::time(&token.expires_at)));
+                output::note(format!("Single-use token for {name}, valid until {}:", output::time(&token.expires_at)));
             }
             output::line(token.encode())
         }

@@ -19,31 +19,31 @@ use crate::retry::retried;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Print the value of a key of an instance or of the server
+    /// Print the value of an instance or server configuration key
     Get {
         #[arg(required = true, num_args = 1..=2, value_name = "[INSTANCE] KEY")]
         words: Vec<String>,
         /// Include configuration from profiles
         #[arg(short, long)]
         expanded: bool,
-        /// Take a property of the instance, such as its description, instead of a key
+        /// Get an instance property, such as the description, instead of a key
         #[arg(short, long, conflicts_with = "expanded")]
         property: bool,
     },
-    /// Set keys of an instance or of the server
+    /// Set configuration keys of an instance or the server
     Set {
-        /// KEY=VALUE..., or KEY VALUE; the value - is standard input
+        /// KEY=VALUE... or KEY VALUE; a value of - reads standard input
         #[arg(required = true, value_name = "[INSTANCE] KEY=VALUE")]
         words: Vec<String>,
-        /// Set properties of the instance, such as its description, instead of keys
+        /// Set instance properties, such as the description, instead of keys
         #[arg(short, long)]
         property: bool,
     },
-    /// Unset a key of an instance or of the server
+    /// Unset an instance or server configuration key
     Unset {
         #[arg(required = true, num_args = 1..=2, value_name = "[INSTANCE] KEY")]
         words: Vec<String>,
-        /// Empty a property of the instance, such as its description
+        /// Clear an instance property, such as the description
         #[arg(short, long)]
         property: bool,
     },
@@ -62,10 +62,10 @@ pub(crate) enum Command {
     /// Manage the image metadata of an instance
     #[command(subcommand)]
     Metadata(metadata::Command),
-    /// Manage the templates of an instance, from which files in it are generated
+    /// Manage the file templates of an instance
     #[command(subcommand)]
     Template(metadata::TemplateCommand),
-    /// Manage the clients that the cluster trusts
+    /// Manage trusted clients
     #[command(subcommand)]
     Trust(trust::Command),
 }

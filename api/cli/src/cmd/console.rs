@@ -20,12 +20,12 @@ use crate::terminal::{self, Detachable, Raw};
 /// The consoles of an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Kind {
-    /// The text console
+    /// Text console
     #[default]
     Console,
-    /// The screen of a virtual machine, with keyboard and mouse
+    /// Graphical console of a VM, with keyboard and mouse
     Vga,
-    /// The same screen, for a VNC viewer
+    /// Graphical console for a VNC viewer
     Vnc,
 }
 
@@ -36,17 +36,17 @@ pub(crate) struct Console {
     /// Which console to attach to
     #[arg(short = 't', long = "type", value_enum, default_value_t)]
     kind: Kind,
-    /// Show the screen of a virtual machine in a viewer, as --type vga does
+    /// Open the graphical console of a VM in a viewer; same as --type vga
     #[arg(long, conflicts_with = "kind")]
     vga: bool,
-    /// Offer the screen on this port of 127.0.0.1 instead of starting a viewer; 0 takes a free one. All users of this
-    /// computer can connect to it
+    /// Listen on this port of 127.0.0.1 instead of starting a viewer; 0 picks a free port. Any local user can connect
+    /// to it
     #[arg(long, conflicts_with_all = ["screenshot", "show_log"])]
     port: Option<u16>,
     /// Save a screenshot of a virtual machine as a PNG image
     #[arg(long, value_name = "FILE", conflicts_with = "show_log")]
     screenshot: Option<PathBuf>,
-    /// Print the log of the text console instead of attaching to it
+    /// Print the text console log instead of attaching
     #[arg(long)]
     show_log: bool,
     /// Disconnect another user from the console
@@ -92,7 +92,7 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     let ended = tokio::select! {
         ended = Box::pin(session.run(input, tokio::io::stdout(), tokio::io::sink(), control)) => ended.map(drop),
         _ = left => Ok(()),
-        stopped = terminal::follow_size(sender) => { stopped?; unreachable!("it returns only on an error") }
+        stopped = terminal::follow_size(sender) => { stopped?; unreachable!("it returns only on error") }
     };
     drop(raw);
     output::note("");

@@ -19,8 +19,7 @@ use vm::{Extras, SYSTEM};
 
 #[derive(Debug, Args)]
 pub(crate) struct Create {
-    /// Image by alias or fingerprint, or REMOTE:ALIAS from another cluster or image server (`images:` is the public
-    /// one)
+    /// Image alias or fingerprint, or REMOTE:ALIAS for another cluster or image server (`images:` is the public one)
     #[arg(required_unless_present_any = ["empty", "iso"])]
     pub(crate) image: Option<String>,
     /// Name of the new instance [default: a generated name]
@@ -28,10 +27,10 @@ pub(crate) struct Create {
     /// Set a configuration key
     #[arg(short, long = "config", value_name = "KEY=VALUE")]
     config: Vec<String>,
-    /// Add a device, or change keys of a device from a profile
+    /// Add a device, or override keys of a profile device
     #[arg(short, long = "device", value_name = "NAME,KEY=VALUE...")]
     devices: Vec<String>,
-    /// Apply a profile; several are applied in the given order
+    /// Apply a profile; can be repeated, applied in order
     #[arg(short, long = "profile", value_name = "NAME")]
     pub(crate) profiles: Vec<String>,
     /// Apply no profiles, not even the default one
@@ -43,10 +42,10 @@ pub(crate) struct Create {
     /// Storage pool of the root disk
     #[arg(short, long, value_name = "NAME")]
     storage: Option<String>,
-    /// Create it on this member, or on a member of @GROUP
+    /// Target member or @GROUP
     #[arg(long, value_name = "MEMBER|@GROUP")]
     target: Option<String>,
-    /// Set limits.cpu and limits.memory by CPUs and GiB of memory, such as c2-m4
+    /// Set limits.cpu and limits.memory as a CPU count and GiB of memory, such as c2-m4
     #[arg(short = 't', long = "type", value_name = "TYPE", default_value = "", hide_default_value = true)]
     instance_type: String,
     /// Delete the instance when it stops
@@ -58,11 +57,11 @@ pub(crate) struct Create {
     /// Create an empty root disk; the only argument is then the name
     #[arg(long, conflicts_with = "name")]
     empty: bool,
-    /// Install a virtual machine from this ISO volume, or from this file, which is uploaded first; implies --vm and --empty
+    /// Install a VM from this ISO volume or file (uploaded first); implies --vm and --empty
     #[arg(long, value_name = "VOLUME|FILE", conflicts_with = "name", value_hint = clap::ValueHint::FilePath)]
     iso: Option<String>,
-    /// Give a virtual machine what Windows needs: a TPM, disks and interfaces that its setup finds, enough CPUs, memory and space, and the
-    /// ISO volume virtio-win with drivers; implies --vm [default: if the image is of Windows]
+    /// Configure a VM for Windows: a TPM, disks and interfaces that Windows Setup detects, sufficient CPUs, memory and
+    /// disk space, and the virtio-win driver ISO volume; implies --vm [default: on for Windows images]
     #[arg(long)]
     windows: bool,
     /// Description of the instance

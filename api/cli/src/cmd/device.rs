@@ -25,7 +25,7 @@ pub(crate) enum Command {
         #[arg(value_name = "KEY=VALUE")]
         pairs: Vec<String>,
     },
-    /// List the names of devices
+    /// List device names
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "INSTANCE")]
@@ -36,14 +36,14 @@ pub(crate) enum Command {
         #[arg(value_name = "INSTANCE")]
         owner: String,
     },
-    /// Print the value of a key of a device
+    /// Print the value of a device key
     Get {
         #[arg(value_name = "INSTANCE")]
         owner: String,
         name: String,
         key: String,
     },
-    /// Set keys of a device
+    /// Set device keys
     Set {
         #[arg(value_name = "INSTANCE")]
         owner: String,
@@ -51,7 +51,7 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "KEY=VALUE")]
         pairs: Vec<String>,
     },
-    /// Unset a key of a device
+    /// Unset a device key
     Unset {
         #[arg(value_name = "INSTANCE")]
         owner: String,
@@ -66,7 +66,7 @@ pub(crate) enum Command {
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Copy a device from the profiles of an instance into the instance, and change it there
+    /// Copy a profile device into an instance and override its keys
     Override {
         #[arg(value_name = "INSTANCE")]
         owner: String,

@@ -57,7 +57,7 @@ pub(crate) struct Exec {
     /// Do not read standard input
     #[arg(short = 'n', long)]
     disable_stdin: bool,
-    /// The program and its arguments
+    /// Program and arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) command: Vec<String>,
 }
@@ -129,7 +129,7 @@ async fn attach(session: Session, interactive: bool, no_input: bool) -> Result<u
     };
     let ended = tokio::select! {
         ended = Box::pin(run) => ended?,
-        stopped = follow => { stopped?; unreachable!("it returns only on an error") }
+        stopped = follow => { stopped?; unreachable!("it returns only on error") }
     };
     drop(raw);
     let code = basalt_client::exit_code(&ended)?;

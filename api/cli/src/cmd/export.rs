@@ -19,9 +19,9 @@ pub(crate) const STANDARD: &str = "-";
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     instance: String,
-    /// New file, or an existing directory for it; `-` is standard output [default: the current directory]
+    /// Output file or existing directory; `-` is standard output [default: the current directory]
     file: Option<PathBuf>,
-    /// Leave out the snapshots
+    /// Exclude snapshots
     #[arg(long)]
     instance_only: bool,
     #[command(flatten)]
@@ -31,10 +31,10 @@ pub(crate) struct Export {
 // Options of the file. A doc comment here would replace the description of the command.
 #[derive(Debug, Args)]
 pub(crate) struct Format {
-    /// Use the format of the pool's file system, if there is one for files
+    /// Use the native format of the pool's file system, if available
     #[arg(long)]
     optimized_storage: bool,
-    /// Compression of the file: none, gzip, bzip2, xz or zstd [default: backups.compression_algorithm]
+    /// Compression algorithm for the file: none, gzip, bzip2, xz or zstd [default: backups.compression_algorithm]
     #[arg(long, value_name = "ALGORITHM")]
     compression: Option<String>,
 }
@@ -70,7 +70,7 @@ pub(crate) async fn save(
     }
     // In case that nobody is left to delete it.
     let tomorrow = OffsetDateTime::now_utc() + Duration::DAY;
-    wanted.expires_at = Some(tomorrow.format(&Rfc3339).context("the clock of this machine is wrong")?);
+    wanted.expires_at = Some(tomorrow.format(&Rfc3339).context("the clock of this host is wrong")?);
     let started = client.create_backup(of.clone(), &wanted).await.with_context(|| name.to_owned())?;
     let made = context.follow(client, &started, &format!("Backing up {name}")).await?;
     let backup = &Client::backup_name(&made)?;

@@ -1,5 +1,5 @@
-//! `basalt file`: copy files between this machine and guests, and edit files of guests. Files of storage volumes are the
-//! same to `basalt storage volume file`.
+//! `basalt file`: copy files between this host and guests, and edit guest files. `basalt storage volume file` does the
+//! same for storage volumes.
 //!
 //! A path in a guest is `INSTANCE/PATH`. Like `cp`, push and pull copy into the target if it is an existing directory.
 //! Data from a guest is not trusted: no file name leads out of the target, and no symlink from the guest is followed.
@@ -40,7 +40,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         directories: Directories,
     },
-    /// Edit a file of an instance, or replace its content with standard input
+    /// Edit a file in an instance, or replace its contents with standard input
     Edit {
         #[arg(value_name = "INSTANCE/PATH")]
         file: Place,
@@ -58,7 +58,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         new: New,
     },
-    /// List a directory of an instance
+    /// List a directory in an instance
     #[command(visible_alias = "ls")]
     List {
         #[arg(value_name = "INSTANCE/PATH")]
@@ -69,7 +69,7 @@ pub(crate) enum Command {
 // Options of `push` and `pull`. A doc comment here would replace the description of the command.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Directories {
-    /// Copy directories with their content
+    /// Copy directories recursively
     #[arg(short, long)]
     recursive: bool,
     /// Create missing parent directories of the target
@@ -146,7 +146,7 @@ impl std::fmt::Display for Place {
 /// Options for owner and permissions.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Set {
-    /// Permissions as an octal number
+    /// Permissions in octal
     #[arg(long, value_parser = octal)]
     mode: Option<u32>,
     /// User ID of the owner

@@ -33,7 +33,7 @@ pub(crate) enum Command {
     /// Copy an image between clusters or projects, or from an image server
     #[command(visible_alias = "cp")]
     Copy(remote::Copy),
-    /// Update images from the servers that they were copied from
+    /// Refresh images from their source servers
     Refresh {
         #[arg(required = true)]
         images: Vec<String>,
@@ -41,7 +41,7 @@ pub(crate) enum Command {
     /// Export the files of an image
     Export {
         image: String,
-        /// Existing directory, or name of the new file without its ending
+        /// Existing directory, or output file name without extension
         #[arg(default_value = ".")]
         target: PathBuf,
     },
@@ -63,7 +63,7 @@ pub(crate) enum Command {
         #[arg(required = true)]
         images: Vec<String>,
     },
-    /// Manage aliases of images
+    /// Manage image aliases
     #[command(subcommand)]
     Alias(AliasCommand),
 }
@@ -77,7 +77,7 @@ pub(crate) struct Import {
     /// Add an alias; can be repeated
     #[arg(long, value_name = "NAME")]
     alias: Vec<String>,
-    /// Move existing aliases to this image, and accept an image that already exists
+    /// Reassign existing aliases to this image, and accept an image that already exists
     #[arg(long)]
     reuse: bool,
     /// Allow untrusted clients to download the image
@@ -99,7 +99,7 @@ pub(crate) enum AliasCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Create an alias of an image
+    /// Create an image alias
     Create {
         name: String,
         image: String,

@@ -12,14 +12,14 @@ use crate::progress;
 
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// Backup file of Basalt, LXD or Incus; `-` is standard input
+    /// Basalt, LXD or Incus backup file; `-` is standard input
     file: PathBuf,
-    /// Name of the new instance [default: the one that it had]
+    /// Name of the new instance [default: the original name]
     name: Option<String>,
-    /// Storage pool of the instance [default: one of the same name, or that of the default profile]
+    /// Storage pool of the instance [default: the pool of the same name, or the default profile's pool]
     #[arg(short, long, value_name = "POOL")]
     storage: Option<String>,
-    /// Member for the instance, or @GROUP
+    /// Target member or @GROUP
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
 }

@@ -56,31 +56,31 @@ const INTERRUPTED: &str = "interrupted: nothing was imported";
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportVm {
-    /// A machine (.ova, .ovf, or the .conf of a Proxmox server), or its only disk (vmdk, vhdx, vhd, vdi, qcow2 or raw)
+    /// VM (.ova, .ovf or Proxmox .conf), or its only disk (vmdk, vhdx, vhd, vdi, qcow2 or raw)
     file: PathBuf,
-    /// Name of the new instance [default: that of the machine, as far as instances can have it]
+    /// Name of the new instance [default: derived from the VM name]
     #[arg(long)]
     name: Option<String>,
-    /// Where a disk of the machine is now, such as scsi0=web.qcow2 [default: beside the file]
+    /// Location of a VM disk, such as scsi0=web.qcow2 [default: next to the file]
     #[arg(long = "disk", value_name = "DISK=FILE")]
     disks: Vec<String>,
-    /// Network in place of one of the machine's, such as vmbr0=lan; without SOURCE=, of all others [default: that of the
-    /// profiles]
+    /// Map a source network, such as vmbr0=lan; without SOURCE=, map all remaining ones [default: the profiles'
+    /// network]
     #[arg(long = "network", value_name = "[SOURCE=]NETWORK")]
     networks: Vec<String>,
-    /// Storage pool of the disks [default: that of the default profile]
+    /// Storage pool of the disks [default: the default profile's pool]
     #[arg(short, long, value_name = "POOL")]
     storage: Option<String>,
-    /// Apply a profile; several are applied in the given order [default: default]
+    /// Apply a profile; can be repeated, applied in order [default: default]
     #[arg(short, long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
-    /// Member for the instance, or @GROUP
+    /// Target member or @GROUP
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
-    /// What starts the machine [default: what its description or its disk says]
+    /// Boot firmware [default: detected from the VM definition or disk]
     #[arg(long, value_enum)]
     firmware: Option<Firmware>,
-    /// Bus of the disks [default: the old one, if it exists here, sata for Windows, or virtio-scsi]
+    /// Disk bus [default: the original bus if it exists here, else sata for Windows, else virtio-scsi]
     #[arg(long, value_enum)]
     bus: Option<Bus>,
     /// Only show what would be created
@@ -172,9 +172,9 @@ async fn run(
     context.say(format!("Created instance {}", plan.name))
 }
 
-/// Finds out what nobody has said of the machine, from its first disk. Returns what starts it.
+/// Detects the VM's unspecified properties from its first disk. Returns its firmware.
 async fn look(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Reader]) -> Result<Firmware> {
-    let disk = disks.first_mut().context("the machine has no disk")?;
+    let disk = disks.first_mut().context("the VM has no disk")?;
     let head = disk.head(boot::HEAD).await?;
     vm.is_windows |= boot::is_windows(&head);
     let found = wanted.or(vm.firmware).or_else(|| boot::firmware(&head));
@@ -182,7 +182,7 @@ async fn look(vm: &mut Vm, wanted: Option<Firmware>, disks: &mut [Reader]) -> Re
         found.is_some() || !boot::is_cd(&head),
         "this is an ISO image, not a disk: install from it with `basalt create NAME --iso FILE`"
     );
-    found.context("nothing can start from the first disk: if that is wrong, add --firmware uefi or --firmware bios")
+    found.context("the first disk is not bootable: if it is, add --firmware uefi or --firmware bios")
 }
 
 /// The devices of several profiles. Those of later ones come first.
@@ -225,7 +225,7 @@ async fn create(
     (made, interrupt): (&mut Made, &Cell<Interrupt>),
 ) -> Result<()> {
     let mut disks = disks.into_iter();
-    let first = disks.next().context("the machine has no disk")?;
+    let first = disks.next().context("the VM has no disk")?;
     Box::pin(send(client, (Path::of("instances"), pool), (plan.index(), first), interrupt)).await?;
     (made.instance, made.is_protected) = (Some(plan.name.clone()), plan.is_protected());
     go_on(interrupt)?;
@@ -285,7 +285,7 @@ async fn send(
     let sent = try_join(write, Box::pin(upload)).await;
     bar.finish_and_clear();
     let ((), operation) = sent?;
-    // The answer comes when all is done, so this only tells what went wrong.
+    // The response arrives on completion, so this only reports the error.
     if !operation.succeeded() {
         client.wait(&operation).await?;
     }

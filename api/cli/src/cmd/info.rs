@@ -31,10 +31,10 @@ pub(crate) struct Info {
     /// Show this member
     #[arg(long)]
     target: Option<String>,
-    /// Show the hardware of the server
+    /// Show the server hardware
     #[arg(long, conflicts_with = "name")]
     resources: bool,
-    /// Also print the log of LXC or QEMU
+    /// Also print the LXC or QEMU log
     #[arg(long, requires = "name")]
     show_log: bool,
 }
@@ -71,7 +71,7 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     Ok(())
 }
 
-/// Says that the home of an instance is offline, and since when.
+/// Reports that the owner of an instance is offline, and since when.
 fn absence(home: &Member) -> Option<String> {
     let Member { server_name, status, message, .. } = home;
     (status == "Offline").then(|| format!("Member {server_name} is offline, and its instances may be down: {message}"))

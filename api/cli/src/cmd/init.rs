@@ -1,4 +1,4 @@
-//! `basalt init`: creates a cluster on this machine, or joins an existing one, and creates the first pool, network and
+//! `basalt init`: creates a cluster on this host, or joins an existing one, and creates the first pool, network and
 //! default profile of a new cluster. Completed steps are skipped, so an interrupted init can simply be run again.
 
 mod address;
@@ -32,13 +32,13 @@ const CREATE: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Args)]
 pub(crate) struct Init {
-    /// Create a new cluster with default settings, without questions
+    /// Create a cluster with default settings, without prompting
     #[arg(long, conflicts_with_all = ["preseed", "join"])]
     auto: bool,
     /// Read the settings from a YAML file, or from standard input
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-", conflicts_with = "join")]
     preseed: Option<PathBuf>,
-    /// Join the cluster that created this token with `basalt cluster token NAME`
+    /// Join a cluster using a token from `basalt cluster token NAME`
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
     /// Name of this member [default: the host name]
@@ -72,7 +72,7 @@ pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
     } else if io::stdin().is_terminal() {
         ask::plan(&client).await?
     } else {
-        bail!("init needs a terminal for its questions: use --auto, --preseed FILE or --join TOKEN instead");
+        bail!("init needs a terminal for its prompts: use --auto, --preseed FILE or --join TOKEN instead");
     };
     execute(context, &client, plan).await
 }
@@ -129,7 +129,7 @@ async fn auto_plan(client: &Client, args: &Init) -> Result<Plan> {
 pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> Result<()> {
     let initialised = is_initialised(client).await?;
     match (&plan.begin, initialised) {
-        (Begin::Join { .. }, true) => bail!("this machine is already part of a cluster: see `basalt cluster list`"),
+        (Begin::Join { .. }, true) => bail!("this host is already part of a cluster: see `basalt cluster list`"),
         (Begin::Join { token, address }, false) => {
             let operation = client.join(token, address).await?;
             let name = &token.server_name;
@@ -145,14 +145,14 @@ pub(crate) async fn execute(context: &Context, client: &Client, plan: Plan) -> R
         }
         (Begin::Bootstrap { .. }, true) => {
             if !context.is_quiet() {
-                output::note("This machine is already part of a cluster; adding missing resources.");
+                output::note("This host is already part of a cluster; adding missing resources.");
             }
         }
     }
     provide(context, client, plan.resources).await
 }
 
-/// Whether this machine is part of a cluster.
+/// Whether this host is part of a cluster.
 pub(crate) async fn is_initialised(client: &Client) -> Result<bool> {
     match client.list::<Pool>().await {
         Ok(_) => Ok(true),
@@ -171,7 +171,7 @@ async fn settle(client: &Client) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(SETTLE, ready).await.context("the cluster was created but does not respond yet")??;
+    tokio::time::timeout(SETTLE, ready).await.context("the cluster was created but is not responding yet")??;
     Ok(())
 }
 

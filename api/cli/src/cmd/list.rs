@@ -16,17 +16,16 @@ const NOWHERE: &str = "none";
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// Filter by the beginning of the name or a pattern (web.*1), or by KEY=VALUE, where KEY is status, type, location,
-    /// project, profile, image or a configuration key
+    /// Filter by name prefix, pattern (web.*1) or KEY=VALUE, where KEY is status, type, location, project, profile,
+    /// image or a configuration key
     filters: Vec<String>,
     /// Columns: n name, s state, 4 IPv4, 6 IPv6, t type, S snapshots, L location, p pid, P profiles, m memory, M memory
     /// in percent, D disk, N processes, u CPU time, U start time, c created, l last used, a architecture, b storage
-    /// pool, f image, F whole fingerprint of the image, d description, e project, r age of the newest standby copy; or
-    /// keys separated by commas, as KEY:HEADING:WIDTH or devices:DEVICE.KEY:HEADING:WIDTH, whose heading and width may be
-    /// left out
+    /// pool, f image, F full image fingerprint, d description, e project, r age of the newest standby copy; or
+    /// comma-separated keys, as KEY:HEADING:WIDTH or devices:DEVICE.KEY:HEADING:WIDTH (heading and width are optional)
     #[arg(short, long)]
     columns: Option<String>,
-    /// List instances of all projects
+    /// List instances in all projects
     #[arg(long)]
     all_projects: bool,
     #[command(flatten)]

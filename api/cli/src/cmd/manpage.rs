@@ -7,7 +7,7 @@ use clap::{Args, Command};
 
 #[derive(Debug, Args)]
 pub(crate) struct Manpage {
-    /// Directory for the pages, which is created if necessary
+    /// Output directory; created if missing
     directory: PathBuf,
 }
 

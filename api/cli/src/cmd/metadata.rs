@@ -29,7 +29,7 @@ pub(crate) enum TemplateCommand {
     List { instance: String },
     /// Print a template
     Show { instance: String, name: String },
-    /// Create an empty template; the metadata says which file it generates, and when
+    /// Create an empty template; the metadata defines which file it generates, and when
     Create { instance: String, name: String },
     /// Edit a template, or replace it with standard input
     Edit { instance: String, name: String },

@@ -9,10 +9,10 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the moves that are in progress, including those of evacuations
+    /// List moves in progress, including evacuation moves
     #[command(visible_alias = "ls")]
     List {
-        /// List moves of all projects
+        /// List moves in all projects
         #[arg(long)]
         all_projects: bool,
         #[command(flatten)]
@@ -20,7 +20,7 @@ pub(crate) enum Command {
     },
     /// Show the move of an instance
     Show { name: String },
-    /// Cancel the move of an instance, which stays where it is
+    /// Cancel the move of an instance, leaving it on the source
     ///
     /// The move of a running instance can be cancelled until the instance is stopped or paused for its last changes.
     Cancel { name: String },

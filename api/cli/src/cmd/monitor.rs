@@ -11,10 +11,10 @@ use crate::output;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(crate) enum Format {
-    /// One line for each event
+    /// One line per event
     #[default]
     Pretty,
-    /// One JSON object for each event
+    /// One JSON object per event
     Json,
     Yaml,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Monitor {
     /// Print only events of this type: operation, lifecycle, logging or network-acl
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
-    /// Print events of all projects
+    /// Print events from all projects
     #[arg(long)]
     all_projects: bool,
     #[arg(short = 'f', long, value_enum, default_value_t)]

@@ -102,7 +102,7 @@ pub(crate) enum Command {
     },
     /// Show the live state of a network
     Info { name: String },
-    /// Find problems of a logical network, with suggested remedies
+    /// Diagnose a logical network and suggest fixes
     Doctor {
         name: String,
         #[command(flatten)]
@@ -119,13 +119,13 @@ pub(crate) enum Command {
     /// Manage forwards from external addresses to instances
     #[command(subcommand)]
     Forward(forward::Command),
-    /// Manage load balancers, which distribute traffic of an external address to instances
+    /// Manage load balancers, which distribute traffic from an external address to instances
     #[command(subcommand)]
     LoadBalancer(balancer::Command),
     /// Manage peerings, which connect logical networks
     #[command(subcommand)]
     Peer(peer::Command),
-    /// Manage DNS zones with the names of instances
+    /// Manage DNS zones for instance names
     #[command(subcommand)]
     Zone(zone::Command),
 }

@@ -14,7 +14,7 @@ pub(crate) enum Command {
     /// List running operations
     #[command(visible_alias = "ls")]
     List {
-        /// List operations of all projects
+        /// List operations in all projects
         #[arg(long)]
         all_projects: bool,
         #[command(flatten)]

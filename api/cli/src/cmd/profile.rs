@@ -67,7 +67,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "apply")]
     Assign {
         instance: String,
-        /// Names separated by commas; empty for no profiles
+        /// Comma-separated profile names; empty for none
         names: String,
     },
     /// Manage devices of a profile

@@ -70,9 +70,9 @@ pub(crate) enum Command {
         #[arg(short, long)]
         force: bool,
     },
-    /// Make a project the default of the current remote
+    /// Set the default project for the current remote
     Switch { name: String },
-    /// Print the name of the project that commands use
+    /// Print the name of the current project
     GetCurrent,
 }
 
@@ -105,7 +105,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             context.say(format!("Deleted project {name}"))
         }
         Command::Delete { name, force: true } => {
-            if terminal::is_interactive() && !terminal::confirm(&format!("Delete project {name} with all it contains"))?
+            if terminal::is_interactive() && !terminal::confirm(&format!("Delete project {name} and all its contents"))?
             {
                 bail!("{name} was not deleted");
             }

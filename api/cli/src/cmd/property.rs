@@ -17,7 +17,7 @@ const WRITABLE: [&str; 5] = ["architecture", "description", "ephemeral", "expire
 #[derive(Debug, Args)]
 pub(crate) struct Key {
     key: String,
-    /// Take a property of the object, such as its description, instead of a configuration key
+    /// Treat the key as a property, such as the description, instead of a configuration key
     #[arg(short, long)]
     property: bool,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Key {
 pub(crate) struct Pairs {
     #[arg(required = true, value_name = "KEY=VALUE")]
     pairs: Vec<String>,
-    /// Set properties of the object, such as its description, instead of configuration keys
+    /// Set properties, such as the description, instead of configuration keys
     #[arg(short, long)]
     property: bool,
 }

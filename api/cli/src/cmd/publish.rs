@@ -17,22 +17,22 @@ use crate::pairs;
 pub(crate) struct Publish {
     /// Stopped instance, or INSTANCE/SNAPSHOT
     instance: String,
-    /// Properties of the image [default: those of the instance's own image]
+    /// Image properties [default: those of the instance's base image]
     #[arg(value_name = "KEY=VALUE")]
     properties: Vec<String>,
     /// Add an alias; can be repeated
     #[arg(long, value_name = "NAME")]
     alias: Vec<String>,
-    /// Move existing aliases to this image
+    /// Reassign existing aliases to this image
     #[arg(long)]
     reuse: bool,
-    /// Also publish a running instance: kill it first, and start it again afterwards
+    /// If the instance is running, kill it first and restart it afterwards
     #[arg(short, long)]
     force: bool,
     /// Allow untrusted clients to download the image
     #[arg(long)]
     public: bool,
-    /// Compression of the image: none, gzip, bzip2, xz or zstd [default: images.compression_algorithm]
+    /// Compression algorithm: none, gzip, bzip2, xz or zstd [default: images.compression_algorithm]
     #[arg(long, value_name = "ALGORITHM")]
     compression: Option<String>,
 }

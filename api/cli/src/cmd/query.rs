@@ -24,7 +24,7 @@ pub(crate) struct Query {
     /// Print the complete response
     #[arg(long)]
     raw: bool,
-    /// Wait for the operation that the request starts, and print the operation
+    /// Wait for the resulting operation and print it
     #[arg(long)]
     wait: bool,
 }

@@ -10,7 +10,7 @@ use crate::context::Context;
 
 #[derive(Debug, Args)]
 pub(crate) struct Rebuild {
-    /// Image by alias or fingerprint, or REMOTE:ALIAS from another cluster or image server
+    /// Image alias or fingerprint, or REMOTE:ALIAS for another cluster or image server
     #[arg(required = true)]
     image: String,
     /// Name of the instance; with --empty, the only argument
@@ -18,7 +18,7 @@ pub(crate) struct Rebuild {
     /// Create an empty root disk
     #[arg(long, conflicts_with = "name")]
     empty: bool,
-    /// Also rebuild a running instance: kill it first, and start it again afterwards
+    /// If the instance is running, kill it first and restart it afterwards
     #[arg(short, long)]
     force: bool,
 }
@@ -28,7 +28,7 @@ pub(crate) async fn rebuild(context: &Context, args: Rebuild) -> Result<()> {
     let (name, image) = match (args.empty, args.name) {
         (true, _) => (args.image, None),
         (false, Some(name)) => (name, Some(args.image)),
-        (false, None) => bail!("give an image and an instance, or use --empty"),
+        (false, None) => bail!("specify an image and an instance, or use --empty"),
     };
     // The two arguments are easily swapped.
     let instance = client.instance(&name).await.with_context(|| name.clone())?.value;

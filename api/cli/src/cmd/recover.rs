@@ -14,16 +14,16 @@ use crate::{pairs, terminal};
 
 #[derive(Debug, Args)]
 pub(crate) struct Recover {
-    /// Search this pool too, which the cluster does not have; on this member, unless `location` names another one
+    /// Also scan this pool, which is unknown to the cluster; on this member, unless `location` names another one
     #[arg(long = "pool", value_name = "NAME,driver=DRIVER[,source=PATH][,location=MEMBER]")]
     pools: Vec<String>,
-    /// Start the instances that ran when their cluster was lost
+    /// Start the instances that were running when the cluster was lost
     #[arg(long)]
     start: bool,
-    /// Bring back what can be, although something is missing for others
+    /// Recover what is possible, skipping items for which a dependency is missing
     #[arg(long)]
     partial: bool,
-    /// Ask nothing, and bring back what was found
+    /// Recover without prompting
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -49,14 +49,13 @@ pub(crate) async fn recover(context: &Context, args: Recover) -> Result<()> {
     }
     let complete = found.missing.is_empty() || wanted.partial;
     if asks {
-        let question =
-            if complete { "Bring them back" } else { "Bring back those that need nothing of what is missing" };
+        let question = if complete { "Bring them back" } else { "Recover those that do not depend on what is missing" };
         if !terminal::confirm(question)? {
             return Ok(());
         }
         wanted.partial |= !complete;
     } else if !args.yes {
-        output::note("Nothing was changed: use --yes to bring them back.");
+        output::note("Nothing was changed: use --yes to recover them.");
         return Ok(());
     } else if !complete {
         bail!("create what is missing first, or use --partial to recover the rest without it");
@@ -73,7 +72,7 @@ fn show(found: &Findings, output: Output) -> Result<()> {
         output::note(format!("Missing: {missing}"));
     }
     if found.volumes.is_empty() {
-        output::note("There is nothing to bring back.");
+        output::note("There is nothing to recover.");
     }
     output.list(&found.volumes, || {
         let mut table = Table::new(["PROJECT", "TYPE", "NAME", "POOL", "LOCATION", "SNAPSHOTS"]);
@@ -96,13 +95,13 @@ fn pool(text: &str) -> Result<Pool> {
 
 fn ask_pools() -> Result<Vec<Pool>> {
     let mut pools = Vec::new();
-    while yes("Search another pool, which this cluster does not have?", false)? {
+    while yes("Search another pool that is not part of this cluster?", false)? {
         let name = ask("Name of the pool", None)?;
         let driver = checked("Storage driver (zfs, btrfs, dir)", None, |answer| match answer {
             "zfs" | "btrfs" | "dir" => Ok(answer.to_owned()),
             _ => Err(format!("there is no driver {answer:?}")),
         })?;
-        let source = ask("Where it is: a device, a dataset or a directory", None)?;
+        let source = ask("Its location: a device, a dataset or a directory", None)?;
         let location = ask("Member that has it (empty: this one)", Some(""))?;
         pools.push(Pool { name, driver, config: [("source".to_owned(), source)].into(), location });
     }

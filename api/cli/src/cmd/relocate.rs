@@ -34,16 +34,16 @@ struct Destination {
     /// Change a configuration key
     #[arg(short, long = "config", value_name = "KEY=VALUE")]
     config: Vec<String>,
-    /// Add a device, or change keys of one
+    /// Add a device, or override device keys
     #[arg(short, long = "device", value_name = "NAME,KEY=VALUE...")]
     devices: Vec<String>,
-    /// Replace the profiles; several are applied in the given order
+    /// Replace the profiles; can be repeated, applied in order
     #[arg(short, long = "profile", value_name = "NAME")]
     profiles: Vec<String>,
     /// Remove all profiles
     #[arg(long, conflicts_with = "profiles")]
     no_profiles: bool,
-    /// How the servers connect, if the other name is in another cluster
+    /// Transfer mode, if the target is in another cluster
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     mode: Mode,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Copy {
     /// If the copy already exists, update its files and snapshots to match the source
     #[arg(long, requires = "name")]
     refresh: bool,
-    /// Leave out snapshots that are older than the newest common one
+    /// Skip snapshots older than the latest common snapshot
     #[arg(long, requires = "refresh")]
     refresh_exclude_older: bool,
 }
@@ -107,14 +107,14 @@ pub(crate) struct Move {
     new_name: Option<String>,
     #[command(flatten)]
     destination: Destination,
-    /// Move it without its snapshots, which are deleted
+    /// Move the instance only; its snapshots are deleted
     #[arg(long)]
     instance_only: bool,
-    /// Longest time that a running instance may be down, such as 2s. One that needs longer for its last changes and its
-    /// restart is not moved
+    /// Maximum downtime of a running instance, such as 2s. It is not moved if the final sync and restart would take
+    /// longer
     #[arg(long, value_name = "TIME", requires = "target", value_parser = milliseconds)]
     max_downtime: Option<u64>,
-    /// Only show where it would go and why, and what prevents the move
+    /// Only show the chosen target, the reason, and anything blocking the move
     #[arg(long)]
     plan: bool,
 }
@@ -170,7 +170,7 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
 pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let is_between = is_between(&args.name, args.new_name.as_deref());
     if args.plan && (is_between || args.name.contains('/')) {
-        bail!("--plan is for instances that stay in their cluster");
+        bail!("--plan applies only to moves within a cluster");
     }
     if is_between {
         return Box::pin(between::relocate(context, args)).await;
@@ -181,7 +181,7 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let elsewhere =
         destination.target.is_some() || destination.storage.is_some() || destination.target_project.is_some();
     if !elsewhere && args.new_name.is_none() {
-        bail!("nothing to do: give a new name, --target, --storage or --target-project");
+        bail!("nothing to do: specify a new name, --target, --storage or --target-project");
     }
     if (overrides || args.instance_only || args.plan) && !elsewhere {
         bail!("--config, --device, --instance-only, --plan and profiles need --target, --storage or --target-project");
@@ -224,8 +224,8 @@ fn moved(name: &str, down: u64, allowed: Option<u64>) -> String {
     let mut told = format!("Moved {name}, which was down for {seconds:.1} s");
     if allowed.is_some_and(|allowed| down > allowed) {
         told.push_str(
-            ". That is more than --max-downtime, which relies on estimates: for a container, on how long its last shutdown \
-             and start took, if known",
+            ". That is more than --max-downtime, which relies on estimates: for a container, the duration of its \
+             last shutdown and start, if known",
         );
     }
     told
@@ -234,7 +234,7 @@ fn moved(name: &str, down: u64, allowed: Option<u64>) -> String {
 async fn rename_snapshot(client: &Client, instance: &str, snapshot: &str, to: Option<&str>) -> Result<()> {
     match to.and_then(|to| to.split_once('/')) {
         Some((same, name)) if same == instance => Ok(client.rename_snapshot(instance, snapshot, name).await?),
-        _ => bail!("a snapshot stays with its instance: give the new name as {instance}/NAME"),
+        _ => bail!("a snapshot cannot move to another instance: specify the new name as {instance}/NAME"),
     }
 }
 

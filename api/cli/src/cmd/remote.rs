@@ -16,7 +16,7 @@ use crate::terminal;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a cluster by a trust token or the address of a member, or add an image server
+    /// Add a cluster by trust token or member address, or add an image server
     Add {
         name: String,
         /// Token from `basalt trust token`, or an address: HOST, HOST:PORT or https://HOST:PORT
@@ -25,7 +25,7 @@ pub(crate) enum Command {
         /// Trust token to use with an address
         #[arg(long)]
         token: Option<String>,
-        /// Accept the server's certificate without a question
+        /// Accept the server certificate without prompting
         #[arg(long)]
         accept_certificate: bool,
         /// Protocol of an image server: simplestreams
@@ -46,7 +46,7 @@ pub(crate) enum Command {
     Switch { name: String },
     /// Print the name of the default remote
     GetDefault,
-    /// Change the address of a remote, such as that of another member
+    /// Change the address of a remote, for example to use another member
     SetUrl { name: String, url: String },
     /// Rename a remote
     #[command(visible_alias = "mv")]
@@ -150,7 +150,7 @@ fn confirm(address: &str, fingerprint: &str) -> Result<()> {
     if !io::stdin().is_terminal() {
         bail!("no terminal to confirm the certificate of {address}: use a token, or --accept-certificate");
     }
-    let trusted = terminal::confirm(&format!("{address} has the certificate {fingerprint}. Trust it"))?;
+    let trusted = terminal::confirm(&format!("{address} presented the certificate {fingerprint}. Trust it"))?;
     if trusted { Ok(()) } else { bail!("the remote was not added") }
 }
 

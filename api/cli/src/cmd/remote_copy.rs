@@ -23,7 +23,7 @@ pub(crate) enum Mode {
     Pull,
     /// The source connects to the target
     Push,
-    /// This program connects both, if neither reaches the other one
+    /// The client relays the data, if neither server can reach the other
     Relay,
 }
 

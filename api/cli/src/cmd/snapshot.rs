@@ -28,7 +28,7 @@ pub(crate) enum Command {
         /// Replace an existing snapshot of this name
         #[arg(long, requires = "name")]
         reuse: bool,
-        /// Save the memory of a running virtual machine, too
+        /// Also save the memory of a running VM
         #[arg(long)]
         stateful: bool,
     },
@@ -47,7 +47,7 @@ pub(crate) enum Command {
     Restore {
         instance: String,
         name: String,
-        /// Let a virtual machine go on with the memory in the snapshot
+        /// Resume a VM from the memory state in the snapshot
         #[arg(long)]
         stateful: bool,
     },
@@ -96,7 +96,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let left_out = ended.metadata.as_ref().and_then(|metadata| metadata.get("left_out")?.as_array());
             let left_out = left_out.filter(|_| !context.is_quiet()).into_iter().flatten();
             for missing in left_out.filter_map(|missing| missing.as_str()) {
-                output::note(format!("Warning: no longer there, and left out: {missing}"));
+                output::note(format!("Warning: no longer exists, left out: {missing}"));
             }
             Ok(())
         }

@@ -36,7 +36,7 @@ pub(crate) struct Names {
 pub(crate) struct Start {
     #[command(flatten)]
     names: Names,
-    /// Boot virtual machines anew, and delete the memory that `stop --stateful` has saved
+    /// Cold-boot virtual machines, discarding the state saved by `stop --stateful`
     #[arg(long)]
     stateless: bool,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Start {
 pub(crate) struct Stop {
     #[command(flatten)]
     how: Restart,
-    /// Save the memory of virtual machines, which go on with it when they start
+    /// Save the memory of virtual machines and restore it at the next start
     #[arg(long, conflicts_with_all = ["force", "timeout"])]
     stateful: bool,
 }
@@ -67,10 +67,10 @@ pub(crate) struct Delete {
     /// Names of the instances
     #[arg(required = true)]
     names: Vec<String>,
-    /// Also delete running instances: kill them first. Those on a member that is offline are deleted when it is back
+    /// Kill and delete running instances. Those on an offline member are deleted when it is back online
     #[arg(short, long)]
     force: bool,
-    /// Ask before each one
+    /// Prompt before each deletion
     #[arg(short, long)]
     interactive: bool,
 }

@@ -29,13 +29,13 @@ pub(crate) enum Command {
     /// Print used and total space of a pool on each member
     Info {
         name: String,
-        /// Only of this member
+        /// Only show this member
         #[arg(long)]
         target: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Create a pool on all members; set keys of single members before that, with --target
+    /// Create a pool on all members; set member-specific keys first with --target
     ///
     /// Reads YAML from standard input if that is not a terminal.
     Create {
@@ -56,7 +56,7 @@ pub(crate) enum Command {
         name: String,
         #[command(flatten)]
         key: Key,
-        /// The value that it has on this member
+        /// Print the value for this member
         #[arg(long)]
         target: Option<String>,
     },
@@ -65,7 +65,7 @@ pub(crate) enum Command {
         name: String,
         #[command(flatten)]
         pairs: Pairs,
-        /// The member whose part gets another size
+        /// Member on which to resize the pool
         #[arg(long)]
         target: Option<String>,
     },
@@ -78,7 +78,7 @@ pub(crate) enum Command {
     /// Delete an empty pool
     #[command(visible_alias = "rm")]
     Delete { name: String },
-    /// Manage volumes: storage that outlives instances, and that they can share
+    /// Manage volumes: persistent storage that instances can share
     #[command(subcommand)]
     Volume(volume::Command),
 }
@@ -149,7 +149,7 @@ async fn info(context: &Context, name: &str, target: Option<String>, output: Out
     };
     let (mut shares, mut failed) = (Vec::new(), Vec::new());
     for member in members {
-        // A single machine does not accept a target.
+        // A standalone host does not accept a target.
         let target = Some(member.as_str()).filter(|member| *member != "none");
         let found = client.at(target).pool_resources(name).await;
         match found {

@@ -26,7 +26,7 @@ pub(crate) struct Top {
     /// Seconds between updates
     #[arg(short, long, default_value_t = 2, value_parser = seconds)]
     interval: u64,
-    /// Show instances of all projects
+    /// Show instances in all projects
     #[arg(long)]
     all_projects: bool,
 }

@@ -18,7 +18,7 @@ use crate::table::Table;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a token that adds one client; use it there with `basalt remote add NAME TOKEN`
+    /// Create a single-use token; redeem it on the client with `basalt remote add NAME TOKEN`
     #[command(visible_alias = "add")]
     Token {
         /// Name of the client
@@ -27,12 +27,12 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME", value_delimiter = ',')]
         projects: Vec<String>,
     },
-    /// List tokens that have not been used yet
+    /// List unused tokens
     ListTokens {
         #[command(flatten)]
         output: Output,
     },
-    /// Make a token that has not been used yet unusable
+    /// Revoke an unused token
     RevokeToken {
         /// Name of the client
         name: String,
@@ -45,18 +45,18 @@ pub(crate) enum Command {
     },
     /// Print a trusted client as YAML
     Show {
-        /// Name, fingerprint or beginning of the fingerprint
+        /// Name, fingerprint or fingerprint prefix
         client: String,
     },
     /// Edit the name, projects and description of a trusted client as YAML
     Edit {
-        /// Name, fingerprint or beginning of the fingerprint
+        /// Name, fingerprint or fingerprint prefix
         client: String,
     },
     /// Trust the client certificate in a PEM file
     AddCertificate {
         file: PathBuf,
-        /// Name of the client [default: the name of the file]
+        /// Name of the client [default: the file name]
         #[arg(long)]
         name: Option<String>,
         /// Restrict the client to these projects
@@ -69,7 +69,7 @@ pub(crate) enum Command {
     /// Remove a trusted client
     #[command(visible_alias = "rm")]
     Remove {
-        /// Name, fingerprint or beginning of the fingerprint
+        /// Name, fingerprint or fingerprint prefix
         client: String,
     },
 }
@@ -133,7 +133,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 fn scope(context: &Context, kind: &str, projects: &[String]) -> Result<String> {
     if let Some(project) = context.named_project().filter(|_| projects.is_empty()) {
         bail!(
-            "--project does not restrict a client: use `--projects {project}`, or leave it out to give access to all \
+            "--project does not restrict a client: use `--projects {project}`, or omit it to grant access to all \
              projects"
         );
     }
@@ -202,7 +202,7 @@ async fn find(client: &Client, wanted: &str) -> Result<Certificate> {
     match (found.next(), found.next()) {
         (Some(one), None) => Ok(one.clone()),
         (None, _) => bail!("there is no trusted client {wanted:?}: see `basalt trust list`"),
-        (Some(_), Some(_)) => bail!("{wanted:?} matches several clients: give the whole fingerprint"),
+        (Some(_), Some(_)) => bail!("{wanted:?} matches several clients: specify the full fingerprint"),
     }
 }
 

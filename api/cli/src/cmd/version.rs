@@ -8,7 +8,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct Version {
-    /// Print only the version of this program
+    /// Print only the client version
     #[arg(long)]
     client: bool,
 }

@@ -29,7 +29,7 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "UUID")]
         uuids: Vec<String>,
     },
-    /// Delete warnings; those of unsolved problems appear again
+    /// Delete warnings; they reappear if the problem persists
     #[command(visible_alias = "rm")]
     Delete {
         #[arg(required_unless_present = "all", conflicts_with = "all", value_name = "UUID")]

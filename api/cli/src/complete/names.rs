@@ -146,7 +146,7 @@ struct Names {
     collection: &'static str,
     /// A path in the instance follows its name.
     in_guest: bool,
-    /// It may also be a path of this machine.
+    /// It may also be a path on this host.
     is_path: bool,
 }
 

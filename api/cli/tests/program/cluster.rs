@@ -22,7 +22,7 @@ fn a_plan_moves_nothing() {
     assert!(shown.contains("to: node2\n") && shown.contains("guest: runs\n"), "{shown}");
     let listed = text(&running.run(&["cluster", "evacuate", "node1", "--plan", "-f", "csv"]).stdout);
     let (db, web) = ("db,default,node1,,is stopped and stays", "web,default,node1,node2,moves while it runs,,,");
-    assert_eq!(listed, format!("{db},,1.50GiB,device srv is of its member alone\n{web}\n"));
+    assert_eq!(listed, format!("{db},,1.50GiB,device srv is tied to this member\n{web}\n"));
     let listed = text(&running.run(&["cluster", "rebalance", "--plan", "-f", "csv"]).stdout);
     assert_eq!(listed, "c1,default,node1,node2,moves and restarts,1.9s,,\n");
     for words in [&["move", "web/s1", "web/s2", "--target", "node2", "--plan"][..], &["move", "web", "new", "--plan"]] {
@@ -38,7 +38,7 @@ fn a_plan_moves_nothing() {
 fn a_member_is_fenced_once_its_end_is_confirmed() {
     let running = Running::start(true);
     let planned = running.run(&["cluster", "fence", "node1", "-f", "csv"]);
-    let (db, web) = ("db,default,,stays down,device srv is of its member alone\n", "web,default,node2,starts there,\n");
+    let (db, web) = ("db,default,,stays down,device srv is tied to this member\n", "web,default,node2,starts there,\n");
     assert_eq!((planned.status.code(), text(&planned.stdout)), (Some(0), format!("{db}{web}")));
     let said = text(&planned.stderr);
     assert!(said.starts_with("Nothing was changed: turn node1 off") && said.contains("--confirm"), "{said}");

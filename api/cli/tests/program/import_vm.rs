@@ -34,7 +34,7 @@ fn one_file_is_not_two_disks() {
         return;
     }
     let disks = [("vm-100-disk-0", 8), ("data", 64)];
-    // Equal sizes do not tell the two apart.
+    // Equal sizes do not distinguish the two.
     for description in [TWO_STORAGES, &TWO_STORAGES.replace("64M", "8M")] {
         let why = plan(("100.conf", description), &disks, &[]).unwrap_err();
         assert!(why.contains("--disk scsi1=FILE"), "{why}");

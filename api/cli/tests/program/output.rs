@@ -93,7 +93,7 @@ fn a_warning_of_a_member_is_shown_once_and_beside_the_data() {
     let running = Running::start(true);
     // Both the request that reads the network and the one that changes it are answered with the warning.
     let set = running.run(&["network", "set", "slow", "user.a=b"]);
-    assert_eq!(text(&set.stderr), "Warning: saved, but not in force yet on n2 (offline)\n");
+    assert_eq!(text(&set.stderr), "Warning: saved, but not yet applied on n2 (offline)\n");
     assert_eq!((set.status.code(), text(&set.stdout)), (Some(0), String::new()));
     assert_eq!(text(&running.run(&["-q", "network", "set", "slow", "user.a=b"]).stderr), "");
 }

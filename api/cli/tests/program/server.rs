@@ -214,7 +214,7 @@ async fn answer(State(server): State<Server>, request: Request) -> Response {
     }
     match (method.as_str(), plain.as_str()) {
         (_, "/1.0/networks/slow") => {
-            let late = "199 basalt \"saved, but not in force yet on n2 (offline)\"";
+            let late = "199 basalt \"saved, but not yet applied on n2 (offline)\"";
             ([("warning", late)], sync(json!({"name": "slow"}))).into_response()
         }
         ("POST", "/1.0/instances/c1/exec") => {
@@ -290,7 +290,7 @@ fn web() -> Value {
 fn moves(path: &str) -> Option<Response> {
     let web = web();
     let db = json!({"instance": "db", "project": "default", "from": "node1", "to": "", "guest": "stops",
-                    "obstacles": ["device srv is of its member alone"], "size": 3 << 29});
+                    "obstacles": ["device srv is tied to this member"], "size": 3 << 29});
     Some(sync(match path {
         "/1.0/migrations" => json!([
             {"instance": "web", "project": "default", "from": "node1", "to": "node2", "status": "copying",

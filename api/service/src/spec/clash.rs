@@ -83,8 +83,8 @@ fn of_spec(state: &ClusterState, project: &ProjectName, spec: &Spec, present: Op
     find(before, state.parsed_devices(project, spec))
 }
 
-/// Checks the containers that use `profile`, which gets other `devices`. `sees` tells whether the caller may know of
-/// those in a project. Returns a warning if a disk hides another one in one of them.
+/// Checks the containers that use `profile`, which gets new `devices`. `sees` indicates whether the caller may see
+/// those in a project. Returns a warning if one disk hides another in any of them.
 ///
 /// # Errors
 /// Names the profile's interface, and the first container in which another one has its name.

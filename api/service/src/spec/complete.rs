@@ -91,7 +91,8 @@ fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, presen
         device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
             let allowed = if state.feature_level < LEVEL_9 {
-                Err("some members run a release that gives no directories to virtual machines: upgrade them first"
+                Err("some members run a release that cannot share directories with virtual machines: upgrade them \
+                     first"
                     .into())
             } else {
                 check_vm_directories(state, project)
@@ -113,7 +114,7 @@ fn check_processors(state: &ClusterState, new: &Map) -> Result<(), Error> {
     if wanted <= most {
         return Ok(());
     }
-    let why = format!("{wanted} is too much: the largest member can start machines with at most {most} CPUs");
+    let why = format!("{wanted} is too many: the largest member can start VMs with at most {most} CPUs");
     Err(Error::invalid(format!("config.{}", instance::LIMITS_CPU), why))
 }
 
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(check("16"), Ok(()));
         let refused = check("500").unwrap_err();
         assert!(
-            refused.starts_with("config.limits.cpu: 500 is too much") && refused.ends_with("at most 16 CPUs"),
+            refused.starts_with("config.limits.cpu: 500 is too many") && refused.ends_with("at most 16 CPUs"),
             "{refused}"
         );
     }

@@ -1,4 +1,4 @@
-//! `replication.failover` of instances that no other member could take over, because it is to have no copy.
+//! `replication.failover` of instances that no other member could take over, because none is assigned a copy.
 
 use basalt_model::instance::Spec;
 use basalt_model::keys::instance::{REPLICATION_FAILOVER, REPLICATION_TARGETS};

@@ -30,8 +30,10 @@ pub(super) fn warnings(
         let keeps_old = runs && old.is_some_and(|old| old.parent == nic.parent);
         for ip in nic.addresses().filter(|ip| network.kind == NetworkKind::Bridge && !had(ip)) {
             let what = match gives(network, ip) {
-                false => format!("network {} does not give out {ip}: set it in the instance", network.name),
-                true if keeps_old => format!("the instance gets {ip} when it next asks by DHCP: restart it for that"),
+                false => format!("network {} does not assign {ip}: set it in the instance", network.name),
+                true if keeps_old => {
+                    format!("the instance gets {ip} with its next DHCP request: restart it to apply the address")
+                }
                 true => continue,
             };
             told.push(format!("device {name}: {what}"));
@@ -73,7 +75,7 @@ mod tests {
             warnings(&state, &present.project, &spec, Some(present)).concat()
         };
         let v6 = told(&present, "eth1", "ipv6.address", "fd42::5");
-        assert_eq!(v6, "device eth1: network lab does not give out fd42::5: set it in the instance");
+        assert_eq!(v6, "device eth1: network lab does not assign fd42::5: set it in the instance");
         assert_eq!(told(&present, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
         let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
         present.placement = Placement::On { node: NodeId(1), epoch };

@@ -10,7 +10,7 @@ use basalt_types::Map;
 
 use crate::error::Error;
 
-/// Checks a machine whose profiles are different `after` a change.
+/// Checks a VM whose profiles differ `after` a change.
 ///
 /// # Errors
 /// Names a device that it would lose.
@@ -53,7 +53,7 @@ mod tests {
     const DRIVE: Pairs<'_> = &[("type", "disk"), ("source", "/dev/sdb")];
     const NIC: Pairs<'_> = &[("type", "nic"), ("network", "net")];
 
-    /// Why the profile of a machine cannot go from one device to another. Without keys, there is no device.
+    /// Why a VM's profile cannot change from one device to another. No keys means no device.
     fn refusal(engine: &str, intent: Intent, [from, to]: [Pairs<'_>; 2]) -> String {
         let [present, changed] = [from, to].map(|keys| Profile {
             config: map(&[("vm.engine", engine)]),

@@ -3,8 +3,8 @@
 use basalt_model::instance::Spec;
 use basalt_model::{ClusterState, ProjectName};
 
-/// Returns a warning if an instance lacks interfaces that it, or the instance that it is copied from, has in another
-/// project. A user may have replaced one by a device of the same name.
+/// Returns a warning if an instance is missing interfaces that it, or the instance that it is copied from, has in
+/// another project. A user may have replaced one with a device of the same name.
 pub fn warning(state: &ClusterState, before: (&ProjectName, &Spec), after: (&ProjectName, &Spec)) -> Option<String> {
     let (project, spec) = after;
     let kept = state.interfaces(project, spec);
@@ -12,8 +12,8 @@ pub fn warning(state: &ClusterState, before: (&ProjectName, &Spec), after: (&Pro
     lost.retain(|name| !spec.devices.contains_key(name));
     let why = || {
         format!(
-            "the instance lacks interface {}, which its profiles in project {project} do not have: add it with \
-             `config device add`",
+            "the instance is missing interface {}, which its profiles in project {project} do not have: add it \
+             with `config device add`",
             lost.join(", ")
         )
     };
@@ -36,7 +36,7 @@ mod tests {
         let (here, there) = (ProjectName::default_project(), ProjectName::new("lab").unwrap());
         let spec = testing::instance("c1").spec;
         let told = |project: &ProjectName, after: &Spec| warning(&state, (&here, &spec), (project, after));
-        assert!(told(&there, &spec).unwrap().starts_with("the instance lacks interface eth0, which "));
+        assert!(told(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));
         let without = Spec { profiles: Vec::new(), ..spec.clone() };
         assert_eq!(told(&here, &without), None, "its user chose other profiles");
         for own in [nic(), map(&[("type", "none")])] {

@@ -39,7 +39,7 @@ pub fn on_fuse(state: &ClusterState, pool: &PoolName, kind: PoolKind) -> Option<
     let names: Vec<&str> = members.map(|member| member.name.as_str()).collect();
     (kind == PoolKind::Zfs && !names.is_empty()).then(|| {
         format!(
-            "pool {pool} is on zfs-fuse on {}, which nobody maintains any more: disks of virtual machines are plain files there",
+            "pool {pool} is on zfs-fuse on {}, which is unmaintained: disks of virtual machines are plain files there",
             names.join(", ")
         )
     })

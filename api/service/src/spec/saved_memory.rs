@@ -14,7 +14,7 @@ use crate::error::Error;
 /// The name of a device, and what to do about it.
 type Obstacle = (String, &'static str);
 
-/// Checks a machine, except for devices that kept the `present` one from it, too.
+/// Checks a VM, ignoring devices that already prevented saving the memory of the `present` one.
 ///
 /// # Errors
 /// Names the device.
@@ -28,7 +28,7 @@ pub(super) fn check(
     refuse(&before, obstacles(state, project, spec))
 }
 
-/// Checks a machine whose profiles are different `after` a change.
+/// Checks a VM whose profiles differ `after` a change.
 ///
 /// # Errors
 /// Names the device.
@@ -56,7 +56,7 @@ fn remedy(state: &ClusterState, project: &ProjectName, properties: &Map, is_own:
     }
     let (directory, disk) = ("remove the directory", "set readonly=true");
     match device::parse(properties).ok()? {
-        Device::Passthrough(_) => Some("have no hardware of the member"),
+        Device::Passthrough(_) => Some("attach no hardware of the member"),
         // Those of profiles are for containers.
         Device::Mount(_) => is_own.then_some(directory),
         Device::Drive(drive) => (!drive.readonly && !drive.source.to_lowercase().ends_with(".iso")).then_some(disk),
@@ -76,7 +76,7 @@ fn refuse(before: &[Obstacle], after: Vec<Obstacle>) -> Result<(), Error> {
     match after.into_iter().find(|obstacle| !before.contains(obstacle)) {
         None => Ok(()),
         Some((name, remedy)) => {
-            let why = "keeps the memory of the machine from being saved, which migration.stateful=true is for";
+            let why = "prevents saving the VM's memory, which migration.stateful=true requires";
             Err(Error::invalid(format!("devices.{name}"), format!("{why}: unset that, or {remedy}")))
         }
     }

@@ -35,8 +35,8 @@ pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec
     told.collect()
 }
 
-/// Returns a warning for each proxy on a member that listens at some of the ports that `network` has just `taken`.
-/// `sees` tells whether the caller may know of the instances in a project.
+/// Returns a warning for each proxy on a member that listens on any of the ports that `network` has just `taken`.
+/// `sees` indicates whether the caller may see the instances in a project.
 pub fn losers(
     state: &ClusterState,
     network: &NetworkKey,
@@ -73,7 +73,7 @@ pub fn losers(
             };
             let at = shown(own);
             told.push(format!(
-                "{who} also listens at {at}, and may get nothing that is sent to {ip}: use another port for one of them"
+                "{who} also listens at {at}, and may not receive traffic sent to {ip}: use another port for one of them"
             ));
         }
     }
@@ -194,7 +194,7 @@ mod tests {
             }
         }
         let found = told("tcp:0.0.0.0:80", "false", &bridge, false);
-        let expected = "a proxy of another project also listens at tcp:0.0.0.0:80, and may get nothing that is sent to";
+        let expected = "a proxy of another project also listens at tcp:0.0.0.0:80, and may not receive traffic sent to";
         assert!(found.starts_with(&format!("{expected} 192.0.2.1: ")), "{found}");
         assert_eq!(told("tcp:0.0.0.0:80", "false", &logical, true), "", "no member has that address");
         for listen in ["tcp:192.0.2.1:81", "tcp:192.0.2.2:80"] {

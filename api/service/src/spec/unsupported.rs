@@ -1,5 +1,5 @@
-//! What LXD and Incus offer virtual machines, and Basalt does not. Whoever asks for it has not mistyped, and is told what to
-//! use instead. No release has accepted any of it.
+//! VM features of LXD and Incus that Basalt does not support. A request for one is not a typo, so the error names the
+//! alternative. No release has accepted any of them.
 
 use basalt_model::keys::InvalidKey;
 use basalt_model::keys::disk::IO_BUS;
@@ -15,12 +15,17 @@ const KEYS: [(&str, &str); 4] = [
     ("raw.qemu.scriptlet", RAW),
 ];
 const RAW: &str = "is not supported: give QEMU arguments with raw.qemu";
-const PART_OF_CARD: &str = "parts of graphics cards are not supported: give the machine a whole card, or a virtual function \
-                            that you have created as a device of type pci";
+const PART_OF_CARD: &str = "GPU partitions are not supported: pass through a whole card, or create a virtual function and add it as a \
+     device of type pci";
 
 /// Type of the device, key, and value.
 const VALUES: [(&str, &str, &str, &str); 5] = [
-    ("disk", IO_BUS.name(), "9p", "9p is not supported: without io.bus, a machine gets a directory through virtiofs"),
+    (
+        "disk",
+        IO_BUS.name(),
+        "9p",
+        "9p is not supported: without io.bus, a directory is shared with a VM through virtiofs",
+    ),
     ("gpu", "gputype", "mdev", PART_OF_CARD),
     ("gpu", "gputype", "mig", PART_OF_CARD),
     ("gpu", "gputype", "sriov", PART_OF_CARD),

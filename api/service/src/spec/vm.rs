@@ -26,7 +26,7 @@ pub(super) fn check(
 ) -> Result<(), Error> {
     match present {
         Some(present) => refuse(&faults(state, project, present), faults(state, project, spec)),
-        // A backup can be mended only once it is here.
+        // A backup can be fixed only after it is imported.
         None if spec.origin == Origin::External => Ok(()),
         None => refuse(&[], faults(state, project, spec)),
     }?;
@@ -57,14 +57,17 @@ pub fn check_users(state: &ClusterState, present: &Profile, changed: &Profile) -
     })
 }
 
-/// Returns a warning if the root disk of a VM is to become smaller. Only its member knows whether the disk has had the
-/// larger size: a mistyped one must be correctable.
+/// Returns a warning if a VM's root disk would shrink. Only its member knows whether the disk ever had the larger size:
+/// a mistyped size must be correctable.
 pub(super) fn warning(state: &ClusterState, spec: &Spec, present: &Instance) -> Option<String> {
     let size = |spec: &Spec| state.root_disk(&present.project, spec)?.size;
     // The member of a running one refuses the change.
     let shrinks = spec.kind == Kind::VirtualMachine && !present.runs() && size(spec)? < size(&present.spec)?;
     shrinks.then(|| {
-        format!("a disk cannot shrink: if the root disk has had its former {SIZE}, the VM starts only with that")
+        format!(
+            "a disk cannot shrink: if the root disk already has the previous {SIZE}, the VM starts only with that \
+             value"
+        )
     })
 }
 

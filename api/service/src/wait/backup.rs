@@ -1,4 +1,4 @@
-//! Waits until the home of an instance or a storage volume has made or removed a backup, or has unpacked one.
+//! Waits until the owner of an instance or a storage volume has created, removed or unpacked a backup.
 
 use basalt_model::command::{BackupCommand, VolumeCommand};
 use basalt_model::snapshot::Stage;
@@ -10,7 +10,7 @@ use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
 
-/// Returns an error if the home of a volume is offline. The root volume of an instance has the instance's id.
+/// Returns an error if the volume's owner is offline. The root volume of an instance has the instance's id.
 pub fn lost_home(view: &StateView, id: VolumeId) -> Option<Error> {
     match view.instances.get(&InstanceId(id.0)) {
         Some(instance) => super::lost_home(view, instance),
@@ -21,7 +21,7 @@ pub fn lost_home(view: &StateView, id: VolumeId) -> Option<Error> {
 /// Waits until a backup can be downloaded. Removes the record if the backup could not be made.
 ///
 /// # Errors
-/// The home could not make the backup, or is offline.
+/// The owner could not create the backup, or is offline.
 pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the backup was deleted meanwhile, or its volume was replaced".into())));
@@ -44,10 +44,10 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
     outcome
 }
 
-/// Waits until the home has removed a backup.
+/// Waits until the owner has removed a backup.
 ///
 /// # Errors
-/// The home is offline.
+/// The owner is offline.
 pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| if view.backups.contains_key(&(of, id)) { lost_home(view, of).map(Err) } else { Some(Ok(())) })
         .await

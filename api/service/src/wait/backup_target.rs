@@ -1,4 +1,4 @@
-//! Waits until the home of an instance or a storage volume has sent a backup to its target.
+//! Waits until the owner of an instance or a storage volume has sent a backup to its target.
 
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
 
@@ -10,7 +10,7 @@ use crate::error::Error;
 /// Waits for the end of the run with this id.
 ///
 /// # Errors
-/// The backup could not be made, or the home is offline.
+/// The backup could not be created, or the owner is offline.
 pub async fn saved(
     tasks: &TaskContext,
     of: VolumeId,
@@ -21,7 +21,9 @@ pub async fn saved(
     until(tasks, |view| {
         let refused = |why: String| Some(Err(Error::Refused(why)));
         let Some(series) = view.series.get(&key) else {
-            return refused("what was to be backed up has moved or was deleted meanwhile, or the target was".into());
+            return refused(
+                "the backup source was moved or deleted meanwhile, or the backup target was deleted".into(),
+            );
         };
         if series.current == Some(id) {
             return lost_home(view, of).map(Err);
@@ -29,7 +31,7 @@ pub async fn saved(
         match series.last.as_ref().filter(|last| last.id == id).map(|last| &last.failed) {
             Some(None) => Some(Ok(())),
             Some(Some(why)) => refused(format!("Failed backing up: {why}")),
-            None => refused("a later backup was made meanwhile".into()),
+            None => refused("a newer backup was made meanwhile".into()),
         }
     })
     .await

@@ -12,20 +12,20 @@ use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// How long the home may take to change a running guest. It continues after that, but nobody waits for it.
+/// How long to wait for the owner to change a running guest. After that, it continues in the background.
 const LIMIT: Duration = Duration::from_secs(10);
 /// How drivers end what they say about a change that a guest gets only when it starts again.
 const NEXT_START: &str = "at its next start";
 /// How the text about such a change begins.
-const WAITS: &str = "saved, but not in force yet: ";
+const WAITS: &str = "saved, but not yet applied: ";
 /// Whether a running guest follows a change of its configuration. The texts are for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It does, or it does not run, or its home is of a release that does not report this.
+    /// The change is applied, or the guest is not running, or its owner's release does not report this.
     AppliedVersions,
     /// Not yet. The text says when it will.
     Late(String),
-    /// Its home cannot apply the change, for this reason.
+    /// Its owner cannot apply the change, for this reason.
     Refused(String),
 }
 
@@ -36,7 +36,7 @@ pub enum Outcome {
 pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generation) -> Result<Outcome, Error> {
     let late = |home: &Member, when: &str| {
         let name = &home.name;
-        Outcome::Late(format!("saved, but not in force yet on {name}: it applies when the member {when}"))
+        Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
     };
     let followed = until(tasks, |view| {
         let Some((instance, home)) = reporting(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
@@ -61,13 +61,12 @@ pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generat
     }
 }
 
-/// Whether everything that a running guest does not follow, according to its home, only waits for its next start.
+/// Whether all changes that the owner reports as not applied to a running guest only wait for its next start.
 pub fn waits_for_start(reason: &str) -> bool {
     parts(reason).all(|part| part.contains(NEXT_START))
 }
 
-/// Whether the home had told all of `reason` already when the instance was as `before`: then no later change is to
-/// blame.
+/// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
 pub fn is_older(reason: &str, before: &Instance) -> bool {
     let Some(told) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
     // The first part may follow an introduction.
@@ -75,9 +74,8 @@ pub fn is_older(reason: &str, before: &Instance) -> bool {
     parts(reason).all(is_same)
 }
 
-/// Leaves out of an outcome what the home had told already when the instance was as `before`, except about keys and
-/// devices that `after` has changed. A refusal that says nothing new stays whole: it may keep the guest from following any
-/// change.
+/// Omits from an outcome what the owner had already reported in the state `before`, except for keys and devices that
+/// `after` has changed. A refusal with nothing new is kept intact: it may block any change to the guest.
 pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
     let old = &before.spec;
     if old.profiles != after.profiles {
@@ -105,8 +103,8 @@ pub fn news(outcome: Outcome, before: &Instance, after: &Spec) -> Outcome {
     }
 }
 
-/// Leaves out of a reason what the home had told already when the instance was as `before`, except about the `changed`
-/// keys and devices. Returns `None` if nothing is left.
+/// Omits from a reason what the owner had already reported in the state `before`, except for the `changed` keys and
+/// devices. Returns `None` if nothing is left.
 pub fn without_older(reason: &str, before: &Instance, changed: &[&String]) -> Option<String> {
     let is_new = |part: &&str| !is_older(part, before) || changed.iter().any(|name| names(part, name));
     let new: Vec<&str> = parts(reason).filter(is_new).collect();
@@ -119,12 +117,12 @@ fn names(text: &str, name: &str) -> bool {
     text.split([' ', ':', ',', '=', '(', ')', '"']).any(|word| word == name)
 }
 
-/// Splits what a home says: one part for each device and limit.
+/// Splits an owner's report into one part per device and limit.
 fn parts(reason: &str) -> impl Iterator<Item = &str> {
     reason.split(HINT).next().unwrap_or_default().split("; ")
 }
 
-/// Returns the instance and its home, if that reports on the guest.
+/// Returns the instance and its owner, if the owner reports on the guest.
 fn reporting(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
     let instance = view.instances.get(&id)?;
     let home = view.members.get(&instance.placement.home()?.0)?;
@@ -182,7 +180,7 @@ mod tests {
         assert_eq!(told("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
         assert_eq!(told("limits.memory", &cpu), Outcome::AppliedVersions);
         assert_eq!(told("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
-        let offline = "saved, but not in force yet on node1: it applies when the member is back online".to_owned();
+        let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Late(offline);
         assert_eq!(news(offline.clone(), &before, &before.spec), offline);
     }

@@ -11,21 +11,21 @@ use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
 
-/// How long the leader may take to choose the new homes.
+/// How long the leader may take to choose the new owners.
 const DECISION: Duration = Duration::from_secs(5);
 
 /// What has become of an instance, or would.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fate {
     pub id: InstanceId,
-    /// Its new home.
+    /// Its new owner.
     pub to: Option<NodeId>,
     /// Why it has none, or does not run there.
     pub why: Option<String>,
 }
 
-/// Waits until it is clear what becomes of the instances that were at home on `node`. `lost` has them with the highest epoch
-/// that each had before the member was fenced. Those that are deleted meanwhile are left out.
+/// Waits until the outcome is known for the instances that were placed on `node`. `lost` lists them, each with its
+/// highest epoch before the member was fenced. Instances deleted meanwhile are omitted.
 ///
 /// # Errors
 /// There is no quorum.

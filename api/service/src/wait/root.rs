@@ -16,7 +16,7 @@ const PROGRESS: &str = "fs_progress";
 /// Waits until a move has ended. Returns how long the guest was down, if it was `live`.
 ///
 /// # Errors
-/// The instance was not moved, or does not run at its new home.
+/// The instance was not moved, or is not running on the target.
 pub async fn moved(
     tasks: &TaskContext,
     (id, landing): (InstanceId, Epoch),
@@ -34,7 +34,7 @@ pub async fn moved(
                 handle.commit();
             }
             handle.progress(PROGRESS, progress::migration(view, moving));
-            // Not a failure if the home is unreachable: it comes back, or the other end aborts the move.
+            // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
             return None;
         }
         let (_, epoch) = instance.placement.home()?;
@@ -63,7 +63,7 @@ pub async fn moved(
 /// Waits until the root file system has been rebuilt under `epoch`.
 ///
 /// # Errors
-/// The home could not rebuild the root file system, or is offline.
+/// The owner could not rebuild the root file system, or is offline.
 pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: &Handle) -> Result<(), Error> {
     let rebuilt = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
@@ -96,7 +96,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
 /// Waits until the refresh of an instance from `source` has ended.
 ///
 /// # Errors
-/// The instance has kept its old content, or its home is offline.
+/// The instance has kept its old content, or its owner is offline.
 pub async fn refreshed(tasks: &TaskContext, id: InstanceId, source: &CopyOf, handle: &Handle) -> Result<(), Error> {
     handle.progress(PROGRESS, "Refreshing the root file system");
     let refreshed = until(tasks, |view| {
@@ -115,7 +115,7 @@ pub async fn refreshed(tasks: &TaskContext, id: InstanceId, source: &CopyOf, han
 /// Waits until the refresh with number `request` has ended. `delivery` brings its content from outside the cluster.
 ///
 /// # Errors
-/// The instance has kept its old content, or its home is offline.
+/// The instance has kept its old content, or its owner is offline.
 pub async fn received(
     tasks: &TaskContext,
     id: InstanceId,
@@ -123,7 +123,7 @@ pub async fn received(
     delivery: impl Future<Output = Result<(), PortError>>,
 ) -> Result<(), Error> {
     let delivered = delivery.await;
-    // Even if that has failed, nothing else can begin before its home has said so.
+    // Even after a failure, nothing else can start until its owner has reported it.
     let ended = until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
@@ -152,7 +152,7 @@ fn outcome(instance: &Instance) -> Result<(), Error> {
 /// Waits until an instance is restored, and its guest in the `wanted` phase again, which `request` asked for.
 ///
 /// # Errors
-/// The instance has kept its old content, its guest could not be started, or its home is offline.
+/// The instance has kept its old content, its guest could not be started, or its owner is offline.
 pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, wanted: Phase) -> Result<(), Error> {
     // The guest starts again in any case.
     let settled = settled(tasks, id, request, wanted).await;

@@ -1,4 +1,4 @@
-//! Tells how far the transfer of a volume is, above all while something waits for its end.
+//! Reports the progress of a volume transfer, mainly while something waits for it to finish.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub async fn following<T>(
     }
 }
 
-/// Returns the next text, after a while; `None` if there is nothing to tell.
+/// Returns the next text after a delay; `None` if there is nothing to report.
 async fn next(tasks: &TaskContext, volume: VolumeId) -> Option<String> {
     tokio::time::sleep(PERIOD).await;
     transferred(tasks, volume).await.map(|(text, _)| text)
@@ -65,21 +65,21 @@ fn text(what: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Optio
             None => text,
         }
     });
-    // The first round copies everything, and tells nothing about the changes.
+    // The first round copies everything, so it gives no information about the changes.
     let Some(Rounds { count, last }) = rounds.filter(|rounds| rounds.count > 1) else { return copied };
     let (copied, last) = (copied.unwrap_or_else(|| what.to_owned()), last.as_secs_f64());
     Some(format!("{copied}; after {count} rounds, the last changes would take {last:.1} s"))
 }
 
-/// Returns in how many rounds the volume of an instance was copied that has just been moved while it ran. `None` if its home
-/// does not tell.
+/// Returns the number of rounds in which the volume was copied, for an instance that has just been moved while running.
+/// `None` if its owner does not report it.
 pub async fn rounds(tasks: &TaskContext, id: InstanceId) -> Option<u64> {
     let (home, _) = tasks.view().instances.get(&id)?.placement.home()?;
     let rounds = tasks.transfers.rounds(home, id.into()).await?;
     Some(rounds.count).filter(|count| *count > 0)
 }
 
-/// Returns the member to which a volume may be on its way.
+/// Returns the member to which a volume may be in transit.
 fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
         Some(instance) => match instance.placement.moving() {

@@ -1,4 +1,4 @@
-//! Waits until the home of a storage volume has carried out a request.
+//! Waits until the owner of a storage volume has executed a request.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::member::Health;
@@ -18,7 +18,7 @@ fn deleted() -> Error {
     Error::Refused("the storage volume was deleted meanwhile".into())
 }
 
-/// Returns an error if the home of a storage volume is offline.
+/// Returns an error if the owner of a storage volume is offline.
 pub fn lost_home(view: &StateView, volume: &Volume) -> Option<Error> {
     let member = view.members.get(&volume.home)?;
     matches!(member.health, Health::Offline { .. }).then(|| {
@@ -26,17 +26,17 @@ pub fn lost_home(view: &StateView, volume: &Volume) -> Option<Error> {
     })
 }
 
-/// Like [`lost_home`], for a request that is stored and will therefore be carried out later.
+/// Like [`lost_home`], for a request that is stored and will therefore be executed later.
 fn put_off(view: &StateView, volume: &Volume) -> Option<Error> {
     lost_home(view, volume)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
 }
 
-/// Waits until a new volume is available. Deletes the volume if it cannot be made. Tells `handle`, if there is one, how
-/// far the work is.
+/// Waits until a new volume is available. Deletes the volume if it cannot be created. Reports progress to `handle`, if
+/// any.
 ///
 /// # Errors
-/// The volume could not be made, or its home is offline.
+/// The volume could not be created, or its owner is offline.
 pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Option<&'a Handle>>) -> Result<(), Error> {
     let handle = handle.into();
     let made = until(tasks, |view| {
@@ -62,7 +62,7 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
     if let Err(error) = &outcome
         && !given_up(tasks, id).await
     {
-        tracing::warn!(volume = %id, %error, "the storage volume is there after all");
+        tracing::warn!(volume = %id, %error, "the storage volume was created despite the error");
         return Ok(());
     }
     outcome
@@ -91,8 +91,8 @@ pub async fn filled(
 /// available meanwhile stays, as it may have taken the place of another one. Returns whether it is given up.
 async fn given_up(tasks: &TaskContext, id: VolumeId) -> bool {
     if let Some(Volume { epoch, stage: Stage::Pending, .. }) = tasks.view().volumes.get(&id) {
-        let report = Report::Failed { reason: "the request was given up".into() };
-        // From now on its home cannot complete it. If the home was first, this changes nothing.
+        let report = Report::Failed { reason: "the request was abandoned".into() };
+        // From now on its owner cannot complete it. If the owner finished first, this has no effect.
         tidied(tasks, id, VolumeCommand::Report { id, epoch: *epoch, report }).await;
     }
     match tasks.view().volumes.get(&id).map(|volume| &volume.stage) {
@@ -113,7 +113,7 @@ async fn tidied(tasks: &TaskContext, id: VolumeId, command: VolumeCommand) {
 /// Waits until the work with number `job` on a volume's content has ended: a restore or a refresh.
 ///
 /// # Errors
-/// The content could not be replaced and stays as it was, or the home is offline.
+/// The content could not be replaced and is unchanged, or the owner is offline.
 pub async fn ended(tasks: &TaskContext, id: VolumeId, job: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(volume) = view.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
@@ -135,7 +135,7 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, job: u64) -> Result<(), Er
 /// Waits until a deleted volume is gone.
 ///
 /// # Errors
-/// The home is offline.
+/// The owner is offline.
 pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     until(tasks, |view| match view.volumes.get(&id) {
         None => Some(Ok(())),
@@ -144,10 +144,10 @@ pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     .await
 }
 
-/// Waits until the home has taken a snapshot of a volume. Removes the record if the snapshot could not be taken.
+/// Waits until the owner has taken a snapshot of a volume. Removes the record if the snapshot could not be taken.
 ///
 /// # Errors
-/// The home could not take the snapshot, or is offline.
+/// The owner could not take the snapshot, or is offline.
 pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
@@ -178,10 +178,10 @@ pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> 
     outcome
 }
 
-/// Waits until the home has removed a snapshot of a volume.
+/// Waits until the owner has removed a snapshot of a volume.
 ///
 /// # Errors
-/// The home is offline.
+/// The owner is offline.
 pub async fn snapshot_gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| {
         let home = view.volumes.get(&volume).filter(|_| view.volume_snapshots.contains_key(&(volume, id)));

@@ -4,7 +4,7 @@ use basalt_port::{LiveCpuTime, LiveDisk};
 
 use super::*;
 
-/// What a machine says itself replaces what its host sees.
+/// What a VM itself reports replaces what its host observes.
 #[test]
 fn vms_have_the_metrics_of_incus() {
     let seen = LiveState { cpu_ns: 3_000_000_000, steal_ns: 500_000_000, memory_total: 100, ..LiveState::default() };

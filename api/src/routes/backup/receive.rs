@@ -39,7 +39,7 @@ pub(super) const PROGRESS: &str = "create_from_backup_progress";
 pub(crate) struct Arrived(Arc<AtomicU64>);
 
 impl Arrived {
-    /// Does the `work` of an operation on the file, and tells how far that is.
+    /// Performs the `work` of an operation on the file, and reports progress.
     pub(crate) async fn told<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {

@@ -25,14 +25,14 @@ use crate::error::Error;
 use crate::routes::instance::create;
 use crate::routes::pool::volume;
 
-/// What a backup becomes. This member is its home.
+/// What a backup is restored as. This member is its owner.
 #[derive(Debug)]
 pub(in crate::routes) enum Record {
     Instance(Box<Instance>, Vec<Snapshot>),
     Volume(Box<Volume>, Vec<VolumeSnapshot>),
 }
 
-/// A backup that is to be restored. All checks are done.
+/// A backup that will be restored. All checks are done.
 pub(in crate::routes) struct Restore {
     pub(in crate::routes) record: Record,
     pub(in crate::routes) file: Box<dyn BackupFile>,
@@ -105,7 +105,7 @@ impl Id {
     }
 }
 
-/// What a record still lacks.
+/// The content still missing from a record.
 struct Content {
     id: Id,
     incoming_volume: Box<dyn IncomingVolume>,
@@ -113,7 +113,7 @@ struct Content {
 }
 
 impl Content {
-    /// Waits until the content is there, and tells how far that is. If it cannot be had, the record is removed.
+    /// Waits until the content is available, and reports progress. If it cannot be obtained, the record is removed.
     async fn deliver(self, call: &Call, handle: &Handle, arrived: Option<Arrived>) -> Result<(), Error> {
         let Content { id, incoming_volume, mut raised } = self;
         let tasks = &call.api.tasks;

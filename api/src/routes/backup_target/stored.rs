@@ -33,14 +33,19 @@ pub(super) fn routes() -> Vec<Route> {
             "/{name}/backups/{backup}",
             Access::Admin,
             restore,
-            "Makes a new instance or storage volume of a backup.",
+            "Creates an instance or storage volume from a backup.",
         )
         .in_project()
         .at_member()
         .takes::<wire::RestorePost>()
         .starts_operation(),
-        Route::delete("/{name}/backups/{backup}", Access::Admin, delete, "Removes a backup on which no other builds.")
-            .returns_nothing(),
+        Route::delete(
+            "/{name}/backups/{backup}",
+            Access::Admin,
+            delete,
+            "Removes a backup that no other backup depends on.",
+        )
+        .returns_nothing(),
     ]
 }
 
@@ -131,7 +136,8 @@ async fn run(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::
     reply::operation(&begun)
 }
 
-/// The member that answers is the home of what is restored, so another one gets the whole request.
+/// The member that handles the request owns what is restored, so the whole request is forwarded if that should be
+/// another member.
 async fn restore(call: Call, Segment((name, backup)): Segment<(String, String)>, request: Request) -> Reply {
     let backup_target = find(&call, &name)?;
     let project = call.project()?;

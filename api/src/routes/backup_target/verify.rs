@@ -43,7 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
             "/{name}/verify",
             Access::Admin,
             verify,
-            "Restores a backup into a throw-away instance, starts and deletes it, and records the result.",
+            "Restores a backup into a temporary instance, starts and deletes it, and records the result.",
         )
         .at_member()
         .takes::<wire::VerifyPost>()
@@ -90,7 +90,7 @@ async fn verify(call: Call, Segment(name): Segment<String>, request: Request) ->
     reply::operation(&begun)
 }
 
-/// Returns the backup with this id, or else the newest one of any series, by chance: over time, all get their turn.
+/// Returns the backup with this id, or else the newest one of a random series: over time, all series are covered.
 fn choose<'a>(all: &'a [StoredSeries], wanted: &str) -> Option<(&'a StoredSeries, &'a Stored)> {
     if wanted.is_empty() {
         let random = uuid::Uuid::new_v4().as_u64_pair().1;
@@ -156,7 +156,7 @@ fn bare(index: &Index) -> Index {
     bare
 }
 
-/// Starts the instance, and checks that it goes on running.
+/// Starts the instance, and checks that it keeps running.
 async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
     let request = ask(call, id, Intent::Running).await?;
     wait::settled(&call.api.tasks, id, request, Phase::Running).await?;
@@ -164,7 +164,7 @@ async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
     if call.api.view().instances.get(&id).is_some_and(Instance::runs) {
         Ok(())
     } else {
-        Err(Error::Refused("it was restored, but stopped again right after its start".into()))
+        Err(Error::Refused("it was restored, but stopped immediately after starting".into()))
     }
 }
 

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::render;
 use crate::reply::{self, Reply};
 
-/// Carries out the requested action as an operation.
+/// Executes the requested action as an operation.
 ///
 /// # Errors
 /// The action or the mode is unknown or impossible, or the member is offline.
@@ -102,7 +102,7 @@ fn mode(text: &str) -> Result<Mode, Error> {
         "live-migrate" | "stateful-stop" => {
             return Err(Error::invalid(
                 "mode",
-                format!("{text} is not supported: with migrate, virtual machines run on"),
+                format!("{text} is not supported: with migrate, virtual machines keep running"),
             ));
         }
         other => {

@@ -1,7 +1,7 @@
-//! Fencing of a lost member: an operator says that its machine is off, and others take over the instances of which they
-//! have standby copies.
+//! Fencing of a lost member: an operator declares that its host is off, and other members take over the instances for
+//! which they have standby copies.
 //!
-//! The leader chooses the new homes (see `basalt_model::failover`). The operation here only watches: if its member dies,
+//! The leader chooses the targets (see `basalt_model::failover`). The operation here only watches: if its member dies,
 //! the others still take over.
 
 use basalt_model::command::FailoverCommand;

@@ -57,7 +57,9 @@ fn show(call: &Call, group: &Group) -> wire::Group {
 /// Returns a group to change.
 fn find(call: &Call, name: &str) -> Result<Group, Error> {
     if call.view.means_everybody(name) {
-        return Err(Error::Refused(format!("the group {EVERYBODY} always has every member and cannot be changed")));
+        return Err(Error::Refused(format!(
+            "the group {EVERYBODY} always contains every member and cannot be changed"
+        )));
     }
     let missing = || Error::NotFound("Cluster group".into());
     let name = GroupName::new(name).map_err(|_| missing())?;

@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/cluster/members", Access::Admin, list, "Members.")
             .with(&[Parameter::Filter])
             .lists::<wire::Member>(),
-        Route::post("/1.0/cluster/members", Access::Admin, invite, "Creates a join token for a machine.")
+        Route::post("/1.0/cluster/members", Access::Admin, invite, "Creates a join token for a host.")
             .takes::<wire::MemberName>()
             .starts_operation(),
         Route::get("/1.0/cluster/members/{name}", Access::Admin, get, "A member.").returns_editable::<wire::Member>(),
@@ -63,7 +63,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/cluster/members/{name}/plan",
             Access::Admin,
             plan,
-            "What evacuating, restoring or fencing a member would do.",
+            "Previews evacuating, restoring or fencing a member.",
         )
         .local()
         .takes::<wire::MemberStatePost>()
@@ -217,7 +217,7 @@ pub(crate) async fn patch(call: Call, Segment(name): Segment<String>, Json(body)
     update(&call, &member, body, groups, config, false).await
 }
 
-#[expect(clippy::too_many_arguments, reason = "what PUT and PATCH differ in, and whether it is a PUT")]
+#[expect(clippy::too_many_arguments, reason = "the fields that differ between PUT and PATCH, and a flag for PUT")]
 async fn update(
     call: &Call,
     member: &Member,

@@ -27,9 +27,9 @@ const SETTLED: u64 = 5 * 60 * 1_000_000;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
-        Route::get(PATH, Access::Admin, get, "Moves that would even out the use of the members.")
+        Route::get(PATH, Access::Admin, get, "Moves that would balance the load of the members.")
             .returns::<Vec<Plan>>(),
-        Route::post(PATH, Access::Admin, post, "Evens out the use of the members.").starts_operation(),
+        Route::post(PATH, Access::Admin, post, "Balances the load of the members.").starts_operation(),
     ]
 }
 
@@ -75,12 +75,12 @@ async fn post(call: Call, request: extract::Request) -> Reply {
 
 fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
     if call.view.feature_level < LEVEL_9 {
-        return Err(Error::Refused("instances can be moved while they run once all members are upgraded".into()));
+        return Err(Error::Refused("live migration is available once all members are upgraded".into()));
     }
     let standing = call.api.tasks.cluster.standing();
     if standing.leader != Some(standing.me) {
         // Without the load of the members, there would seem to be nothing to move.
-        let why = "the cluster has no leader now, which alone knows the load of its members: try again";
+        let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
         return Err(Error::Unavailable(why.into()));
     }
     let usage: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, usage(live))).collect();
@@ -95,15 +95,15 @@ fn usage(live: &LiveState) -> Usage {
     Usage { memory: live.memory.saturating_sub(cache), cpus: live.cpu_ns as f64 / 1000.0 / micros as f64 }
 }
 
-/// Moves an instance if it still runs where it was, no evacuation has begun there, and its new home can still take it. Returns
-/// whether it was moved.
+/// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
+/// accept it. Returns whether it was moved.
 async fn carry_out(call: &Call, step: Step, count: &str, handle: &Handle) -> Result<bool, Error> {
     let view = call.api.view();
     let is_there = |i: &&Instance| i.can_move_live() && i.placement.home().is_some_and(|(home, _)| home == step.from);
     let instance = view.instances.get(&step.id).filter(is_there).filter(|i| i.pending.evacuation.is_none());
     let (Some(instance), Some(to)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
     handle.progress("balance_progress", format!("Moving {} to {} ({count})", instance.name, to.name));
-    let cannot = |why: Reason| Error::Refused(format!("{}: {} cannot take it any more: {why}", instance.name, to.name));
+    let cannot = |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
     fits(&view, &call.loads(), &Request::of(&view, instance), to.id).map_err(cannot)?;
     let failed = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
     migrate::shift(call, instance, to.id, handle).await.map_err(failed)?;

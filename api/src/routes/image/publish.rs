@@ -1,5 +1,5 @@
-//! `POST /1.0/images` with an instance or a snapshot as `source.type`: the home of the instance, which has the root
-//! file system, creates the image.
+//! `POST /1.0/images` with an instance or a snapshot as `source.type`: the instance's owner, which has the root file
+//! system, creates the image.
 
 use axum::body::Body;
 use basalt_model::image::Compression;

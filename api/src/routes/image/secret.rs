@@ -115,7 +115,7 @@ async fn push(call: Call, Segment(text): Segment<String>, Json(body): Json<Expor
     }
     call.api.tasks.remotes.check(&body.target).map_err(|e| Error::invalid("target", e))?;
     if body.secret.is_empty() {
-        return Err(Error::invalid("secret", "is missing: ask the other server for one"));
+        return Err(Error::invalid("secret", "is missing: request one from the other server"));
     }
     let target = PushTarget {
         server: body.target.trim_end_matches('/').to_owned(),

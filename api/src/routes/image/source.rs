@@ -26,7 +26,7 @@ const MAX_CERTIFICATE: usize = 64 << 10;
 /// Adds an image from the source that the body names.
 pub(super) async fn post(call: Call, post: Post) -> Reply {
     let Some(source) = &post.source else {
-        return Err(Error::invalid("source", "is missing: upload the image's files as the body, or name a source"));
+        return Err(Error::invalid("source", "is missing: upload the image's files as the body, or specify a source"));
     };
     match source.kind.as_str() {
         // Old clients push without a type.
@@ -85,7 +85,7 @@ fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
     };
     let name = if source.fingerprint.is_empty() { &source.alias } else { &source.fingerprint };
     if name.is_empty() {
-        return Err(Error::invalid("source", "names neither an alias nor a fingerprint"));
+        return Err(Error::invalid("source", "specifies neither an alias nor a fingerprint"));
     }
     // The rule for our own aliases applies to those of other servers too, because they become part of URLs.
     let field = if source.fingerprint.is_empty() { "source.alias" } else { "source.fingerprint" };

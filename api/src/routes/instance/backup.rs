@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
     const ONE: &str = "/{name}/backups/{backup}";
     vec![
         Route::get(ALL, Access::Projects, list, "Backups of an instance.").lists::<wire::Backup>(),
-        Route::post(ALL, Access::Projects, create, "Makes a backup of an instance, to be downloaded.")
+        Route::post(ALL, Access::Projects, create, "Creates a backup of an instance for download.")
             .takes::<wire::Post>()
             .starts_operation(),
         Route::get(ONE, Access::Projects, get, "A backup of an instance.").returns::<wire::Backup>(),

@@ -1,5 +1,4 @@
-//! Consoles of instances: the text console with its log, and the screen of virtual machines. Sessions run on the home of
-//! the instance.
+//! Instance consoles: the text console with its log, and the screen of VMs. Sessions run on the instance's owner.
 
 use std::path::PathBuf;
 
@@ -38,8 +37,8 @@ pub(crate) fn routes() -> Vec<Route> {
             "/{name}/console",
             Access::Projects,
             post,
-            "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each connection of a viewer needs a \
-             websocket with the secret `0`.",
+            "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each viewer connection needs a websocket \
+             with the secret `0`.",
         )
         .local()
         .takes::<Console>()

@@ -102,10 +102,10 @@ pub(super) fn left_out(call: &Call, body: &Post) -> Result<Option<String>, Error
     let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
     let profiles = restore::lost_profiles(&call.view, &project, &from);
     let left_out = restore::told(&profiles, &restore::lost_devices(&call.view, &project, &from));
-    Ok((!left_out.is_empty()).then(|| format!("the copy lacks what was deleted: {}", left_out.join("; "))))
+    Ok((!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; "))))
 }
 
-/// Returns a warning if `copy` is in another project than its source, and lacks an interface for that reason.
+/// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
 pub(super) fn lost_interface(view: &StateView, copy: &Instance) -> Option<String> {
     let Origin::Copy(made_from) = &copy.spec.origin else { return None };
     let source = view.instances.get(&made_from.source)?;

@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "",
             Access::Projects,
             post,
-            "Creates an instance, or takes one from a backup file or another server.",
+            "Creates an instance, or imports one from a backup file or another server.",
         )
         .at_member()
         .takes::<Post>()
@@ -182,7 +182,7 @@ fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
     size::add(&mut body.config, &body.instance_type)?;
     // Clients say so of a copy whose source has saved memory.
     if body.stateful && body.source.kind != "copy" {
-        return Err(Error::invalid("stateful", "is only for copies: nothing else has saved memory"));
+        return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
     }
     let spec = match body.source.kind.as_str() {
         "copy" => copy::spec(call, &project, &body)?,
@@ -279,7 +279,7 @@ fn image(call: &Call, source: &Source) -> Result<Image, Error> {
         let fits = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
         view.images_of(&project).filter(fits).max_by_key(|i| i.created_at).map(Image::id)
     } else {
-        return Err(Error::invalid("source", "name an image by alias, fingerprint or properties"));
+        return Err(Error::invalid("source", "specify an image by alias, fingerprint or properties"));
     };
     match found.and_then(|id| view.images.get(&id)) {
         Some(image) => Ok(image.clone()),

@@ -1,4 +1,4 @@
-//! Programs in guests. Their operations run on the home of the instance.
+//! Programs in guests. Their operations run on the instance's owner.
 
 use axum::extract::{FromRequest, Request};
 use basalt_model::instance::{Instance, Phase};

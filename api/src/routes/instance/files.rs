@@ -1,4 +1,4 @@
-//! Files of instances, over HTTP with attributes in headers, and over SFTP. The home of the instance has them.
+//! Instance files, over HTTP with attributes in headers, and over SFTP. They are on the instance's owner.
 
 use axum::extract::Request;
 use basalt_port::files::Tree;

@@ -1,4 +1,4 @@
-//! Requests that only the home of an instance can answer.
+//! Requests that only an instance's owner can answer.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -9,12 +9,12 @@ use http::header::UPGRADE;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the instance if its home is this member, otherwise the response of its home. An instance that is unknown
-/// here, or has no home yet, may just have been created or placed through another member, so the quorum is asked before
+/// Returns the instance if this member owns it, otherwise its owner's response. An instance that is unknown here, or
+/// has no owner yet, may just have been created or placed through another member, so the quorum is consulted before
 /// either is reported.
 ///
 /// # Errors
-/// The instance does not exist, has no home, or its home does not respond; or a change would be lost, because the root
+/// The instance does not exist, has no owner, or its owner does not respond; or a change would be lost because the root
 /// file system is being replaced.
 pub(super) async fn at_home(
     call: &mut Call,
@@ -31,7 +31,7 @@ pub(super) async fn at_home(
         None => instance.is_being_rebuilt().then_some("rebuilt"),
     };
     if let Some(replaces) = replaces.filter(|_| !reads) {
-        return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait until that is done")));
+        return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait for that to finish")));
     }
     match instance.placement.home() {
         Some((node, _)) if node == call.me() => Ok(Ok((instance, request))),

@@ -44,7 +44,8 @@ pub(in crate::routes) struct Wanted {
     pub(in crate::routes) pool: String,
 }
 
-/// The member that answers is the home of the instance, so another one gets the whole request.
+/// The member that handles the request owns the instance, so the whole request is forwarded if that should be another
+/// member.
 pub(super) async fn post(call: Call, request: Request) -> Reply {
     let project = call.project()?;
     let target = create::target(&call, &project)?;
@@ -106,8 +107,8 @@ pub(in crate::routes) fn record(
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
     let Some(found) = &index.config.container else {
-        let why = "Backup file is missing required information: it holds a storage volume, not an instance. Import it \
-                   with `basalt storage volume import POOL FILE`";
+        let why = "Backup file is missing required information: it contains a storage volume, not an instance. Import it \
+             with `basalt storage volume import POOL FILE`";
         return Err(Error::Refused(why.into()));
     };
     let kind = match index.kind.as_str() {

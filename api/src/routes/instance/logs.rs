@@ -1,4 +1,4 @@
-//! Logs of instances: the engine's, the console's, and recorded output of programs. The home of the instance has them.
+//! Instance logs: the engine log, the console log, and recorded program output. They are on the instance's owner.
 
 use axum::extract::Request;
 use basalt_model::instance::Instance;

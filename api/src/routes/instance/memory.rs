@@ -28,13 +28,14 @@ pub(super) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Err
 /// It cannot be saved, or this action has nothing to do with it.
 pub(super) fn wanted(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Memory, Error> {
     match (body.action, body.stateful) {
-        (Some(Action::Stop), true) if instance.spec.ephemeral => {
-            Err(Error::invalid("stateful", "is not for ephemeral instances, which are deleted when they stop"))
-        }
+        (Some(Action::Stop), true) if instance.spec.ephemeral => Err(Error::invalid(
+            "stateful",
+            "is not supported for ephemeral instances, which are deleted when they stop",
+        )),
         (Some(Action::Stop), true) => check(state, instance).map(|()| Memory::Save),
         // Clients say so if they have seen that there is some.
         (Some(Action::Start), false) if instance.spec.saved_memory().is_some() => Ok(Memory::Forget),
         (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),
-        (_, true) => Err(Error::invalid("stateful", "is only for start and stop")),
+        (_, true) => Err(Error::invalid("stateful", "applies only to start and stop")),
     }
 }

@@ -1,4 +1,4 @@
-//! Image metadata and templates of an instance. The home of the instance has them.
+//! Image metadata and templates of an instance. They are on the instance's owner.
 
 use axum::extract::{FromRequest, Request};
 use basalt_model::instance::Instance;
@@ -96,8 +96,8 @@ async fn patch(mut call: Call, Segment(name): Segment<String>, request: Request)
     update(&call, &instance, metadata).await
 }
 
-/// Waits for this request's turn: changes to the metadata of an instance run one at a time, whichever member and URL
-/// path they came through.
+/// Acquires the lock: changes to an instance's metadata are serialized, whichever member and URL path they came
+/// through.
 async fn turn(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
     call.api.turns.take(format!("metadata of {}", instance.id)).await
 }
@@ -116,7 +116,7 @@ async fn update(call: &Call, instance: &Instance, wanted: ImageMetadata) -> Repl
 fn check(metadata: &ImageMetadata) -> Result<(), Error> {
     let texts = metadata.properties.values().chain(metadata.templates.values().flat_map(|t| t.properties.values()));
     if texts.chain([&metadata.architecture]).any(|text| text.contains('\0')) {
-        return Err(Error::invalid("metadata", "texts must not contain a NUL byte"));
+        return Err(Error::invalid("metadata", "strings must not contain a NUL byte"));
     }
     for (path, template) in &metadata.templates {
         let field = || format!("templates.{path}");

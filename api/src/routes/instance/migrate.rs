@@ -50,10 +50,10 @@ enum Guest {
 }
 
 impl Proposal {
-    /// Turns a request into the command for it. `known` is how long the guest takes to shut down and start.
+    /// Converts a request into its command. `known` is how long the guest takes to shut down and start.
     ///
     /// # Errors
-    /// The instance cannot become what the request says, or its home is offline.
+    /// The instance cannot be changed as requested, or its owner is offline.
     fn of(call: &Call, instance: &Instance, body: &Rename, known: Downtime) -> Result<Self, Error> {
         if let Some(lost) = wait::lost_home(&call.view, instance) {
             return Err(lost.into());
@@ -65,8 +65,8 @@ impl Proposal {
         };
         if plan.project != instance.project && to.is_some_and(|home| !call.view.may_be_on(&plan.project, home)) {
             let why = format!(
-                "project {} may not use the member that has the instance ({RESTRICTED_CLUSTER_GROUPS}): choose another \
-                 one with --target",
+                "project {} may not use the instance's member ({RESTRICTED_CLUSTER_GROUPS}): choose another one \
+                 with --target",
                 plan.project
             );
             return Err(Error::invalid("target", why));
@@ -97,7 +97,7 @@ fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<Node
     match view.bound_device(&plan.project, &plan.spec) {
         _ if !instance.runs() => Guest::Down,
         _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
-        Some(device) => Guest::Stops(format!("device {device} is of its member alone")),
+        Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
         None if view.feature_level < LEVEL_9 => stops("not all members are upgraded yet"),
         None if instance.can_move_live() => {
             view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
@@ -298,7 +298,7 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         }
         into_pool(&call.view, project, &mut spec, &pool)?;
     } else if !body.devices.iter().flatten().any(|(_, properties)| device::is_root(properties)) {
-        // Clients name the present profiles in every move. Only others are a wish for the pool of theirs.
+        // Clients send the current profiles in every move. Only different profiles count as a request for their pool.
         let chosen = spec.profiles != present.profiles;
         stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
     }

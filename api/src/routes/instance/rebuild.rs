@@ -69,7 +69,7 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
     reply::operation(&started)
 }
 
-/// Checks that the home of the instance is online.
+/// Checks that the instance's owner is online.
 pub(super) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
     wait::lost_home(&call.view, instance).map_or(Ok(()), |lost| Err(lost.into()))
 }

@@ -63,8 +63,8 @@ pub(super) async fn refresh(call: Call, target: Instance, body: Post) -> Reply {
     finish(&call, target, "Refreshing instance", epoch)
 }
 
-/// Returns the snapshots that `target` lacks, each with the id that it gets there, and those that only `target` has. With
-/// `exclude_older`, what is older than the newest common one is not missed.
+/// Returns the snapshots missing from `target`, each with the id that it gets there, and those that only `target` has.
+/// With `exclude_older`, snapshots older than the newest common one do not count as missing.
 fn differences(
     call: &Call,
     (source, target): (&Instance, &Instance),
@@ -112,8 +112,8 @@ fn readable(call: &Call, source: &Instance, target: &Instance, present: bool) ->
     reachable(call, source)
 }
 
-/// Whether the disk is copied as it is at one moment, which a running machine does not disturb. Members of earlier
-/// releases can do that only within a pool.
+/// Whether the disk copy is a point-in-time copy, unaffected by a running VM. Members of earlier releases can do that
+/// only within a pool.
 fn copied_at_once(call: &Call, source: &Instance, target: &Instance) -> bool {
     let place = |instance: &Instance| {
         let (node, _) = instance.placement.home()?;

@@ -132,7 +132,7 @@ fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> 
         Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(Volume::is_ready),
         Reference::Network(network) => view.network_of(project, network).is_some(),
         Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
-        // Only their member can tell.
+        // Only their member can check these.
         Reference::Bridge(_)
         | Reference::Interface(_)
         | Reference::Member
@@ -141,8 +141,8 @@ fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> 
     }
 }
 
-/// Gives `spec` the root disk of `present`: the instance has moved to another pool since, or `spec` lacks the profile
-/// that had the disk.
+/// Gives `spec` the root disk of `present`: the instance has since moved to another pool, or `spec` does not have the
+/// profile that provided the disk.
 pub(super) fn keep_root(view: &StateView, project: &ProjectName, present: &Spec, spec: &mut Spec) {
     if let Some((old, _)) = view.root_device(project, spec) {
         spec.devices.remove(&old);

@@ -44,7 +44,7 @@ async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Re
     let live = if home == Some(call.me()) {
         telemetry.measure(instance.id).await
     } else {
-        // The home has the best data. If it cannot be asked, its last report is better than nothing.
+        // The owner has the best data. If it is unreachable, its last report is the fallback.
         if let Some(node) = home.filter(|node| call.view.online(*node) && !call.who.from_member)
             && let Ok(response) = call.forward(node, request).await
         {
@@ -64,7 +64,7 @@ struct StateChange {
     restart: bool,
     stop: StopMode,
     memory: Memory,
-    /// Phase of the guest once the request is carried out.
+    /// Phase of the guest once the request has been executed.
     phase: Phase,
     description: &'static str,
     event: &'static str,
@@ -128,8 +128,8 @@ async fn put(call: Call, Segment(name): Segment<String>, Json(body): Json<StateP
     reply::operation(&following(&call, instance, requested, request))
 }
 
-/// Stops an instance whose machine is off: it does not start with that. LXD's and Incus's clients stop what they are to
-/// delete.
+/// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
+/// before deleting it.
 async fn stay_stopped(call: &Call, instance: &Instance) -> Reply {
     let (id, intent, at) = (instance.id, Intent::Stopped, clock::now());
     let stop = StopMode { force: true, timeout_secs: None };
@@ -173,7 +173,7 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
         return Err(Error::invalid("state.action", "is missing: start, stop, restart, freeze or unfreeze"));
     }
     stop_mode(&body.state)?;
-    // Nobody has looked at each of them: all go on with the memory that they have.
+    // The instances were not reviewed individually: all resume from any saved memory.
     let stateful = body.state.stateful || body.state.action == Some(Action::Start);
     let wanted = StatePut { stateful, ..body.state };
     let chosen = mine.filter_map(|i| match requested(&call.view, i, &wanted) {

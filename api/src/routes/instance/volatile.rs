@@ -7,8 +7,9 @@
 //!  changed by Basalt since the client read it  left out
 //!  changed by the client                       refused
 //! ```
-//! The ETag tells the last two apart: it has a part for these keys. Without `If-Match`, the values may be of any age.
-//! The operation warns of everything that was left out. A `PATCH` names what to change, unless it holds everything.
+//! The ETag distinguishes the last two: it has a part for these keys. Without `If-Match`, the values may be of any age.
+//! The operation warns about everything that was left out. A `PATCH` names what to change, unless it contains
+//! everything.
 //!
 //! A start removes the request for templates (`volatile.apply_template`), so one that is older than the instance is
 //! left out, too. A client that has read the instance as it is now withdraws the request by leaving it out.
@@ -87,14 +88,14 @@ pub(super) fn leave_out(
         given.entry(TEMPLATES.to_owned()).or_default();
     }
     let theirs = source.map(|source| address::leave_out(devices, &source.spec.devices, &instance.spec.devices));
-    let warning = || format!("not changed, because Basalt sets them itself: {}", ignored.join(", "));
+    let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
     let ours = (!ignored.is_empty()).then(warning);
     let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
-/// Leaves the volatile keys that stay as they are out of an update: the cluster keeps those of the instance, which its
-/// home may have changed since this member read them.
+/// Omits unchanged volatile keys from an update: the cluster keeps the instance's values, which its owner may have
+/// changed since this member read them.
 pub(super) fn without_present(present: &Spec, mut changed: Spec) -> Spec {
     let stays = |key: &str, value: &str| {
         keys::VOLATILE.rest(key).is_some() && present.config.get(key).is_some_and(|held| held == value)
@@ -125,7 +126,7 @@ pub(super) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
     }
 }
 
-/// Whether the client has read the volatile keys as they are now; `None` if no ETag with a part for them tells.
+/// Whether the client has read the current volatile keys; `None` if there is no ETag with a part for them.
 fn has_read(call: &Call, instance: &Instance) -> Option<bool> {
     let given = etag::given(&call.headers).filter(|tag| tag.contains('-'))?;
     Some(given == tag(&call.view, instance))
@@ -140,7 +141,7 @@ fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Opti
     state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
 }
 
-/// Whether a configuration was read from an instance of another server: all numbers that tell instances apart are others.
+/// Whether a configuration was read from an instance on another server: all instance identifiers differ.
 fn is_foreign(present: &Map, given: &Map) -> bool {
     let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && present.get(key) != Some(id));
     [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(is_other)

@@ -36,11 +36,11 @@ pub(in crate::routes) trait Wanted: Send + Sync + Sized + 'static {
     /// Chooses among the snapshots that the other server has, and makes the records.
     async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Self::Record>, Error>;
 
-    /// Waits for the content, and until its home has said that it is there.
+    /// Waits for the content, and until its owner has confirmed it.
     async fn finish(call: &Call, record: Self::Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error>;
 }
 
-/// The content on its way.
+/// The content in transit.
 pub(in crate::routes) type Delivery<'a> = BoxFuture<'a, Result<(), PortError>>;
 
 /// Records that wait for their content.

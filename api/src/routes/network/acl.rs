@@ -34,21 +34,11 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::patch("/1.0/network-acls/{name}", Access::Owner(Feature::Networks), patch, "Changes a list.")
             .takes::<wire::Put>()
             .edits(),
-        Route::post(
-            "/1.0/network-acls/{name}",
-            Access::Owner(Feature::Networks),
-            rename,
-            "Renames a list that nothing uses.",
-        )
-        .takes::<Rename>()
-        .creates(),
-        Route::delete(
-            "/1.0/network-acls/{name}",
-            Access::Owner(Feature::Networks),
-            delete,
-            "Removes a list that nothing uses.",
-        )
-        .returns_nothing(),
+        Route::post("/1.0/network-acls/{name}", Access::Owner(Feature::Networks), rename, "Renames an unused list.")
+            .takes::<Rename>()
+            .creates(),
+        Route::delete("/1.0/network-acls/{name}", Access::Owner(Feature::Networks), delete, "Removes an unused list.")
+            .returns_nothing(),
         Route::get(
             "/1.0/network-acls/{name}/log",
             Access::Admin,

@@ -39,7 +39,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/network-address-sets/{name}",
             Access::Owner(Feature::Networks),
             rename,
-            "Renames a set that no rule names.",
+            "Renames a set that no rule references.",
         )
         .takes::<Rename>()
         .creates(),
@@ -47,7 +47,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "/1.0/network-address-sets/{name}",
             Access::Owner(Feature::Networks),
             delete,
-            "Removes a set that no rule names.",
+            "Removes a set that no rule references.",
         )
         .returns_nothing(),
     ]

@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Returns the route with which members ask each other, see [`crate::await_applied`].
 pub(super) fn applied_routes() -> Vec<Route> {
-    let summary = "For members only: waits until this one has applied a version of the state to a part of its host.";
+    let summary = "For members only: waits until this member has applied a state version to a part of its host.";
     let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, applied, summary);
     vec![route.returns::<BTreeMap<String, String>>()]
 }

@@ -25,11 +25,11 @@ pub(super) fn left_behind(call: &Call, before: &Network) -> Option<String> {
     let users = call.seen(view.stranded_on(&id));
     let (first, more) = users.split_first()?;
     let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-    Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP gives them others"))
+    Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP assigns them different ones"))
 }
 
-/// Resolves every `auto` in the configuration. A new network whose addresses are not given gets one of each family,
-/// except a bridge on a host without IPv6, and one that is to have no IPv4; a logical network also gets an uplink. An
+/// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
+/// a bridge on a host without IPv6, and one that should have no IPv4; a logical network also gets an uplink. An
 /// existing network that is set to `auto` again keeps its addresses.
 pub(super) fn concrete(
     view: &StateView,
@@ -91,15 +91,15 @@ fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error>
     match (physical.next(), physical.next()) {
         (Some(only), None) => Ok(only.name.to_string()),
         (None, _) | (Some(_), Some(_)) => {
-            let why =
-                "is missing: name the uplink, a network of type physical or bridge, or none for an isolated network";
+            let why = "is missing: specify the uplink, a network of type physical or bridge, or none for an isolated \
+                 network";
             Err(Error::invalid("config.network", why))
         }
     }
 }
 
 fn exhausted(key: &str) -> Error {
-    Error::invalid(key, "no free private subnet was found: name one")
+    Error::invalid(key, "no free private subnet was found: specify one")
 }
 
 /// Checks that the bridge's own address is a valid host address.

@@ -16,13 +16,13 @@ use crate::route::{Access, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/network-trace", Access::Projects, get, "Traces the path of a packet of an instance.")
+        Route::get("/1.0/network-trace", Access::Projects, get, "Traces the path of a packet from an instance.")
             .with(&[Parameter::Instance, Parameter::Device, Parameter::Address, Parameter::Protocol, Parameter::Port])
             .returns::<basalt_types::diagnosis::Trace>(),
     ]
 }
 
-/// Handles `GET /1.0/network-trace`. This member answers if it can, otherwise the home of the instance.
+/// Handles `GET /1.0/network-trace`. This member responds if it can, otherwise the instance's owner does.
 async fn get(call: Call, request: Request) -> Reply {
     let project = call.project()?;
     let payload = payload(&call)?;
@@ -31,7 +31,7 @@ async fn get(call: Call, request: Request) -> Reply {
         Some(text) => text.parse().map_err(|_| Error::invalid("address", format!("{text:?} is not an IP address")))?,
     };
     if to.is_multicast() || to.is_unspecified() || to.is_loopback() {
-        return Err(Error::invalid("address", format!("{to} is not the address of one host")));
+        return Err(Error::invalid("address", format!("{to} is not the address of a single host")));
     }
     let name = call.query("instance").ok_or_else(|| Error::invalid("instance", "is missing"))?;
     let missing = || Error::NotFound(format!("Instance {name:?}"));

@@ -31,8 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_editable::<wire::Zone>(),
         Route::put("/1.0/network-zones/{zone}", Access::Admin, put, "Replaces a zone.").takes::<Put>().edits(),
         Route::patch("/1.0/network-zones/{zone}", Access::Admin, patch, "Changes a zone.").takes::<Put>().edits(),
-        Route::delete("/1.0/network-zones/{zone}", Access::Admin, delete, "Removes a zone that nothing uses.")
-            .returns_nothing(),
+        Route::delete("/1.0/network-zones/{zone}", Access::Admin, delete, "Removes an unused zone.").returns_nothing(),
     ]
     .into_iter()
     .chain(record::routes())

@@ -1,4 +1,4 @@
-//! Changes a pool. The storage beneath it stays the same while it exists, except that its loop file on a member can grow.
+//! Changes a pool. Its backing storage never changes, except that its loop file on a member can grow.
 //!
 //! The member enlarges the file before the cluster learns of its new size. So the client gets the reason if that fails, and
 //! after a crash in between it only has to repeat the request.
@@ -73,7 +73,7 @@ async fn update(call: &Call, name: &str, request: Request, replace: bool) -> Rep
 /// Enlarges the loop file of this member's part of the pool, if the request does. Returns the member and the new size.
 ///
 /// # Errors
-/// The request changes other storage beneath the pool, or the file cannot get that size.
+/// The request changes other backing storage of the pool, or the file cannot be resized to that size.
 async fn grow(
     call: &Call,
     pool: &Pool,
@@ -91,7 +91,9 @@ async fn grow(
         match (asked.filter(|_| key == pool::SIZE.name()), part) {
             (None, _) if asked.is_none() => return refused("cannot be unset once the pool exists"),
             (None, _) => return refused("cannot be changed once the pool exists"),
-            (Some(_), None) => return refused("can only be changed for one member at a time: name it with --target"),
+            (Some(_), None) => {
+                return refused("can only be changed for one member at a time: specify it with --target");
+            }
             (Some(_), Some(_)) if call.view.feature_level < LEVEL_9 => {
                 return refused("cannot be changed while some members run an earlier release: upgrade them first");
             }

@@ -57,7 +57,8 @@ pub(crate) fn routes() -> Vec<Route> {
             "/{kind}",
             OWNER,
             create::post,
-            "Creates a storage volume: empty, as a copy also of another server's, or from a backup file or an ISO image.",
+            "Creates a storage volume: empty, as a copy (local or from another server), or from a backup file or \
+             an ISO image.",
         )
         .takes::<wire::Post>()
         .takes_raw(BYTES)

@@ -37,8 +37,8 @@ pub(super) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
     for instance in held {
         let request = call.api.view().instances.get(&instance.id).map_or(0, |i| i.run.request);
         if let Err(error) = wait::gone(&call.api.tasks, instance.id, request).await {
-            // The instance is deleted when its home is back; the rest of the project is not, unless the request is
-            // repeated.
+            // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
+            // is repeated.
             let view = call.api.view();
             let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_home(&view, instance));
             return Err(lost.unwrap_or(error).into());

@@ -1,6 +1,6 @@
 //! Addresses of this member. `core.https_address` is where clients and other members reach it. Its own configuration
-//! file says where it listens, so the key can only name one of the addresses that this covers, for example after the
-//! machine got another.
+//! file sets where it listens, so the key can only name one of the addresses covered there, for example after the
+//! host's address has changed.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
@@ -65,7 +65,7 @@ fn parse(text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// Checks that the API listens on an address of this machine; `None` for all of them.
+/// Checks that the API listens on an address of this host; `None` for all of them.
 fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
     let (ip, port) = (wanted.ip(), wanted.port());
     if port != listen.port() {
@@ -77,10 +77,10 @@ fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>,
     if !listen.ip().is_unspecified() && listen.ip() != ip {
         return Err(format!("basaltd listens on {} only: see its configuration file", listen.ip()));
     }
-    // Only a machine's own addresses can be bound.
+    // Only a host's own addresses can be bound.
     match UdpSocket::bind((ip, 0)) {
         Ok(_) => Ok(Some(wanted)),
-        Err(_) => Err(format!("{ip} is not an address of this machine")),
+        Err(_) => Err(format!("{ip} is not an address of this host")),
     }
 }
 
@@ -97,7 +97,7 @@ pub(super) fn check_metrics(own: &Map, shown: &Map) -> Result<(), Error> {
     }
 }
 
-/// Tells the cluster the new address of this member.
+/// Reports this member's new address to the cluster.
 pub(super) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Error> {
     let me = call.view.members.get(&call.me()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
     let api_address = address.to_string();
@@ -130,7 +130,7 @@ mod tests {
             ("[::]:8443", "", "no address"),
             ("[::]:8443", "127.0.0.1:9", "port 8443"),
             ("127.0.0.1:8443", "127.0.0.2:8443", "127.0.0.1 only"),
-            ("[::]:8443", "192.0.2.1:8443", "not an address of this machine"),
+            ("[::]:8443", "192.0.2.1:8443", "not an address of this host"),
         ] {
             assert!(at(listen, wanted).unwrap_err().contains(why), "{wanted}");
         }

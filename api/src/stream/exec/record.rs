@@ -35,7 +35,7 @@ impl Recordings {
         kept.push_back((id, name, bytes));
     }
 
-    /// Stores the output of a program if it is to be recorded, and returns the names of both streams.
+    /// Stores the output of a program if recording is requested, and returns the names of both streams.
     fn record(&self, id: InstanceId, record: Option<String>, (out, err): (Bytes, Bytes)) -> Option<[String; 2]> {
         let name = record?;
         let names = [format!("exec_{name}.stdout"), format!("exec_{name}.stderr")];

@@ -24,7 +24,7 @@ impl World {
         std::mem::take(&mut *asked).len()
     }
 
-    /// Has the home of an instance report why the guest does not follow its configuration.
+    /// Makes an instance's owner report why the configuration is not applied to the guest.
     async fn refuse(&self, name: &str, why: &str) {
         let view = self.state();
         let instance = view.instances.values().find(|instance| instance.name.as_str() == name).unwrap();
@@ -87,7 +87,7 @@ async fn a_network_that_a_member_cannot_set_up_is_not_created() {
     let mtu = json!({"config": {"bridge.mtu": "1400"}});
     let why = client.patch("/1.0/networks/foreign0", mtu.clone()).await.error(500);
     assert!(why.starts_with("saved, but cannot be applied: member node1: "), "{why}");
-    assert_eq!(client.patch("/1.0/networks/foreign0", mtu).await.error(500), why, "it still is not in force");
+    assert_eq!(client.patch("/1.0/networks/foreign0", mtu).await.error(500), why, "it still is not applied");
     assert_eq!(client.get("/1.0/networks/foreign0").await.ok()["config"]["bridge.mtu"], "1400");
     // Members have nothing to apply here, so the older fault does not matter.
     client.patch("/1.0/networks/foreign0", json!({"description": "mine", "config": {"user.a": "b"}})).await.ok();
@@ -100,10 +100,10 @@ async fn members_that_are_away_do_not_hold_up_a_change() {
     drop(world.peers.cut_off(NodeId(2)));
     world.propose(offline(3)).await;
     let created = client.post("/1.0/networks", json!({"name": "br1"})).await;
-    let warning = "199 basalt \"saved, but not in force yet on node3 (offline), node2 (no answer)\"";
+    let warning = "199 basalt \"saved, but not yet applied on node3 (offline), node2 (no answer)\"";
     assert_eq!((created.code.as_u16(), created.header("warning")), (201, warning));
     let created = client.post("/1.0/storage-pools", json!({"name": "fast", "driver": "dir"})).await;
-    let warning = "199 basalt \"saved, but not in force yet on node3 (offline)\"";
+    let warning = "199 basalt \"saved, but not yet applied on node3 (offline)\"";
     assert_eq!((created.code.as_u16(), created.header("warning")), (201, warning));
 }
 
@@ -151,7 +151,7 @@ async fn changes_of_logical_networks_wait_for_the_northbound_database() {
     // Another member asks the leader. An outage does not undo what was accepted.
     world.telemetry.3.store(true, Ordering::SeqCst);
     let created = world.nodes[1].client.post("/1.0/networks", network("net1")).await;
-    let warning = "199 basalt \"saved, but not in force yet on node1 (no database)\"";
+    let warning = "199 basalt \"saved, but not yet applied on node1 (no database)\"";
     assert_eq!((created.code.as_u16(), created.header("warning")), (201, warning));
     client.get("/1.0/networks/net1").await.ok();
 }
@@ -255,7 +255,7 @@ async fn a_change_that_a_running_instance_cannot_follow_is_taken_back() {
 
     // The change of another client stays, and with it this one.
     world.create("contested", true).await;
-    let why = "saved, but not in force: no such CPU";
+    let why = "saved, but not applied: no such CPU";
     assert_eq!(client.patch("/1.0/instances/contested", limit.clone()).await.error(500), why);
     let shown = client.get("/1.0/instances/contested").await.ok();
     assert_eq!([&shown["description"], &shown["config"]["limits.cpu"]], ["of another client", "7"]);
@@ -294,7 +294,7 @@ async fn a_change_that_waits_for_the_next_start_is_saved() {
         world.refuse("absent1", "device eth1: it gets this interface at its next start").await;
     };
     let (patched, ()) = tokio::join!(patched, reported);
-    let warning = "199 basalt \"saved, but not in force yet: device eth1: it gets this interface at its next start\"";
+    let warning = "199 basalt \"saved, but not yet applied: device eth1: it gets this interface at its next start\"";
     assert_eq!((patched.code.as_u16(), patched.header("warning")), (200, warning));
     assert_eq!(client.get("/1.0/instances/absent1").await.ok()["config"]["limits.cpu"], "7");
 }
@@ -319,7 +319,7 @@ async fn a_changed_profile_names_the_instances_that_do_not_follow() {
 
     world.refuse("c2", "device eth1: it gets this interface at its next start").await;
     let changed = client.patch(PROFILE, limit.clone()).await;
-    let late = "saved, but not in force yet on c2 (device eth1: it gets this interface at its next start)";
+    let late = "saved, but not yet applied on c2 (device eth1: it gets this interface at its next start)";
     assert_eq!((changed.code.as_u16(), changed.header("warning")), (200, &*format!("199 basalt \"{late}\"")));
 
     for name in ["c1", "c2", "other"] {
@@ -327,7 +327,7 @@ async fn a_changed_profile_names_the_instances_that_do_not_follow() {
     }
     let shown = client.get(PROFILE).await.ok();
     let why = client.put(PROFILE, shown).await.error(500);
-    let expected = "the profile is saved, but not in force on: c1 (no bridge br9), c2 (no bridge br9)";
+    let expected = "the profile is saved, but not applied on: c1 (no bridge br9), c2 (no bridge br9)";
     assert_eq!(why, format!("{expected}, other in project dev (no bridge br9)"));
     let address = listen(&world, 0).await;
     let restricted = tenant(&world, address, "default").await;
@@ -336,7 +336,7 @@ async fn a_changed_profile_names_the_instances_that_do_not_follow() {
     assert_eq!(client.get("/1.0/instances/c1").await.header("etag"), tag);
     // Older problems of some instances are no failure of another change.
     let changed = client.patch(PROFILE, json!({"config": {"limits.memory": "1GiB"}})).await;
-    let late = "199 basalt \"saved, but not in force yet on c1 (no bridge br9), c2 (";
+    let late = "199 basalt \"saved, but not yet applied on c1 (no bridge br9), c2 (";
     assert!(changed.code.is_success() && changed.header("warning").starts_with(late));
 
     for n in 0..12 {
@@ -351,7 +351,7 @@ async fn a_changed_profile_names_the_instances_that_do_not_follow() {
     world.create_on("c2", true, "?target=node2").await;
     drop(world.peers.cut_off(NodeId(2)));
     let changed = world.client().patch(PROFILE, limit).await;
-    let warning = "199 basalt \"saved, but not in force yet on node2 (no answer)\"";
+    let warning = "199 basalt \"saved, but not yet applied on node2 (no answer)\"";
     assert_eq!((changed.code.as_u16(), changed.header("warning")), (200, warning));
 }
 
@@ -361,7 +361,7 @@ async fn a_change_that_a_running_instance_does_not_follow_yet_says_when_it_will(
     let client = world.client();
     world.create_on("absent1", true, "?target=node2").await;
     world.propose(offline(2)).await;
-    let late = "saved, but not in force yet on node2: it applies when the member is back online";
+    let late = "saved, but not yet applied on node2: it applies when the member is back online";
     let patched = client.patch("/1.0/instances/absent1", json!({"config": {"limits.cpu": "1"}})).await;
     assert_eq!((patched.code.as_u16(), patched.header("warning")), (200, &*format!("199 basalt \"{late}\"")));
     let mut shown = client.get("/1.0/instances/absent1").await.ok();

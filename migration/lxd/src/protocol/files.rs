@@ -18,8 +18,8 @@ use super::socket::{Socket, pass_in, pass_out};
 pub const PROGRAM: &str = "rsync";
 /// Labels belong to the host.
 const WITHOUT_LABELS: &str = "--filter=-x security.selinux";
-/// What the other servers begin with. Its letters stand for owners, links, devices, times and the like; those after `e.`
-/// tell what the protocol may use.
+/// What the other servers begin with. Its letters stand for owners, links, devices, times and so on; those after `e.`
+/// indicate what the protocol may use.
 const SERVER: [&str; 7] =
     ["--server", "-vlogDtpre.iLsfx", "--numeric-ids", "--devices", "--partial", "--sparse", "--modify-window=-1"];
 /// The same for the client's side.

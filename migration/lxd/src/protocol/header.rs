@@ -15,7 +15,7 @@ const RUNS: i32 = 2;
 /// Version of the index that follows.
 const INDEX: u32 = 1;
 
-/// How a volume travels.
+/// How a volume is transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// A tree of files, by rsync. Every server can do that.
@@ -40,7 +40,7 @@ pub struct Header {
     /// Number of a [`Form`], or of a format that needs the same file system on both sides.
     #[prost(int32, required, tag = "1")]
     pub form: i32,
-    /// How the memory of the guest travels, if it runs.
+    /// How the guest's memory is transferred, if it is running.
     #[prost(int32, optional, tag = "2")]
     pub memory: Option<i32>,
     /// By how much the owners of files are shifted at the source.
@@ -155,7 +155,7 @@ pub struct Features {
     /// Extended attributes are sent.
     #[prost(bool, optional, tag = "1")]
     pub xattrs: Option<bool>,
-    /// What the source lacks is deleted.
+    /// Files missing from the source are deleted.
     #[prost(bool, optional, tag = "2")]
     pub delete: Option<bool>,
     /// Data are compressed.
@@ -311,7 +311,7 @@ impl Header {
         if self.form == form.number() && self.names.iter().all(|name| offer.names.contains(name)) {
             Ok(())
         } else {
-            Err(bad("asks for what was not offered"))
+            Err(bad("requests something that was not offered"))
         }
     }
 }
@@ -324,7 +324,7 @@ pub async fn send(control: &mut Socket, message: &impl prost::Message) -> io::Re
 /// Returns the header that the other side sends.
 ///
 /// # Errors
-/// The connection is lost, or the other side says why it cannot go on.
+/// The connection is lost, or the other side reports why it cannot continue.
 pub async fn receive(control: &mut Socket) -> io::Result<Header> {
     let Message::Bytes(bytes) = control.receive().await?.ok_or_else(closed)? else { return Err(bad("is no header")) };
     match Header::decode(bytes.clone()) {

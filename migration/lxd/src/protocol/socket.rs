@@ -1,4 +1,4 @@
-//! Sockets that carry messages, such as websockets. Streams of bytes go over them one after the other.
+//! Message-oriented sockets, such as websockets. Byte streams are sent over them sequentially.
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -69,7 +69,7 @@ impl Socket {
         }
     }
 
-    /// Tells the other side that nothing more comes.
+    /// Signals the end of the stream to the other side.
     pub async fn close(&mut self) {
         // It may have closed the socket before.
         let _ = self.out.close().await;
@@ -78,7 +78,7 @@ impl Socket {
 
 /// The error for a socket that was closed too early.
 pub(super) fn closed() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the other server has closed the connection")
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the other server closed the connection")
 }
 
 /// Sends all that `from` has as one stream. `tell` counts the bytes.

@@ -56,7 +56,7 @@ pub(super) async fn receive(
     let ends = running.stdout.take().zip(running.stdin.take()).ok_or("rsync has no input or output")?;
     let joined = files::connect(socket, ends, false, count).await;
     let ended = running.wait().await;
-    joined.map_err(|error| StepError::PeerGone(format!("the other server has stopped sending files: {error}")))?;
+    joined.map_err(|error| StepError::PeerGone(format!("the other server stopped sending files: {error}")))?;
     if let Err(error) = ended {
         let why = rsync_failed(&error);
         return Err(if why.contains("No space left") { StepError::NoSpace(why) } else { StepError::Host(why) });
@@ -71,7 +71,7 @@ async fn in_directory(volume: &Path, work: fn(&Tree) -> io::Result<()>) -> Resul
 }
 
 fn failed(error: &io::Error) -> StepError {
-    StepError::Host(format!("cannot store what belongs to the instance: {error}"))
+    StepError::Host(format!("cannot store data that belongs to the instance: {error}"))
 }
 
 fn clear(volume: &Tree) -> io::Result<()> {

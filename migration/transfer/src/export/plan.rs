@@ -109,14 +109,14 @@ pub(crate) async fn remember(store: &Store, volume: VolumeId) {
     match state(store, volume, Point::Now).await {
         Ok(state) => keep_checksums(state).await,
         // Whoever needs the volume next says so.
-        Err(error) => tracing::debug!(%volume, error = chain(&error), "cannot look at a volume"),
+        Err(error) => tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume"),
     }
 }
 
 /// Keeps the checksums of a present state beside its files.
 pub(crate) async fn keep_checksums(state: State) {
     if let Err(error) = delta::remember(state).await {
-        tracing::info!(error = chain(&error), "cannot keep the checksums of a volume: reading all of it");
+        tracing::info!(error = chain(&error), "cannot store the checksums of a volume: reading it in full");
     }
 }
 

@@ -22,9 +22,9 @@ pub(super) fn is_busy(error: &Error) -> bool {
     kind(error) == Some(ErrorKind::Busy)
 }
 
-/// Whether a stream in the format of the file system may not fit to what is here. Clones, for example, have other states
-/// than their origin as far as the file system can tell. Programs say in many ways what they do not like. Files would not
-/// help against a full pool, or for a volume that is gone or has another epoch.
+/// Whether a stream in the file system's native format may be incompatible with the local volume. To the file system,
+/// for example, clones have different states than their origin. The tools report this in many different ways. Sending
+/// files would not help with a full pool, or a volume that is gone or has another epoch.
 pub(super) fn may_not_fit(error: &Error) -> bool {
     let is_epoch = matches!(error, Error::Store(basalt_storage::Error::Epoch { .. }));
     matches!(kind(error), Some(ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::Host)) && !is_epoch

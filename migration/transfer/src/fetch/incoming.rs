@@ -37,7 +37,7 @@ enum Begin {
 pub(super) struct IncomingVolume<'a> {
     target: Target<'a>,
     options: &'a FetchOptions,
-    /// Snapshots that are to come, and how many have.
+    /// Expected snapshots, and how many have been received.
     snapshots: Vec<(SnapshotId, SnapshotId)>,
     arrived: usize,
     /// Snapshots of the volume that is refreshed.
@@ -193,7 +193,7 @@ impl<'a> IncomingVolume<'a> {
             Base::Described => Some(Begin::Present),
             Base::Known(guid) => {
                 let known = self.taken.iter().rfind(|(_, taken)| *taken == guid).map(|(snapshot, _)| *snapshot);
-                Some(Begin::Snapshot(known.ok_or_else(|| bad("continues a state that is not here"))?))
+                Some(Begin::Snapshot(known.ok_or_else(|| bad("is based on a state that does not exist here"))?))
             }
         };
         let mut base = match self.begin {
@@ -243,14 +243,14 @@ impl<'a> IncomingVolume<'a> {
                 Making::Native(build) => {
                     let snapshot = wanted.unwrap_or(last);
                     if head.snapshot != Some(snapshot) {
-                        return Err(bad("holds a state that was not asked for").into());
+                        return Err(bad("contains a state that was not requested").into());
                     }
                     build.receive(snapshot, head.guid, &mut section, progress).await?;
                     section.finish().await?;
                 }
                 Making::Files(build) => {
                     if head.snapshot != wanted {
-                        return Err(bad("holds a state that was not asked for").into());
+                        return Err(bad("contains a state that was not requested").into());
                     }
                     if !section.is_empty().await? {
                         let is_first = number == 0 && offer.base == Base::Nothing;
@@ -314,7 +314,7 @@ impl<'a> IncomingVolume<'a> {
     }
 }
 
-/// Returns the states of the copy that is there, if all of it is to come again.
+/// Returns the states of the existing copy, if all of it will be resent.
 async fn replaced(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
     let Target { store, to, refresh, .. } = target;
     if refresh || !to.follows || store.volumes.find(to.id).await?.is_none_or(|found| !found.complete) {

@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use super::Source;
 
-/// Request for a volume, sent to the volume's home.
+/// Request for a volume, sent to its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRequest {
     pub source: VolumeId,
-    /// Epoch under which the source is at home there.
+    /// Epoch under which that member owns the source volume.
     pub epoch: Epoch,
     /// Snapshot whose state is sent; `None` for the current state.
     pub point: Option<SnapshotId>,
     /// Snapshots to send along, each with its ID at the source and its ID at the target.
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
-    /// Epoch of the new home, for a move.
+    /// The target's epoch, for a move.
     #[serde(rename = "landing")]
     pub target_epoch: Option<Epoch>,
 }

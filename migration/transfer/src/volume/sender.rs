@@ -1,4 +1,4 @@
-//! The home's side: checks and locks a volume of this host, and sends it.
+//! The owner's side: checks, locks and sends a volume of this host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +114,7 @@ impl Library for VolumeSender {
             self.track(&store, source).await.map_err(refused)?;
         }
         let (held, freeze) = match self.hold(&ask, false).await {
-            // Of a disk that a machine writes to, a snapshot can be sent.
+            // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if at_once => (self.hold(&ask, true).await.map_err(refused)?, Freeze::Always),
             // What changes meanwhile is sent again.
             Err(StepError::Refused(_)) if is_round(request) => {
@@ -122,7 +122,7 @@ impl Library for VolumeSender {
             }
             held => (held.map_err(refused)?, if at_once { Freeze::IfPossible } else { Freeze::Never }),
         };
-        // Only the new home keeps the id.
+        // Only the target of a move keeps the id.
         if request.to != request.source {
             self.stays(source).map_err(refused)?;
         }
@@ -131,7 +131,7 @@ impl Library for VolumeSender {
         Ok(VolumeExport { store, freeze, rate, compress, held: Box::new(held) })
     }
 
-    /// Waits for the end of a move: if the new home is lost, for example, the guest may have to start here again.
+    /// Waits for a move to end: if the target is lost, for example, the guest may have to restart here.
     async fn recalled(&self, request: &Request) {
         if request.target_epoch.is_none() && !is_round(request) {
             return std::future::pending().await;
@@ -180,7 +180,7 @@ impl VolumeSender {
     /// Returns how many bytes a volume of this host takes.
     ///
     /// # Errors
-    /// It is not here, or its pool cannot tell.
+    /// It is not here, or its pool cannot determine that.
     pub async fn usage(&self, id: VolumeId) -> Result<u64, StepError> {
         let pool = self.cluster.view().pool_of(id).ok_or("the volume no longer exists")?;
         Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
@@ -202,14 +202,14 @@ impl VolumeSender {
         Ok((epoch, store, held))
     }
 
-    /// Remembers from now on what a running machine changes on a disk, which is copied next for its move.
+    /// Starts tracking a running VM's changes to a disk, which is copied next for its migration.
     async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = mover(&view, id) else { return Ok(()) };
         let engine = self.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
         let Some(engine) = engine else { return Ok(()) };
         let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
-        // A machine with a volume of files is stopped for the last changes.
+        // A VM with a file system volume is stopped for the final changes.
         let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
         for (device, wanted, _) in
             attached_volumes(&view, volume.home, instance).into_iter().filter(|(.., found)| found.id == id)
@@ -221,8 +221,8 @@ impl VolumeSender {
         Ok(())
     }
 
-    /// Refuses a volume whose instance is being moved: until whoever reads it has finished, the guest could not start at its
-    /// new home. The caller has locked the volume, so that a move sees those who were earlier.
+    /// Refuses a volume whose instance is being moved: the guest could not start on the target until the reader has
+    /// finished. The caller has locked the volume, so that a move sees earlier readers.
     pub fn stays(&self, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         match mover(&view, id) {
@@ -235,7 +235,7 @@ impl VolumeSender {
 
     /// Checks a request, and returns the pool that has the volume.
     pub(crate) async fn find(&self, ask: &VolumeRequest) -> Result<(PoolName, Store), StepError> {
-        // The requester has seen the source at home here; this replica may lag behind.
+        // The requester has seen the source volume placed on this member; this replica may lag behind.
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
         let me = self.cluster.standing().me;
         let source = Record::find(&view, ask.source)?;
@@ -257,13 +257,13 @@ impl VolumeSender {
             }
         };
         if tokio::time::timeout(OPENING, opened).await.is_err() {
-            tracing::warn!("a storage pool is not open yet, and one of its volumes is wanted");
+            tracing::warn!("a volume was requested from a storage pool that is not open yet");
         }
     }
 
-    /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its virtual
-    /// machines must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the
-    /// present state if the pool copies it `at_once`.
+    /// Locks a volume of this host while it is read. A disk is consistent only while nothing writes to it, so its VMs
+    /// must be down, and stay down while the lock is held. Snapshots can be read at any time, and so can the current
+    /// state if the pool copies it `at_once`.
     pub(crate) async fn hold(&self, ask: &VolumeRequest, at_once: bool) -> Result<VolumeGuard, StepError> {
         if let Some(epoch) = ask.target_epoch {
             let held = self.pools.lock(ask.source).write().await;
@@ -292,7 +292,7 @@ impl VolumeSender {
         let view = self.cluster.view();
         for user in Record::find(&view, id)?.users(&view) {
             if self.runs(user.id).await? {
-                let why = format!("instance {} was started meanwhile: make the backup again", user.name);
+                let why = format!("instance {} was started meanwhile: retry the backup", user.name);
                 return Err(StepError::Refused(why));
             }
         }

@@ -1,5 +1,6 @@
-//! The home's side of standby copies. Whoever else needs the whole volume comes first: the transfer ends, and its receiver asks
-//! again. Snapshots are taken and removed meanwhile: a first copy may take longer than the time between two of them.
+//! The owner's side of standby copies. Any other operation that needs the whole volume has priority: the transfer ends,
+//! and its receiver retries. Snapshots are taken and removed meanwhile: an initial copy may take longer than the
+//! snapshot interval.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl Exporter {
         let Request { source, epoch, point, .. } = *request;
         let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
         let turn = self.turns.wait(!request.describes && request.have.is_empty()).await;
-        // The states for two copies are taken one after the other. This home keeps none, so nobody else needs the lock.
+        // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
         let _alone = pools.lock(VolumeId::standby(InstanceId(source.0), me)).write().await;
         let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch: None };
         let (pool, store) = self.sender.find(&ask).await?;
@@ -120,7 +121,7 @@ pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
     pools.lock(lock_of(snapshot)).try_write().is_none()
 }
 
-/// Limits how many volumes are sent at once. First copies take long, and leave a turn to the others.
+/// Limits how many volumes are sent at once. Initial copies are slow, and leave a permit for the others.
 #[derive(Debug)]
 struct Turns {
     all: Arc<Semaphore>,
@@ -144,7 +145,7 @@ impl Turns {
     }
 }
 
-/// Directories with notes of the states that this home keeps for the next copies, one for each member that makes them.
+/// Directories with records of the states that this owner keeps for the next copies, one for each copying member.
 fn directory(pools: &Pools) -> PathBuf {
     pools.host().state_dir.join("standby-states")
 }
@@ -154,7 +155,7 @@ fn states(pools: &Pools, keeper: NodeId) -> Scratch {
 }
 
 async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepError> {
-    states.noted().await.map_err(|error| StepError::Host(format!("cannot read notes on snapshots: {error}")))
+    states.noted().await.map_err(|error| StepError::Host(format!("cannot read snapshot records: {error}")))
 }
 
 /// Takes the state that this copy brings last, so that the next one can begin with it. Of the earlier ones, those stay that
@@ -162,7 +163,7 @@ async fn noted(states: &Scratch) -> Result<Vec<(VolumeId, SnapshotId)>, StepErro
 async fn keep_state(states: &Scratch, store: &Store, request: &Request) -> Result<(), StepError> {
     let volume = request.source;
     let next = request.snapshots.last().map(|(state, _)| *state);
-    // A receiver that goes on after a cut says nothing of what it has.
+    // A receiver that resumes after a disconnect does not report what it has.
     let goes_on = request.describes && request.have.is_empty();
     let has = |state: SnapshotId| request.have.contains(&state.into()) || request.replaces.contains(&state.into());
     for (_, state) in noted(states).await?.into_iter().filter(|(of, _)| *of == volume && !goes_on) {
@@ -210,7 +211,7 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
     })
 }
 
-/// The same, even if the home is offline.
+/// The same, even if the owner is offline.
 pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     let instance = view.instances.get(&id).filter(|_| view.standbys_of(id).any(|keeper| keeper == node))?;
     let Placement::On { node: home, epoch } = instance.placement else { return None };
@@ -265,7 +266,7 @@ mod tests {
             (Some(a), None, true, b, vec![a, b]),
             // The transfer of `b` has failed.
             (Some(a), None, true, c, vec![a, c]),
-            // That of `c` goes on after a cut.
+            // That of `c` resumes after a disconnect.
             (None, None, true, c, vec![a, c]),
             (Some(c), None, true, d, vec![c, d]),
             // Everything is sent again, twice.

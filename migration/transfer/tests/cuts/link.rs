@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::Notify;
 
-/// Lends every volume of a pool.
+/// Exports every volume of a pool.
 #[derive(Debug)]
 struct Exporter {
     store: Store,
@@ -93,11 +93,11 @@ impl Faulty {
     }
 
     /// From now on, nothing goes wrong.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         self.lock().plan = Plan::default();
     }
 
-    /// Waits for the moment at which the receiver is to be killed.
+    /// Waits until the receiver should be killed.
     pub(crate) async fn killed(&self) {
         self.killed.notified().await;
     }

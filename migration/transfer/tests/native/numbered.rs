@@ -1,4 +1,4 @@
-//! A fake pool with streams of its own. Like ZFS, it gives each snapshot a number, which only these streams carry along.
+//! A fake pool with native streams. Like ZFS, it gives each snapshot a number, which only these streams preserve.
 
 use std::collections::BTreeMap;
 use std::io;

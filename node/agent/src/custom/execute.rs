@@ -108,15 +108,15 @@ async fn resize(store: &Store, volume: &Volume, size: Option<u64>) -> Result<(),
     }
 }
 
-/// Takes a snapshot, and returns its size. A disk that the pool copies bit by bit holds a broken file system if machines
-/// write to it meanwhile.
+/// Takes a snapshot, and returns its size. A disk that the pool copies non-atomically contains a corrupt file system if
+/// VMs write to it meanwhile.
 async fn take(
     agent: &Arc<Agent>,
     view: &StateView,
     volume: &Volume,
     (store, snapshot): (&Store, SnapshotId),
 ) -> Result<u64, StepError> {
-    // Lock first: a copy may hold the volume for long, and the machines must not stay paused for that time.
+    // Lock first: a copy may hold the volume for a long time, and the VMs must not stay paused that long.
     let _held = agent.ctx.pools.lock(volume.id).write().await;
     let take = async { Ok::<(), StepError>(store.snapshots.take(volume.id, snapshot).await?) };
     let at_once = view.pools.get(&volume.pool).is_some_and(|pool| pool.kind.copies_at_once());
@@ -182,12 +182,12 @@ pub(super) async fn remove_leftover(ctx: &Context, pool: &PoolName, id: VolumeId
     let _held = ctx.pools.lock(id).write().await;
     let Some(found) = store.volumes.find(id).await? else { return Ok(()) };
     let fresh = state(ctx).await?;
-    // No move leaves a copy with the present epoch: somebody may have brought the disk of the home here.
+    // No move leaves a copy with the current epoch: someone may have installed the owner's disk here.
     let is_present = fresh.volumes.get(&id).is_some_and(|volume| volume.epoch == found.epoch);
     if is_present || belongs(&fresh, ctx.me, (id, pool)) || !fresh.may_remove(id, found.epoch) {
         return Ok(());
     }
-    tracing::info!(volume = %id, %pool, "removing a volume that does not belong here any more");
+    tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     store.volumes.destroy(id).await?;
     // If it was a standby copy, nobody must take it for one that is there.
     ctx.pools.copies.retain(|instance| VolumeId::standby(instance, ctx.me) != id);

@@ -44,7 +44,7 @@ pub(super) enum HostStep {
     Destroy,
 }
 
-/// Returns the steps for a volume whose home is this node. The next pass plans what follows on them.
+/// Returns the steps for a volume that this node owns. The next pass plans the subsequent steps.
 pub(super) fn plan(wanted: &Volume, snapshots: &[SnapshotRequest], actual: Actual) -> Vec<Step> {
     let is_complete = actual.volume.is_some_and(|found| found.complete && found.epoch == wanted.epoch);
     match (&wanted.stage, actual.volume) {

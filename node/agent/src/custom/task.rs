@@ -91,8 +91,8 @@ async fn find(ctx: &Context, volume: &Volume) -> Result<Option<FoundVolume>, Ste
     Ok(found.map(|found| FoundVolume { epoch: found.epoch, complete: found.complete }))
 }
 
-/// Waits for a pool that is not available. After a while, those who wait for the volume are told. A volume that is being
-/// deleted waits only for a pool that is open.
+/// Waits for an unavailable pool. After a while, those waiting for the volume are notified. A volume that is being
+/// deleted waits only for an open pool.
 async fn without_pool(
     ctx: &Context,
     (view, volume): (&StateView, &Volume),

@@ -39,7 +39,7 @@ fn is_missing(device: &str, source: &str) -> bool {
         [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::NotConnected, ErrorKind::StaleNetworkFileHandle];
     let missing = std::fs::metadata(source).is_err_and(|error| gone.contains(&error.kind()));
     if missing {
-        tracing::info!(device, source, "leaving out a disk whose source is not there");
+        tracing::info!(device, source, "skipping a disk whose source is not there");
     }
     missing
 }

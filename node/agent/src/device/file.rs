@@ -15,7 +15,7 @@ pub(super) fn build(name: &str, file: &device::DeviceFile) -> Result<Option<Devi
         None => match number(&file.source, file.kind) {
             Ok(number) => number,
             Err(error) if error.kind() == io::ErrorKind::NotFound && !file.required => {
-                tracing::info!(device = name, source = file.source, "leaving out a device that is not there");
+                tracing::info!(device = name, source = file.source, "skipping a device that is not there");
                 return Ok(None);
             }
             // The host may find it later.

@@ -53,8 +53,8 @@ pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTre
     names
 }
 
-/// Takes those interfaces out of `devices` that are to get a name which another one has without a setting: the running
-/// instance would lose that one for a moment. At the next start, that one gets another name.
+/// Removes from `devices` the interfaces that would get a name that another one has by default: the running instance
+/// would briefly lose that one. At the next start, it gets another name.
 pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> Lacking {
     let drawn = |(device, parsed): &(String, Device)| {
         let name = instance.spec.config.get(&keys::inside_name(device))?;
@@ -65,7 +65,7 @@ pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Insta
     devices.retain(|(device, parsed)| {
         let name = parsed.nic().and_then(|nic| nic.name.as_ref());
         let Some((name, holder)) = name.and_then(|name| holders.get_key_value(name)) else { return true };
-        let why = format!("device {device}: name: device {holder} is called {name} now: give that another name first");
+        let why = format!("device {device}: name: device {holder} is called {name} now: rename it first");
         blocked.push((device.clone(), StepError::Refused(why)));
         false
     });

@@ -10,7 +10,7 @@ use basalt_step::StepError;
 /// Checks that a running instance, whose specification is `guest`, could start again with its devices.
 ///
 /// # Errors
-/// Names the device, and what this member lacks.
+/// Names the device, and what is missing on this member.
 pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
     for disk in &guest.disks {
         if let Err(error) = disk.source.metadata() {
@@ -25,7 +25,7 @@ pub(crate) fn check(view: &StateView, instance: &Instance, guest: &GuestSpec) ->
 /// share is missing. It does name a disk or a bridge.
 ///
 /// # Errors
-/// Names the device, and what this member lacks.
+/// Names the device, and what is missing on this member.
 pub(crate) fn check_interfaces(view: &StateView, instance: &Instance, guest: &GuestSpec) -> Result<(), StepError> {
     check_links(view, instance, guest, false)
 }

@@ -47,7 +47,7 @@ pub(super) async fn build(
     let may_lack = !wanted.required && matches!(error, StepError::Host(_));
     // Otherwise a guest that runs would lose a volume that is still there.
     if may_lack && (!runs || answers(ctx, view, instance, wanted).await) {
-        tracing::info!(device, why = %error, "leaving out a storage volume that is not there");
+        tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
     }
     Err(error.of_device(device))
@@ -101,15 +101,15 @@ async fn attach(
     }
 }
 
-/// Checks that a volume has the directory or file that a guest is to see. No part of the way may be a link: guests could lead
-/// it elsewhere.
+/// Checks that a volume has the directory or file to expose to a guest. No path component may be a link: guests could
+/// redirect it.
 async fn check(root: PathBuf, within: PathBuf) -> Result<(), StepError> {
     if within.as_os_str().is_empty() {
         return Ok(());
     }
     let path = within.display().to_string();
     let look = move || -> io::Result<NodeKind> { Ok(Tree::open(&root)?.stat(&within)?.kind) };
-    let found = spawn_blocking("look into a storage volume", look).await;
+    let found = spawn_blocking("inspect a storage volume", look).await;
     match found.map_err(|panicked| panicked.to_string())? {
         Ok(NodeKind::Symlink) => Err(StepError::Refused(format!("source: {path} in the storage volume is a link"))),
         Ok(_) => Ok(()),
@@ -131,7 +131,7 @@ pub(crate) async fn hold(ctx: &Context, id: InstanceId, limit: Duration) -> Resu
     for (id, volume) in volumes {
         let busy = |why: &str| StepError::Busy(format!("storage volume {} {why}", volume.name));
         let held = tokio::time::timeout(limit, ctx.pools.lock(id).read()).await;
-        guards.push(held.map_err(|_| busy("is being copied: start the instance after that"))?);
+        guards.push(held.map_err(|_| busy("is being copied: start the instance afterwards"))?);
         // Only now: work may have been requested since.
         let now = ctx.cluster.view();
         if let Some(why) = now.volumes.get(&id).and_then(|volume| now.volume_busy(volume)) {

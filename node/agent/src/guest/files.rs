@@ -141,10 +141,11 @@ impl NodeFiles {
         let storage = |error: basalt_storage::Error| PortError::Internal(answer(basalt_runtime::chain(&error)));
         let attached = store.volumes.open(id).await.map_err(storage)?;
         let attached = attached.ok_or_else(|| PortError::Conflict("the volume is not there yet".into()))?;
-        let disk = || PortError::Conflict("the files of a virtual machine can only be reached while it runs".into());
+        let disk =
+            || PortError::Conflict("the files of a virtual machine are accessible only while it is running".into());
         let root = attached.root().ok_or_else(disk)?;
         let map = shift::current(&root.path).await.map_err(storage)?;
-        let map = map.ok_or_else(|| PortError::Conflict("the ids of its files are being changed: try again".into()))?;
+        let map = map.ok_or_else(|| PortError::Conflict("the IDs of its files are being changed: try again".into()))?;
         let ids = || if map.base == 0 { Ids::same() } else { Ids::range(map.base, map.size) };
         let owners = Owners { uids: ids(), gids: ids() };
         blocking("open a volume", move || Ok(Root::of_volume(Chroot::open(&root.path)?, owners))).await

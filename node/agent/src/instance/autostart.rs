@@ -1,5 +1,5 @@
-//! Start after the host has booted: guests start in order of `boot.autostart.priority`, each followed by its
-//! `boot.autostart.delay`. An instance is on hold until its turn: its task does nothing.
+//! Autostart after the host has booted: guests start in order of `boot.autostart.priority`, each followed by its
+//! `boot.autostart.delay`. An instance is on hold until it is due: its task does nothing.
 //!
 //! The planner decides as always which instances must start; this module only decides when. For those that have never
 //! run, or whose last start had failed, it makes the request that their users would make: see [`boot`](super::boot). It
@@ -33,7 +33,7 @@ const TURN: Duration = Duration::from_secs(60);
 /// Starts that the host's boot has brought about.
 #[derive(Debug, Default)]
 pub(crate) struct PendingStarts {
-    /// Instances that wait for their turn.
+    /// Instances queued to start.
     on_hold: Mutex<BTreeSet<InstanceId>>,
     /// Instances with `boot.autostart=true` when the agent began, each with its latest request at that time.
     due: Mutex<BTreeMap<InstanceId, u64>>,
@@ -124,10 +124,10 @@ async fn request(ctx: &Context, id: InstanceId, latest: u64, autostart: Option<b
         match try_request(ctx, id, latest, autostart).await {
             Ok(starts) => return starts,
             Err(error) if error.passes() => {
-                tracing::warn!(instance = %id, %error, "cannot be started after the boot yet; trying again");
+                tracing::warn!(instance = %id, %error, "cannot be started after boot yet; trying again");
             }
             Err(error) => {
-                tracing::warn!(instance = %id, %error, "cannot be started after the boot");
+                tracing::warn!(instance = %id, %error, "cannot be started after boot");
                 return false;
             }
         }

@@ -28,8 +28,8 @@ pub(crate) async fn make(
     fill(ctx, &source, (&store, &root.pool), (instance.id, &to), false).await
 }
 
-/// Gives an instance the present content of its refresh's source, and the snapshots that it lacks. The source may be
-/// outside the cluster.
+/// Gives an instance the current content of its refresh source, and the missing snapshots. The source may be outside
+/// the cluster.
 pub(super) async fn refresh(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let Some(refresh) = &instance.pending.refresh else { return Ok(()) };
     let root = layout::root(view, instance)?;

@@ -8,8 +8,8 @@ use basalt_pools::layout;
 
 use super::plan::{Desired, SnapshotRequest};
 
-/// Returns the desired state of `instance` if its home is `me` and no move keeps its guest down. `restart_budget` says
-/// whether `boot.autorestart` may act now.
+/// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `restart_budget`
+/// indicates whether `boot.autorestart` may act now.
 pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_budget: bool) -> Option<Desired> {
     let (home, epoch) = instance.placement.home()?;
     if home != me || !instance.placement.is_tended() {
@@ -17,7 +17,7 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
     let is_copied = instance.placement.moving().is_some();
-    // Until it is stopped for its move, a guest goes on as if its member were not evacuated.
+    // Until it is stopped for its move, a guest continues as if its member were not evacuated.
     let moves_away = instance.pending.evacuation.as_ref().is_some_and(Evacuation::moves_away);
     let goes_on = is_copied || moves_away && instance.run.intent == Intent::Running;
     // On a member that was evacuated for maintenance, nothing else starts automatically.
@@ -33,7 +33,8 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
         autostart,
         // The agent notices when that is over: see `autostart`.
         boot_is_due: true,
-        // A guest that had to end with its member's lease goes on once that has a new one, even if the key was unset since.
+        // A guest that was stopped when its member's lease ended runs again once the member has a new lease, even if
+        // the key was unset since.
         autorestart: restart_budget
             && !evacuated
             && (keys::instance::BOOT_AUTORESTART.of(&config)
@@ -45,7 +46,7 @@ pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_bu
         kept_volume: instance.pending.kept_root,
         restore: instance.pending_restore(),
         refresh: instance.pending.refresh.as_ref().map(|refresh| refresh.request),
-        // During a move, they are left to the new home, which may have them already.
+        // During a move, they are left to the target, which may already have them.
         snapshots: match instance.placement.moving() {
             Some(_) => Vec::new(),
             None => snapshots(state, instance.id),

@@ -64,7 +64,7 @@ pub(crate) async fn all(
         let view = ctx.cluster.view();
         let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
         if !instance.placement.is_tended() {
-            // The instance is being moved to another home: start nothing here any more.
+            // The instance is being moved to another member: start nothing more here.
             return Ok(());
         }
         match step {
@@ -95,7 +95,7 @@ async fn settle_failure(
         Some(pool) => error.with_fault(&pool, ctx.pools.fault(&pool)),
         None => error,
     };
-    // No user waits for a start after the host's boot, and what the guest lacks may come later: see `plan::keep`.
+    // No user waits for a start after the host boots, and what the guest is missing may appear later: see `plan::keep`.
     let goes_on = step == HostStep::Start
         && settled(wanted)
         && error.is_of_host()
@@ -144,8 +144,8 @@ async fn settle_failure(
     }
 }
 
-/// Returns the number of the request for a refresh or a restore that has failed. It leaves the instance as it was, and what
-/// was requested since goes on: a guest that ran starts again.
+/// Returns the request number of a failed refresh or restore. It leaves the instance unchanged, and later requests
+/// proceed: a guest that was running starts again.
 fn undone(wanted: &Desired, instance: &Instance, step: HostStep) -> Option<u64> {
     match step {
         HostStep::Refresh(request) => Some(request),
@@ -265,7 +265,7 @@ async fn tell(ctx: &Context, view: &StateView, wanted: &Desired, message: &Messa
         }
         Message::DeleteEphemeral => {
             if let Some(moving) = view.instances.get(&id).and_then(|instance| instance.placement.moving()) {
-                let (target_epoch, reason) = (moving.target_epoch, "it has ended, and is ephemeral".to_owned());
+                let (target_epoch, reason) = (moving.target_epoch, "it is ephemeral and has stopped".to_owned());
                 propose(ctx, Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason })).await?;
             }
             let (intent, stop, at) = (Intent::Deleted, StopMode::default(), ctx.clock.now());

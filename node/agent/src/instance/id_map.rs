@@ -85,7 +85,7 @@ impl IdMapOptions {
             return Err(StepError::Refused(why));
         };
         if !exists(range) {
-            let why = format!("{}: there are no {} IDs from {base} on", keys::SECURITY_IDMAP_BASE, range.size);
+            let why = format!("{}: there are no {} IDs starting at {base}", keys::SECURITY_IDMAP_BASE, range.size);
             return Err(StepError::Refused(why));
         }
         if overlap(range, SHARED) {
@@ -95,7 +95,7 @@ impl IdMapOptions {
         self.beside_host_ids(range)
     }
 
-    /// Returns `range`, unless some of its IDs are to be those of the host's own users.
+    /// Returns `range`, unless some of its IDs would be those of the host's own users.
     fn beside_host_ids(&self, range: IdMap) -> Result<IdMap, StepError> {
         match self.host_ids.iter().find(|ids| has(range, ids)) {
             Some(ids) => Err(refused(keys::RAW_IDMAP.name(), on_host(ids), "the instance itself")),

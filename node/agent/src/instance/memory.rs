@@ -25,19 +25,19 @@ use super::plan::Desired;
 use super::spec;
 use crate::{Agent, Context};
 
-/// Whether the machine's memory is to be saved when it stops.
+/// Whether the VM's memory should be saved when it stops.
 pub(super) fn is_to_be_saved(wanted: &Desired) -> bool {
     wanted.run.memory == Memory::Save && wanted.run.intent == Intent::Stopped
 }
 
-/// Returns the name of the memory that a snapshot is to have, if its user wants it. Any snapshot of a machine that is down has
-/// what was saved before.
+/// Returns the name of the memory to include in a snapshot, if the user requests it. Any snapshot of a stopped VM
+/// includes previously saved memory.
 pub(super) fn of_snapshot(view: &ClusterState, instance: &Instance, snapshot: SnapshotId) -> Option<Uuid> {
     let name = view.snapshots.get(&(instance.id, snapshot))?.spec.saved_memory()?;
     (name == snapshot.0).then_some(name)
 }
 
-/// Saves the memory of a machine, and ends it. If that fails, the machine runs on.
+/// Saves a VM's memory and stops the VM. On failure, it keeps running.
 pub(super) async fn suspend(
     driver: &dyn InstanceDriver,
     view: &ClusterState,
@@ -51,7 +51,7 @@ pub(super) async fn suspend(
         Some(State::Running) => {}
     }
     let name = VOLATILE_UUID_GENERATION.of(&instance.spec.config);
-    save(driver, view, instance, name.ok_or("an earlier release has started it: restart it first")?).await?;
+    save(driver, view, instance, name.ok_or("it was started by an earlier release: restart it first")?).await?;
     Ok(driver.stop(id, StopMode { force: true, timeout_secs: None }).await?)
 }
 
@@ -71,21 +71,21 @@ async fn save(
     }
 }
 
-/// Whether an engine has found no room on the disk.
+/// Whether an engine ran out of disk space.
 fn is_full(error: &Error) -> bool {
     let Error::Step { source: Some(source), .. } = error else { return false };
     let source = source.downcast_ref::<std::io::Error>();
     source.is_some_and(|error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
 }
 
-/// Does the `work` while the memory of a running machine is saved beside its disk. The machine is paused meanwhile.
+/// Runs `work` while a running VM's memory is saved next to its disk. The VM is paused meanwhile.
 pub(super) async fn while_saved<T>(
     agent: &Arc<Agent>,
     (view, instance): (&ClusterState, &Instance),
     name: Uuid,
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let driver = agent.ctx.drivers.get(&instance.spec.kind).ok_or("this member cannot run it any more")?;
+    let driver = agent.ctx.drivers.get(&instance.spec.kind).ok_or("this member can no longer run it")?;
     // Nobody else resumes it.
     let turn = agent.migration.paused.turn(instance.id).await;
     let done = match save(&**driver, view, instance, name).await {
@@ -96,7 +96,7 @@ pub(super) async fn while_saved<T>(
     if let Err(error) = driver.resume(instance.id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {
-        tracing::error!(instance = %instance.name, %error, "cannot resume the machine after a snapshot: start it");
+        tracing::error!(instance = %instance.name, %error, "cannot resume the VM after a snapshot: start it");
     }
     drop(turn);
     agent.wake(instance.id);
@@ -109,8 +109,8 @@ fn belongs(instance: &Instance, name: Uuid) -> bool {
     [VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION].iter().any(|key| key.of(config) == Some(name))
 }
 
-/// Decides whether a machine that is about to start goes on with the memory in its engine's `directory`. If not, deletes that.
-/// `found` is what there is of its last start.
+/// Decides whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
+/// that memory. `found` is what remains of its last start.
 pub(super) async fn choose(
     engine: &dyn Stateful,
     (instance, wanted): (&Instance, &Desired),
@@ -131,8 +131,8 @@ pub(super) async fn choose(
     Ok(false)
 }
 
-/// Records whether an instance has saved memory, before the cluster is told that it `runs`, or is down. If that fails, it is
-/// only shown wrongly until the next report.
+/// Records whether an instance has saved memory, before the cluster is notified that it `runs` or is down. A failure
+/// only causes a wrong display until the next report.
 pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, runs: bool) {
     let vm = view.instances.get(&wanted.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };

@@ -26,7 +26,7 @@ pub(crate) async fn everything_here(ctx: &Context) -> Traces {
     for driver in ctx.drivers.values() {
         match driver.list().await {
             Ok(found) => traces.instances.extend(found.into_iter().map(|guest| guest.id)),
-            Err(error) => tracing::warn!(%error, "guests of this host cannot be listed"),
+            Err(error) => tracing::warn!(%error, "cannot list the guests on this host"),
         }
     }
     for (name, store) in ctx.pools.open() {
@@ -41,7 +41,7 @@ pub(crate) async fn everything_here(ctx: &Context) -> Traces {
                     }
                 }
             }
-            Err(error) => tracing::warn!(pool = %name, %error, "volumes cannot be listed"),
+            Err(error) => tracing::warn!(pool = %name, %error, "cannot list volumes"),
         }
     }
     traces
@@ -71,7 +71,7 @@ pub(super) async fn actual(ctx: &Context, id: InstanceId, instance: Option<&Inst
             }
             Ok(_) => {}
             Err(error) if own_pool.is_none() || is_other => {
-                tracing::debug!(instance = %id, pool = %name, %error, "cannot look for its volume here");
+                tracing::debug!(instance = %id, pool = %name, %error, "cannot look up its volume on this member");
             }
             Err(error) => return Err(StepError::Host(format!("its volume cannot be inspected: {error}"))),
         }

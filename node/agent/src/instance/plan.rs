@@ -25,7 +25,7 @@ pub(super) use keep::ended_before_boot;
 
 use keep::keep;
 
-/// Desired state of an instance whose home is this node.
+/// Desired state of an instance that this node owns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Desired {
     pub id: InstanceId,
@@ -64,7 +64,7 @@ pub enum SnapshotRequest {
 }
 
 impl SnapshotRequest {
-    /// Returns the operation that a snapshot's record requests from the home.
+    /// Returns the operation that a snapshot's record requests from the owner.
     pub fn of(id: SnapshotId, stage: &Stage) -> Option<Self> {
         match stage {
             Stage::Pending => Some(SnapshotRequest::Take(id)),
@@ -183,7 +183,7 @@ impl From<Message> for Step {
     }
 }
 
-/// Returns the steps for an instance whose home is this node.
+/// Returns the steps for an instance that this node owns.
 pub fn plan(desired: &Desired, actual: &Actual) -> Vec<Step> {
     if let Some(guest) = &actual.guest {
         if guest.epoch > desired.epoch {
@@ -274,7 +274,7 @@ fn while_down(desired: &Desired, actual: &Actual, steps: [Step; 2]) -> Vec<Step>
     }
 }
 
-/// Returns the leftovers of an instance whose home is elsewhere, or that no longer exists. Remove them only after a
+/// Returns the leftovers of an instance that is placed elsewhere or no longer exists. Remove them only after a
 /// linearizable read has confirmed this: the local view may be older than the state this host had seen before a crash.
 pub fn plan_orphan(actual: &Actual) -> Vec<Leftover> {
     let guest = actual.guest.is_some().then_some(Leftover::Guest);

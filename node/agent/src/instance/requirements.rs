@@ -24,7 +24,7 @@ struct Host {
     runs_microvms: bool,
 }
 
-/// Refuses to start an instance that lacks something.
+/// Refuses to start an instance with unmet requirements.
 pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
     let config = view.expanded_config(&instance.project, &instance.spec);
     let devices = view.expanded_devices(&instance.project, &instance.spec);
@@ -51,18 +51,18 @@ fn lack(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: 
             format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", microvm::REMEDY)
         }),
         Kind::VirtualMachine if needs("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
-            Some(format!("its image does not start with secure boot: set {SECURITY_SECUREBOOT}=false"))
+            Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))
         }
         Kind::VirtualMachine if conflict.is_some() => conflict.map(|(field, why)| format!("{field}: {why}")),
         Kind::VirtualMachine if HARDWARE_NESTED.of(config) && offer.is_some_and(|offer| !offer.nested) => {
             Some(format!(
-                "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with nested=1, or \
-             move the machine"
+                "{HARDWARE_NESTED}: this member has no nested virtualisation: load kvm_intel or kvm_amd with \
+                 nested=1, or move the VM"
             ))
         }
         Kind::Container if needs("cgroup", |version| version == "v1") && !old_groups => Some(
-            "its image needs control groups of version 1, which this member does not have: use a newer release of the \
-             system, or boot the member with systemd.unified_cgroup_hierarchy=0"
+            "its image requires control groups v1, which this member does not have: use a newer release of the \
+             guest OS, or boot the member with systemd.unified_cgroup_hierarchy=0"
                 .to_owned(),
         ),
         Kind::Container if needs("nesting", is_true) && !SECURITY_NESTING.of(config) => {

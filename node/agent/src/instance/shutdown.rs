@@ -26,7 +26,7 @@ const ANSWER: Duration = Duration::from_secs(5);
 const END: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
 const SAVE: Duration = Duration::from_secs(15 * 60);
-/// Name of the task that tells the cluster which guests others may take over.
+/// Name of the task that reports to the cluster which guests others may take over.
 pub const TELLS: &str = "guests under a lease";
 
 /// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
@@ -37,14 +37,15 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
     match runner.run(ask).await {
         Ok(output) => output.text().trim() == "stopping",
         Err(error) => {
-            tracing::info!(%error, "cannot tell whether the host is shutting down: leaving its guests alone");
+            tracing::info!(%error, "cannot determine whether the host is shutting down: leaving its guests running");
             false
         }
     }
 }
 
-/// Keeps instances at home while the host reboots: no other member takes over, and their guests have all the time that they
-/// need to shut down. Call this once the agent's tasks are told to end. Without a majority, everything stays as it is.
+/// Keeps instances on this member while the host reboots: no other member takes over, and their guests have unlimited
+/// time to shut down. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
+/// changes.
 pub async fn keep_at_home(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
         // What the agent says last would otherwise count after the guard has ended.
@@ -53,16 +54,18 @@ pub async fn keep_at_home(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir:
     };
     match tokio::time::timeout(ANSWER, released).await {
         Ok(true) => guard::end(state_dir),
-        Ok(false) | Err(_) => tracing::warn!("cannot tell the cluster that this host shuts down: others may take over"),
+        Ok(false) | Err(_) => {
+            tracing::warn!("cannot notify the cluster of this host's shutdown: other members may take over")
+        }
     }
 }
 
-/// Tells the cluster that this host does not guard any guests any more. Returns whether it knows.
+/// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster knows.
 async fn release(cluster: &dyn Cluster) -> bool {
     let (me, mut is_first) = (cluster.standing().me, true);
     while let Ok(view) = cluster.linearizable().await {
-        // If nobody has answered the agent, its last word may still be on its way. So this takes back what it may have said, and
-        // then looks again.
+        // If the agent got no answer, its last proposal may still be in flight. So this revokes what it may have
+        // proposed, and then checks again.
         let is_guarded = |instance: &&Instance| instance.is_guarded() || is_first && view.wants_failover(instance);
         let homes = view.assigned_to(me).filter(is_guarded);
         let homes = homes.filter_map(|instance| Some((instance.id, instance.placement.home()?.1)));
@@ -71,7 +74,7 @@ async fn release(cluster: &dyn Cluster) -> bool {
         if released.is_empty() {
             return true;
         }
-        // One that is refused has another home by now, for example.
+        // One that is refused has another owner by now, for example.
         let is_unknown = |error: &ProposeError| !matches!(error, ProposeError::Rejected(_));
         if released.iter().any(|outcome| outcome.as_ref().is_err_and(is_unknown)) {
             break;
@@ -87,9 +90,9 @@ pub async fn any_guest_runs(drivers: &Drivers) -> bool {
     !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
 }
 
-/// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; among equals, those that start
-/// last. Each has its `boot.host_shutdown_timeout`, and is ended after that, or at once if it is so configured. One whose memory
-/// is saved instead goes on with it after the boot.
+/// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; among equals, those that
+/// start last. Each gets its `boot.host_shutdown_timeout` and is then killed, or immediately if so configured. A guest
+/// whose memory is saved instead resumes from it after the boot.
 pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
     let mut waves: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
     for driver in drivers.values() {
@@ -126,15 +129,15 @@ fn is_saved(config: &Config) -> bool {
     instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) == "stateful-stop" && instance::MIGRATION_STATEFUL.of(config)
 }
 
-/// Ends a guest whose memory is to be saved. Returns whether that was possible.
+/// Stops a guest whose memory should be saved. Returns whether that succeeded.
 async fn suspend(driver: &dyn InstanceDriver, state: &ClusterState, saved: Option<&Instance>) -> bool {
     let Some(instance) = saved else { return false };
     match tokio::time::timeout(SAVE, memory::suspend(driver, state, instance)).await {
         Ok(Ok(())) => {
-            tracing::info!(instance = %instance.name, "saved with its host");
+            tracing::info!(instance = %instance.name, "saved at host shutdown");
             return true;
         }
-        Ok(Err(why)) => tracing::warn!(instance = %instance.name, %why, "shutting it down without its memory"),
+        Ok(Err(why)) => tracing::warn!(instance = %instance.name, %why, "shutting it down without saving its memory"),
         Err(_) => tracing::warn!(instance = %instance.name, "its memory was not saved in time: shutting it down"),
     }
     false
@@ -146,14 +149,14 @@ async fn stop(driver: &dyn InstanceDriver, id: InstanceId, timeout: Option<u32>)
             let Err(error) = driver.stop(id, StopMode { force: false, timeout_secs: timeout }).await else {
                 return Ok(());
             };
-            tracing::warn!(instance = %id, %error, "does not shut down with its host: ending it");
+            tracing::warn!(instance = %id, %error, "did not shut down with its host: killing it");
         }
         driver.stop(id, StopMode { force: true, timeout_secs: None }).await
     };
     match tokio::time::timeout(Duration::from_secs(timeout.unwrap_or_default().into()) + END, stopping).await {
         Ok(Ok(())) => tracing::info!(instance = %id, "stopped with its host"),
         Ok(Err(error)) => tracing::error!(instance = %id, %error, "cannot be stopped with its host"),
-        Err(_) => tracing::error!(instance = %id, "did not end in time"),
+        Err(_) => tracing::error!(instance = %id, "did not exit in time"),
     }
 }
 

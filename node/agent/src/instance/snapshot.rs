@@ -1,4 +1,4 @@
-//! Snapshots of an instance's volume: the planner's snapshot steps, carried out on this host.
+//! Snapshots of an instance's volume: the planner's snapshot steps, executed on this host.
 
 use basalt_model::command::SnapshotCommand;
 use basalt_model::instance::Instance;
@@ -77,7 +77,7 @@ pub(crate) async fn remove(
     Ok(store(ctx, view, instance)?.snapshots.remove(instance.id.into(), snapshot).await?)
 }
 
-/// Locks the volume for the removal of a snapshot. What is being sent to a standby copy goes on, unless that needs it.
+/// Locks the volume to remove a snapshot. A transfer to a standby copy continues, unless it needs that snapshot.
 async fn lock_without(ctx: &Context, id: InstanceId, snapshot: SnapshotId) -> VolumeGuard {
     let held = ctx.pools.lock(id).snapshot().await;
     if !standby::is_sent(&ctx.pools, snapshot) {

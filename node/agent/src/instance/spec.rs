@@ -39,8 +39,8 @@ pub(crate) enum Purpose<'a> {
     Start,
     /// A restart of this guest, which runs: it is refused before the guest is stopped.
     Restart(&'a GuestStatus),
-    /// A change of this guest, which runs: it keeps what it has of the device, and follows all other changes. Virtual
-    /// machines do not know this.
+    /// A change to this running guest: it keeps what it has of the device, and all other changes are applied. Not
+    /// supported for VMs.
     Change(&'a GuestStatus),
 }
 
@@ -128,13 +128,13 @@ pub(crate) async fn build(
     })
 }
 
-/// Whether a machine is still to come from another member. Nothing can be recorded for it yet.
+/// Whether a VM has yet to be received from another member. Nothing can be recorded for it yet.
 fn arrives(view: &StateView, wanted: &Desired) -> bool {
     let home = view.instances.get(&wanted.id).and_then(|present| present.placement.home());
     home.is_none_or(|(_, epoch)| epoch != wanted.epoch)
 }
 
-/// Whether a guest that begins here goes on with what it had in memory, instead of booting.
+/// Whether a guest that starts here resumes with its memory state instead of booting.
 fn goes_on(view: &StateView, instance: &Instance, wanted: &Desired) -> bool {
     arrives(view, wanted) || instance.spec.saved_memory().is_some() && wanted.run.memory != Memory::Forget
 }
@@ -264,7 +264,7 @@ fn sysctls(config: &Config) -> Result<BTreeMap<String, String>, StepError> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     match all.keys().find(|name| !name.chars().all(plain) || name.contains("..")) {
         None => Ok(all),
-        Some(bad) => Err(StepError::Refused(format!("{}: is not a valid sysctl name", keys::LINUX_SYSCTL.with(bad)))),
+        Some(bad) => Err(StepError::Refused(format!("{}: not a valid sysctl name", keys::LINUX_SYSCTL.with(bad)))),
     }
 }
 

@@ -81,7 +81,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if let Some(instance) = instance.filter(|_| is_current)
         && let Err(why) = spec::keep_names(ctx, &view, instance, &wanted).await
     {
-        tracing::debug!(instance = %id, %why, "cannot record the names of its interfaces yet");
+        tracing::debug!(instance = %id, %why, "cannot record its interface names yet");
     }
     if let Some(overlay) = &ctx.overlay {
         // The rest of the pass does not depend on the switch.
@@ -154,7 +154,7 @@ async fn moving(agent: &Arc<Agent>, view: &StateView, instance: &Instance) -> Op
     }
 }
 
-/// Observes an instance whose home is here. The error is the end of the pass.
+/// Observes an instance placed on this member. An error ends the pass.
 async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, patient: bool) -> Result<Actual, Pass> {
     let why = match observe::actual(ctx, wanted.id, instance).await {
         Ok(actual) => return Ok(actual),
@@ -177,12 +177,12 @@ async fn observed(ctx: &Context, wanted: &Desired, instance: Option<&Instance>, 
     }
 }
 
-/// Repairs what the host's network does for an instance. A `guest` that runs without its proxies in the firewall lacks
-/// a part of its configuration: the step that completes it also tells whether that is possible.
+/// Repairs the host's networking for an instance. A `guest` that runs without its proxies in the firewall is missing
+/// part of its configuration: the step that completes it also reports whether that is possible.
 async fn follow_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
     let held = ctx.networks.hold(view, instance).await;
     if let Err(why) = held.and(ctx.networks.guard(ctx, view, instance).await) {
-        tracing::warn!(instance = %instance.id, why, "cannot apply limits and filters of its interfaces; trying again");
+        tracing::warn!(instance = %instance.id, why, "cannot apply its interface limits and filters; trying again");
     }
     let proxies = &ctx.networks.proxies;
     let Some(guest) = guest.filter(|guest| guest.state != State::Stopped) else {
@@ -216,10 +216,10 @@ fn ended(stopped: execute::Stopped) -> Pass {
     }
 }
 
-/// Removes traces of an instance that has no home here. The local view may be old, so the quorum is asked first. What the
-/// cluster has neither deleted nor placed elsewhere stays: its state was lost, and `basalt recover` may bring it back. So
-/// does a copy that is newer than the one that the cluster knows, and a volume of a user whose stamp is damaged: it looks
-/// like the root volume of an instance.
+/// Removes leftovers of an instance that is not placed here. The local view may be stale, so the quorum is asked first.
+/// Anything that the cluster has neither deleted nor placed elsewhere is kept: its state was lost, and `basalt recover`
+/// may restore it. So is a copy that is newer than the one the cluster knows, and a user's volume with a damaged stamp:
+/// it looks like an instance's root volume.
 async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     let ctx = &agent.ctx;
     let actual = match observe::actual(ctx, id, None).await {
@@ -245,7 +245,7 @@ async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     if fresh.instances.get(&id).is_some_and(|instance| instance.placement.concerns(ctx.me)) {
         return Pass::Again;
     }
-    // Its home was removed by force meanwhile, for example: then this may be the last copy.
+    // Its owner was forcibly removed meanwhile, for example: then this may be the last copy.
     if stays(&fresh) {
         ctx.samples.forget(id);
         return Pass::Gone;
@@ -266,8 +266,8 @@ async fn orphan(agent: &Arc<Agent>, id: InstanceId) -> Pass {
     Pass::Again
 }
 
-/// Whether an instance was deleted while this member was off, and its disk is not here any more. An open pool may be unable to
-/// tell, because its file system is not mounted any more, for example.
+/// Whether an instance was deleted while this member was off, and its disk is no longer here. An open pool may be
+/// unable to determine that, for example because its file system is no longer mounted.
 async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     let Some((_, pool)) = view.leftovers.get(&id).filter(|(node, _)| *node == ctx.me) else { return false };
     match ctx.pools.get(pool) {
@@ -277,7 +277,7 @@ async fn is_gone(ctx: &Context, view: &ClusterState, id: InstanceId) -> bool {
     }
 }
 
-/// Tells the cluster that nothing is left of an instance that was deleted while this member was off.
+/// Notifies the cluster that nothing is left of an instance that was deleted while this member was off.
 async fn forget(ctx: &Context, id: InstanceId, epoch: Epoch) -> Pass {
     match ctx.cluster.propose(Command::Instance(InstanceCommand::Forget { id, epoch })).await {
         Ok(_) | Err(ProposeError::Rejected(_)) => Pass::Gone,

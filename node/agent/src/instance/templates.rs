@@ -131,7 +131,7 @@ async fn forget_request(ctx: &Context, instance: &Instance) {
     let set = BTreeMap::from([(key.to_owned(), None)]);
     let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set };
     if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {
-        tracing::warn!(instance = %instance.name, %error, "the guest may receive the files of this start again");
+        tracing::warn!(instance = %instance.name, %error, "the guest may receive this start's template files again");
     }
 }
 
@@ -196,7 +196,7 @@ impl Write for Bounded {
             self.0.extend_from_slice(bytes);
             Ok(bytes.len())
         } else {
-            Err(io::Error::other(format!("makes more than {MAX_TEMPLATE} bytes")))
+            Err(io::Error::other(format!("produces more than {MAX_TEMPLATE} bytes")))
         }
     }
 

@@ -63,7 +63,7 @@ impl Networks {
                 .filter_map(|l| Some((Mac(l.mac?.0), l.address, l.hostname.unwrap_or_default())))
                 .collect(),
             Err(error) => {
-                tracing::warn!(%network, %error, "leases cannot be read");
+                tracing::warn!(%network, %error, "cannot read leases");
                 Vec::new()
             }
         }
@@ -173,11 +173,11 @@ impl Networks {
         let all = view.living_on(ctx.me).map(|instance| (instance.id, filter::of(view, instance)));
         held.rules = all.filter(|(_, rules)| !rules.is_empty()).collect();
         if let Err(why) = self.put_applied(&mut held).await {
-            tracing::warn!(why, "cannot apply limits and filters of interfaces; trying again");
+            tracing::warn!(why, "cannot apply interface limits and filters; trying again");
         }
     }
 
-    /// Applies the rate limits and filters of one instance whose home is here, unless they are already in force.
+    /// Applies the rate limits and filters of one instance placed here, unless they are already in effect.
     pub(crate) async fn hold(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
         let rules = filter::of(view, instance);
         let mut held = self.held.lock().await;
@@ -257,7 +257,7 @@ impl Networks {
         let Ok(links) = self.host.list_links().await else { return };
         // Read after the links: a device may have been plugged in since the pass began.
         let view = ctx.cluster.view();
-        // One that is being moved here may have its interfaces before it is at home.
+        // An incoming instance may have its interfaces before it is placed here.
         let wanted: Vec<String> = view
             .concerning(ctx.me)
             .flat_map(|i| view.expanded_devices(&i.project, &i.spec).into_keys().map(|d| nic::host_interface(i.id, &d)))
@@ -278,7 +278,8 @@ impl Networks {
     }
 }
 
-/// Whether guests may run here that wait for `basalt recover`. The name of an interface does not tell whose it is.
+/// Whether guests that wait for `basalt recover` may be running here. An interface's name does not identify its
+/// instance.
 async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
     let is_unknown = |guest: &GuestStatus| {
         let is_known = view.instances.contains_key(&guest.id) || view.may_remove(guest.id.into(), guest.epoch);

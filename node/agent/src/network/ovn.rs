@@ -168,7 +168,7 @@ impl Overlay {
         };
         if let Some(room) = room.filter(|room| *room < mtu) {
             let network = &port.network.name;
-            tracing::warn!(%network, mtu, room, "packets of this size do not fit between members: set bridge.mtu");
+            tracing::warn!(%network, mtu, room, "packets of this size exceed the MTU between members: set bridge.mtu");
         }
         let to = || SwitchPort {
             database: self.options.switch.clone(),
@@ -218,14 +218,14 @@ impl Overlay {
         self.switch.unbind_port(interface).await.map_err(|e| chain(&e))
     }
 
-    /// Removes ports of instances that have no home here, and updates the uplinks.
+    /// Removes ports of instances that are not placed here, and updates the uplinks.
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
         let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
         // Later answers come from memory, even while the switch is down.
         let time_limit = if needed { ANSWER } else { Duration::ZERO };
         if timeout(time_limit, self.switch.facts()).await.is_err() {
             if needed {
-                tracing::warn!("the host's switch does not answer: logical networks do not work here yet");
+                tracing::warn!("the host's switch is not responding: logical networks are not available here yet");
             }
             return;
         }

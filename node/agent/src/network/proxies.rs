@@ -50,7 +50,7 @@ impl Translations {
         let mut held = self.held.lock().await;
         let rules = held.get_or_insert_with(|| of_running(&self.host, view, me));
         if let Err(why) = self.put_applied(rules).await {
-            tracing::warn!(%why, "cannot apply the proxies of the firewall; trying again");
+            tracing::warn!(%why, "cannot apply the firewall's proxy rules; trying again");
         }
     }
 
@@ -108,13 +108,13 @@ impl Translations {
     }
 }
 
-/// Returns the rules in force of all instances here that ran when they last reported.
+/// Returns the applied rules of all local instances that were running at their last report.
 fn of_running(host: &Host, view: &ClusterState, me: NodeId) -> BTreeMap<InstanceId, Vec<Rule>> {
     let is_applied = match host.last_translations() {
         Ok(is_applied) => is_applied,
         Err(error) => {
             let error = basalt_runtime::chain(&error);
-            tracing::warn!(error, "cannot tell which proxies the firewall has; applying them anew");
+            tracing::warn!(error, "cannot determine the firewall's proxy rules; reapplying them");
             return BTreeMap::new();
         }
     };

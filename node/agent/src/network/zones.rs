@@ -33,7 +33,7 @@ fn address(state: &ClusterState, me: NodeId) -> Option<SocketAddr> {
     parse_listen(keys::member::CORE_DNS_ADDRESS.text(&state.members.get(&me)?.config)?, PORT).ok()
 }
 
-/// Addresses of guests for the zones, and the place to tell which version of the state the zones show.
+/// Provides guest addresses for the zones, and is notified of the state version that the zones show.
 pub trait ZoneSource: Telemetry {
     /// Called when the zones of `version` are served.
     fn written(&self, version: Version);

@@ -20,13 +20,13 @@ pub struct Attempts {
     stranded: Option<(BTreeSet<InstanceId>, Instant, Instant)>,
 }
 
-/// What has become of an instance that members were told to take over.
+/// The outcome for an instance that members were instructed to take over.
 #[derive(Debug)]
 pub(super) struct Tried {
     at: Instant,
     /// Why the last attempt was refused.
     pub(super) refused: Option<String>,
-    /// How often each member was told.
+    /// How often each member was instructed.
     members: BTreeMap<NodeId, u32>,
 }
 
@@ -58,7 +58,7 @@ impl Attempts {
         }
     }
 
-    /// Notes that a member was told to take over, and why that was refused.
+    /// Records that a member was instructed to take over, and why that was refused.
     pub(super) fn note(&mut self, id: InstanceId, to: NodeId, refused: Option<String>, now: Instant) {
         let first = || Tried { at: now, refused: None, members: BTreeMap::new() };
         let tried = self.tried.entry(id).or_insert_with(first);

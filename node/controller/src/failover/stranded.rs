@@ -1,4 +1,4 @@
-//! Warnings about instances that are down with their members, although others are to take over.
+//! Warnings about instances that are down with their members, although others should take over.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use basalt_model::{ClusterState, Timestamp};
 
 use crate::standby::words;
 
-/// Seconds for which a member may be offline before there is a warning about instances that may still run there. Most machines
-/// boot in less.
+/// Seconds that a member may be offline before a warning about instances that may still be running there. Most hosts
+/// boot faster.
 const TIMEOUT: u64 = 600;
 
 /// What to say of an instance, by the cause of its warning.
@@ -21,8 +21,8 @@ pub(super) fn cause(instance: &Instance) -> Cause {
     Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
-/// Finds the instances that nobody takes over from offline members, because these do not guard them: there was no copy, or the
-/// machine was shut down in an orderly way.
+/// Finds the instances that are not taken over from offline members because those do not guard them: there was no copy,
+/// or the host was shut down cleanly.
 pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
     let told = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
     view.instances.values().filter_map(told).collect()
@@ -39,13 +39,13 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
     let (name, is_fenced) = (&member.name, view.is_fenced(node));
     match view.stays_with_member(instance) {
         _ if !is_fenced && now < since.plus_secs(TIMEOUT) => None,
-        Some(why) => {
-            Some(format!("Member {name} is offline. Bring it back: no other one can take over, because {why}"))
-        }
+        Some(why) => Some(format!(
+            "Member {name} is offline. Bring it back online: no other member can take over, because {why}"
+        )),
         None if is_fenced => None,
         None => Some(format!(
-            "Member {name} is offline. Others do not take over, as it may still run the instance. If the machine is off and \
-             does not come back soon, use `basalt cluster fence {name}`"
+            "Member {name} is offline. No other member takes over, as it may still run the instance. If the host \
+             is off and will not be back soon, use `basalt cluster fence {name}`"
         )),
     }
 }

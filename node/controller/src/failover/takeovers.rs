@@ -1,5 +1,5 @@
-//! Instances on their way from lost members to others. Clients get an event when one has arrived, and metrics say how long it
-//! was down.
+//! Instances failing over from lost members to others. Clients get an event when a failover completes, and metrics
+//! report the downtime.
 //!
 //! **Failure.** The next leader goes on with those that are still on their way. Nobody tells of one that arrives while there is
 //! no leader.
@@ -14,7 +14,7 @@ use basalt_service::event::{EventHub, Happening};
 use crate::health::Heartbeats;
 use crate::metrics::FailoverMetrics;
 
-/// Follows instances until they run at their new homes.
+/// Tracks instances until they run on their new owners.
 #[derive(Debug)]
 pub struct Takeovers {
     events: EventHub,
@@ -24,10 +24,10 @@ pub struct Takeovers {
 
 #[derive(Debug)]
 struct Takeover {
-    /// The lost home, and its epoch.
+    /// The lost owner, and its epoch.
     from: NodeId,
     epoch: Epoch,
-    /// When another member was told to take over, and how long the lost one had been silent then.
+    /// When another member was instructed to take over, and how long the lost one had been silent by then.
     begun: Instant,
     silence: Duration,
     has_arrived: bool,
@@ -38,7 +38,7 @@ impl Takeovers {
         Takeovers { events, metrics, under_way: BTreeMap::new() }
     }
 
-    /// Another member was told to take the instance over from its home.
+    /// Another member was instructed to take the instance over from its owner.
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
         let Some((from, epoch)) = instance.placement.home() else { return };
         let (begun, has_arrived) = (Instant::now(), false);
@@ -46,7 +46,7 @@ impl Takeovers {
         self.under_way.entry(instance.id).or_insert_with(new);
     }
 
-    /// Tells what has become of the instances since.
+    /// Reports what has happened to the instances since.
     pub(super) fn follow(&mut self, view: &ClusterState, heartbeats: &Heartbeats) {
         // A former leader may have decided about some.
         view.instances.unsettled().filter(|instance| is_lost(instance)).for_each(|i| self.begin(i, heartbeats));
@@ -130,7 +130,7 @@ mod tests {
         let [home, new_home] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
         web.placement = home.clone();
         takeovers.begin(&web, &heartbeats);
-        // The first copy could not be used. Then another leader goes on.
+        // The first copy was unusable. Then another leader continues.
         for placement in [on_its_way(&web), home, on_its_way(&web), new_home] {
             assert!(told.try_recv().is_err());
             web.placement = placement;

@@ -151,7 +151,7 @@ impl Work {
     fn stopped(&mut self, stopped: &PassError, found: &mut Findings) {
         match stopped {
             PassError::Conflict => {
-                tracing::debug!("the northbound database changed in the meantime; trying again");
+                tracing::debug!("the northbound database changed concurrently; trying again");
                 (self.again, self.away) = (true, None);
             }
             // Either the state is behind, which resolves itself, or another writer used this cluster's name in the
@@ -177,7 +177,7 @@ fn count(outside: &Outside, pass: &Pass) {
     outside.metrics.transactions.inc_by(pass.transactions);
     outside.metrics.refusals.inc_by(pass.refused.len() as u64);
     for (fault, rows) in &pass.repairs {
-        tracing::info!(?fault, rows, "rows of logical networks were repaired");
+        tracing::info!(?fault, rows, "repaired logical network rows");
         let counter = match fault {
             Fault::Missing => &outside.metrics.repairs.missing,
             Fault::Altered => &outside.metrics.repairs.altered,

@@ -1,10 +1,10 @@
 //! The VM that fake guests run on. It outlives drivers and, when stored in a directory, agents too.
 //!
 //! ```text
-//!   FOLDER/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
-//!   FOLDER/boot                 how often the VM was booted
-//!   FOLDER/lock                 flock around each change: the agent and a test are two processes
-//!   FOLDER/wake                 FIFO, 16 bytes of instance id each: "inspect it again", for the listening driver
+//!   DIR/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
+//!   DIR/boot                 how often the VM was booted
+//!   DIR/lock                 flock around each change: the agent and a test are two processes
+//!   DIR/wake                 FIFO, 16 bytes of instance id each: "inspect it again", for the listening driver
 //! ```
 
 use std::collections::BTreeMap;
@@ -91,7 +91,7 @@ impl FakeHost {
     }
 
     fn with(directory: Option<PathBuf>) -> Self {
-        // Different for each agent of a testbed, and never a real pid of this machine (those end at 4194304).
+        // Different for each agent of a testbed, and never a real pid of this host (those end at 4194304).
         let first = 5_000_000 + (std::process::id() % 1000) * 1_000_000;
         let changes = watch::channel(0).0;
         FakeHost { memory: Mutex::default(), directory, pids: AtomicU32::new(first), changes }
@@ -138,7 +138,7 @@ impl FakeHost {
         Ok(ran)
     }
 
-    /// Reboots the machine: all guests stop, and the driver gets no event.
+    /// Reboots the host: all guests stop, and the driver gets no event.
     pub fn reboot(&self) -> Result<(), Error> {
         for found in self.guests()? {
             self.edit(found.id, |slot| {

@@ -18,7 +18,7 @@ const FILE: &str = "memory";
 const SIZE: u64 = 8 << 20;
 
 impl FakeHost {
-    /// Whether a guest went on with saved memory at its last start.
+    /// Whether a guest resumed from saved memory at its last start.
     pub fn went_on(&self, id: InstanceId) -> Result<bool, Error> {
         Ok(self.guest(id)?.is_some_and(|guest| guest.went_on))
     }
@@ -44,10 +44,10 @@ impl Stateful for FakeDriver {
                 State::Running => {}
             }
             if limit.is_some_and(|limit| limit < SIZE) {
-                return Err(Error::Unsupported("its memory takes more room than it may have".into()));
+                return Err(Error::Unsupported("its memory exceeds the size limit".into()));
             }
             let Some(directory) = &guest.directory else {
-                return Err(Error::Unsupported("containers have no directory for that".into()));
+                return Err(Error::Unsupported("containers have no directory for saved memory".into()));
             };
             std::fs::write(directory.join(FILE), name.to_string()).map_err(step(id, "save its memory"))?;
             guest.state = State::Frozen;

@@ -33,7 +33,7 @@ pub(super) struct Guest {
     #[serde(default)]
     #[serde(rename = "folder")]
     pub(super) directory: Option<PathBuf>,
-    /// Whether it went on with saved memory when it started.
+    /// Whether it resumed from saved memory when it started.
     #[serde(default)]
     pub(super) went_on: bool,
     boot: u64,

@@ -25,7 +25,7 @@ pub fn disk_of(path: &Path) -> io::Result<BlockDevice> {
     }
     // The directory of a partition is in that of its disk.
     let disk = std::fs::read_to_string(format!("{directory}/../dev"))?;
-    parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not the number of a disk")))
+    parse(&disk).ok_or_else(|| io::Error::other(format!("{disk:?} is not a disk device number")))
 }
 
 /// Returns the device of a file system whose files do not have its number.
@@ -45,7 +45,7 @@ fn device_of_mount(path: &Path) -> io::Result<u64> {
         let numbers = disks.filter_map(|disk| parse(&std::fs::read_to_string(disk.ok()?.path().join("dev")).ok()?));
         let numbers: Vec<BlockDevice> = numbers.collect();
         if numbers.len() > 1 && numbers.contains(&number) {
-            return Err(io::Error::other("its file system (btrfs) is on several disks"));
+            return Err(io::Error::other("its file system (btrfs) spans several disks"));
         }
     }
     Ok(device)

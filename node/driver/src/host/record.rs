@@ -107,7 +107,7 @@ impl Directory {
         });
         match read {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(directory = %self.0.display(), %error, "damaged run record; must search for the guest");
+                tracing::warn!(directory = %self.0.display(), %error, "corrupt run record; searching for the guest");
                 Ok(None)
             }
             other => other.map(|run| Some(run.unwrap_or_default())),

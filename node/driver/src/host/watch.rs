@@ -57,7 +57,7 @@ impl Watcher {
                 ended = ended => ended,
             };
             if let Err(error) = ended {
-                tracing::error!(instance = %id, %error, "cannot wait for the guest to end");
+                tracing::error!(instance = %id, %error, "cannot wait for the guest to exit");
             }
             forget(&watched, id, process);
             // Without a receiver, no one needs the event.

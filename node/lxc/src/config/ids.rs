@@ -3,8 +3,8 @@
 use basalt_driver::IdMap;
 use basalt_model::id_map::{HostIds, IdKind};
 
-/// Values of `lxc.idmap`: the container's own range, except where it has ids of the host. In the order of the guest's
-/// ids, so that the first line tells where its root is.
+/// Values of `lxc.idmap`: the container's own range, except where it has host ids. Sorted by guest id, so that the
+/// first line shows where its root is mapped.
 pub(super) fn id_map(own: IdMap, host_ids: &[HostIds]) -> Vec<String> {
     let lines = |(kind, letter): (IdKind, char)| {
         let host_ids = host_ids.iter().filter(|ids| ids.kind == kind).copied().collect();

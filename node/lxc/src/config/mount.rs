@@ -10,7 +10,7 @@ use crate::{links, staged};
 /// The line for a disk. `directory` is the guest's runtime directory.
 pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Result<String, Error> {
     let Some(path) = &disk.path else {
-        return Err(Error::Unsupported(format!("device {}: a container has no disks of its own", disk.device)));
+        return Err(Error::Unsupported(format!("device {}: containers do not have their own disks", disk.device)));
     };
     let create = if staged::is_dir(disk) { "dir" } else { "file" };
     let readonly = if disk.readonly { ",ro" } else { "" };

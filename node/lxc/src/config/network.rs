@@ -57,7 +57,7 @@ pub(super) fn network(out: &mut Config, n: usize, nic: &Nic, context: &GuestCont
             }
         }
         Attachment::Kernel | Attachment::Userspace(_) => {}
-        // LXC's default. It tells the interface from those of logical networks: see `crate::device`.
+        // LXC's default. It distinguishes the interface from those of logical networks: see `crate::device`.
         Attachment::Loose => set("veth.mode", "bridge")?,
         Attachment::Ipvlan(shared, addresses) => {
             check_shell_safe(nic, &[&shared.link])?;

@@ -47,8 +47,9 @@ impl Entry {
         self.name.as_deref().map_or_else(|| self.device.place(), Cow::Borrowed)
     }
 
-    /// Returns what a guest that keeps the device gets again when it reboots, even if the host no longer has what that
-    /// is made from. `exists` tells whether the host has an interface. `None` if the guest has lost the device, too.
+    /// Returns what a guest that keeps the device gets again when it reboots, even if the host no longer has the
+    /// underlying resource. `exists` returns whether the host has an interface. `None` if the guest has lost the device
+    /// too.
     pub(crate) fn kept(mut self, exists: impl Fn(&str) -> bool) -> Option<Self> {
         let lines = self.lines.iter_mut();
         match &mut self.device {

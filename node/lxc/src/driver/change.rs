@@ -168,7 +168,7 @@ pub(super) fn is_changing(directory: &Directory) -> bool {
     directory.file(BEGUN).exists()
 }
 
-/// Ends a change whose config is in force.
+/// Finishes a change whose config is applied.
 pub(super) fn forget_change(directory: &Directory) -> io::Result<()> {
     ignore_missing(std::fs::remove_file(directory.file(BEGUN)))
 }

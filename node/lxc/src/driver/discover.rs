@@ -129,7 +129,7 @@ impl LxcDriver {
                 return Ok(engine.monitor.or(Some(starting).filter(|process| init_of(*process).is_some())));
             }
             missed = 0;
-            tracing::debug!(instance = %id, pid = starting.pid, "waiting for a start that this driver did not begin");
+            tracing::debug!(instance = %id, pid = starting.pid, "waiting for a start that this driver did not initiate");
             starting.ended_within(START_POLL_INTERVAL).await?;
         }
     }

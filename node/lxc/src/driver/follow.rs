@@ -62,7 +62,7 @@ pub(super) struct Spoiled {
 /// Why devices fail, by their names.
 pub(super) type Failures = BTreeMap<String, Failure>;
 
-/// A running guest on its way to other devices.
+/// A running guest whose devices are being changed.
 pub(super) struct Follower<'a> {
     pub(super) guest: &'a dyn Hotplug,
     pub(super) has: Vec<Entry>,
@@ -225,7 +225,7 @@ impl Follower<'_> {
                     self.failures.insert(name, Failure::Failed(why));
                     return false;
                 }
-                tracing::error!(device = name, why, "cannot unplug a device that has failed");
+                tracing::error!(device = name, why, "cannot unplug a failed device");
             }
             self.has.retain(|held| *held != entry);
         }
@@ -245,7 +245,7 @@ impl Follower<'_> {
         }
         let listens_here = matches!(&new.device, Device::Proxy(proxy) if !proxy.listens_inside());
         let why = if is_replacement && !listens_here {
-            format!("{why}; until its next start, the instance keeps what it had")
+            format!("{why}; until its next start, the instance keeps the previous configuration")
         } else {
             why
         };

@@ -37,7 +37,7 @@ impl LxcDriver {
                 ignore_missing(std::fs::remove_file(&socket))
             }
         };
-        offer().map_err(step(guest.id, "make the socket of the guest API"))
+        offer().map_err(step(guest.id, "create the socket of the guest API"))
     }
 
     /// Listens for the containers that an earlier process has started.
@@ -60,7 +60,7 @@ impl GuestCalls for LxcDriver {
     fn calls(&self) -> Option<mpsc::Receiver<Call>> {
         let calls = self.sockets.calls()?;
         if let Err(error) = self.resume_apis() {
-            tracing::error!(%error, "running containers cannot use their API until they start again");
+            tracing::error!(%error, "running containers cannot use their API until they are restarted");
         }
         Some(calls)
     }

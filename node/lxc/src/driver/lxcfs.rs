@@ -14,7 +14,7 @@ use crate::process::Process;
 use crate::record::{Directory, ignore_missing};
 use crate::{lxcfs, mount};
 
-/// Lists the files that a guest lacks until lxcfs runs again, after the guest's init: a later one has its own.
+/// Lists the guest's init, then the files that the guest is missing until lxcfs runs again: a later init has its own.
 const LACKING: &str = "lxcfs.json";
 
 impl LxcDriver {
@@ -36,7 +36,7 @@ impl LxcDriver {
             shift: false,
         };
         let failed = |file: &str, error: std::io::Error| {
-            tracing::warn!(instance = %found.id, file, %error, "cannot replace a file of an ended lxcfs");
+            tracing::warn!(instance = %found.id, file, %error, "cannot replace a stale lxcfs file");
         };
         let mut files = lacking(&directory, init);
         for file in ended {
@@ -61,7 +61,7 @@ impl LxcDriver {
     }
 }
 
-/// Reads which files this run of the guest lacks.
+/// Reads which files are missing in this run of the guest.
 fn lacking(directory: &Directory, init: Process) -> Vec<String> {
     let noted = std::fs::read(directory.file(LACKING)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<String>)>(&noted) {

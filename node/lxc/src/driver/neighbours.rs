@@ -31,7 +31,7 @@ impl LxcDriver {
         let known = match self.neighbours(&["show", "proxy"]).await {
             Ok(shown) => known(&shown),
             Err(error) => {
-                tracing::warn!(instance = %id, %error, "cannot see for which addresses the host answers");
+                tracing::warn!(instance = %id, %error, "cannot list the host's neighbour proxy entries");
                 return;
             }
         };
@@ -42,7 +42,7 @@ impl LxcDriver {
                 return;
             }
             if let Err(error) = self.neighbours(&["add", "proxy", &address.to_string(), "dev", &link]).await {
-                tracing::warn!(instance = %id, %address, %error, "cannot have the host answer for an address");
+                tracing::warn!(instance = %id, %address, %error, "cannot add a neighbour proxy entry on the host");
             }
         }
     }

@@ -34,7 +34,7 @@ impl Hotplug for Running<'_> {
         if plugged.is_err()
             && let Err(error) = self.unplug(device).await
         {
-            tracing::warn!(instance = %self.id, error = chain(&error), "cannot remove what is left of a device");
+            tracing::warn!(instance = %self.id, error = chain(&error), "cannot clean up after a device");
         }
         plugged
     }

@@ -37,8 +37,8 @@ impl LxcDriver {
         Ok(())
     }
 
-    /// Starts the proxies that a running guest lacks: it has rebooted from inside, or their processes were killed. Does
-    /// nothing while another operation works on the guest.
+    /// Starts the missing proxies of a running guest: it has rebooted from inside, or their processes were killed. Does
+    /// nothing during another operation on the guest.
     pub(super) async fn renew_proxies(&self, found: &GuestStatus) {
         let id = found.id;
         let Some(init) = found.pid.and_then(Process::find) else { return };
@@ -67,7 +67,7 @@ impl LxcDriver {
     pub(super) async fn end_proxies(&self, id: InstanceId) {
         self.faults().remove(&id);
         if let Err(error) = end_all(self.directory(id).path()).await {
-            tracing::warn!(instance = %id, %error, "cannot remove all that the guest's proxies have left");
+            tracing::warn!(instance = %id, %error, "cannot fully clean up the guest's proxies");
         }
     }
 

@@ -35,8 +35,8 @@ const MAX_ERRORS: usize = 8;
 const ENGINE_PATH: &str = "/usr/sbin:/sbin";
 
 impl LxcDriver {
-    /// Writes the runtime directory, after checking the epoch. A running guest first gets what it can take. The files
-    /// match what is in force, also after a reboot.
+    /// Writes the runtime directory, after checking the epoch. A running guest first gets the changes that it can
+    /// accept. The files match what is in effect, even after a reboot.
     pub(super) async fn prepare_guest(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let directory = self.directory(id);
@@ -84,7 +84,7 @@ impl LxcDriver {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Renders the config, and checks what only the host can tell.
+    /// Renders the config, and runs the checks that need the host.
     async fn checked_config(&self, guest: &GuestSpec, directory: &Directory) -> Result<Config, Error> {
         let mut config = self.config(guest, directory)?;
         let container = guest.container()?;
@@ -101,7 +101,7 @@ impl LxcDriver {
 
     /// Has LXC read a config with lines of a user.
     async fn check_config(&self, id: InstanceId, config: &str) -> Result<(), Error> {
-        // Under a name of its own: LXC would also read the current config, which may have the mistake that this one mends.
+        // Under a separate name: LXC would also read the current config, which may have the error that this one fixes.
         let name = format!("{id}.check");
         let file = self.lxc_path.join(format!("{id}.config"));
         let failed = |error| step(id, "check the config")(error);
@@ -114,7 +114,7 @@ impl LxcDriver {
             .map_err(failed)?;
         let Err(error) = read else { return Ok(()) };
         match error.stderr().lines().find_map(|line| line.split_once(" at line ")) {
-            Some((_, line)) => Err(Error::Unsupported(format!("raw.lxc: LXC does not accept the line {line}"))),
+            Some((_, line)) => Err(Error::Unsupported(format!("raw.lxc: LXC rejects the line {line}"))),
             None => Err(failed(std::io::Error::other(error))),
         }
     }

@@ -22,7 +22,7 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl LxcDriver {
-    /// Tells the guest to shut down, and waits until its init has ended. Cancel-safe.
+    /// Asks the guest to shut down, and waits until its init has exited. Cancel-safe.
     pub(super) async fn ask_to_stop(&self, id: InstanceId, init: Process) -> Result<(), Error> {
         let kind = wait_for_handlers(init).await;
         match kind {
@@ -102,7 +102,7 @@ pub(super) async fn wait_for_init(init: Process) -> io::Result<()> {
     if init.ended_within(KILL_TIMEOUT).await? {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, format!("init {} did not die: it is stuck in the kernel", init.pid)))
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("init {} did not exit: it is stuck in the kernel", init.pid)))
 }
 
 /// Waits for the monitor of an ended guest, and kills it if it hangs.
@@ -110,12 +110,12 @@ pub(super) async fn wait_for_monitor(monitor: Process) -> io::Result<()> {
     if monitor.ended_within(CLEAN_UP_TIMEOUT).await? {
         return Ok(());
     }
-    tracing::warn!(pid = monitor.pid, "the monitor of an ended guest hangs; killing it");
+    tracing::warn!(pid = monitor.pid, "the monitor of an exited guest is hung; killing it");
     monitor.kill()?;
     if monitor.ended_within(KILL_TIMEOUT).await? {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::TimedOut, format!("monitor {} did not die", monitor.pid)))
+    Err(io::Error::new(io::ErrorKind::TimedOut, format!("monitor {} did not exit", monitor.pid)))
 }
 
 /// Waits until the host ends of a guest's interfaces are gone: the kernel removes them some time after the guest.

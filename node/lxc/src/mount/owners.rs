@@ -1,6 +1,6 @@
 //! Translated owners of files, by mount_setattr(2): neither nix nor rustix has that system call.
 
-#![expect(unsafe_code, reason = "there is no safe function for it")]
+#![expect(unsafe_code, reason = "there is no safe wrapper for it")]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};

@@ -81,7 +81,7 @@ fn open_file(path: &str, proxy: &Proxy, guest: Option<&Guest>, descriptors: &Fil
     let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?);
     let found = file.metadata()?;
     if !found.file_type().is_socket() || guest.is_some_and(|guest| !guest.users.has(found.uid())) {
-        return Err(io::Error::other("somebody else replaced the socket"));
+        return Err(io::Error::other("another process replaced the socket"));
     }
     let name = file.as_raw_fd().to_string();
     chownat(descriptors, &name, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::empty())?;

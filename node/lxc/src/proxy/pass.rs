@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::task::JoinSet;
 
-/// How long to wait when no connection can be accepted, for lack of file descriptors.
+/// How long to wait when no connection can be accepted because file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a client may be silent until its answers are no longer waited for.
 const SILENCE: Duration = Duration::from_secs(60);
@@ -150,7 +150,7 @@ async fn datagrams(socket: UdpSocket, to: SocketAddr, running: &mut Connections)
             continue;
         }
         let (sender, waiting) = mpsc::channel(QUEUE);
-        // It is empty, so there is room.
+        // It is empty, so there is space.
         let _ = sender.try_send(datagram);
         clients.insert(client, sender);
         add(running, exchange(socket.clone(), client, to, waiting));

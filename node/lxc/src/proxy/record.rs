@@ -79,7 +79,7 @@ pub(super) fn records(directory: &Path) -> io::Result<Vec<(PathBuf, Record)>> {
     let mut found = Vec::new();
     for entry in entries {
         let path = entry?.path();
-        // A process that could not complete its record, for lack of space, does not serve.
+        // A process that ran out of space before completing its record does not serve.
         let record = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
         found.extend(record.map(|record| (path, record)));
     }

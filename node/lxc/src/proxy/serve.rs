@@ -29,9 +29,9 @@ const NOBODY: u32 = 65_534;
 /// The arguments are wrong, or the guest cannot be entered.
 pub fn run(arguments: &[String]) -> io::Result<()> {
     let [directory, device, init, settings] = arguments else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "proxy: the agent starts this itself"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "proxy: only the agent starts this command"));
     };
-    // The agent starts it by a link whose name, `exe`, would tell administrators nothing in `ss` and `ps`.
+    // The agent starts it through a link whose name, `exe`, would be meaningless to administrators in `ss` and `ps`.
     rustix::thread::set_name(c"basalt-proxy")?;
     let (guest, proxy) = match enter(Path::new(directory), device, init, settings) {
         Ok(entered) => entered,
@@ -61,7 +61,7 @@ fn enter(directory: &Path, device: &str, init: &str, settings: &str) -> io::Resu
     let own_users = File::open("/proc/self/ns/user")?;
     // Only now is it certain that the namespaces are the guest's.
     let guest = init.open()?.ok_or_else(|| io::Error::other("the guest has ended"))?;
-    let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc is not that of this host"))?;
+    let me = Process::find(std::process::id()).ok_or_else(|| io::Error::other("/proc does not belong to this host"))?;
     let served = super::Proxy { device: device.to_owned(), settings: settings.to_owned() };
     Record::new(me, init, served)?.write(directory)?;
 

@@ -60,7 +60,7 @@ impl MicroDriver {
         let path = self.host.vsock(id, &format!("{VSOCK_SOCKET}_{HOST_PORT}"));
         self.sockets
             .open(id, self.host.directory(id).path(), &path, [user(id); 2])
-            .map_err(step(id, "make the socket of the guest API"))
+            .map_err(step(id, "create the socket of the guest API"))
     }
 }
 
@@ -75,17 +75,17 @@ impl GuestAccess for MicroDriver {
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        console::log(&self.known(id)?).map_err(step(id, "read the log of the console"))
+        console::log(&self.known(id)?).map_err(step(id, "read the console log"))
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        console::clear(&self.known(id)?).map_err(step(id, "clear the log of the console"))
+        console::clear(&self.known(id)?).map_err(step(id, "clear the console log"))
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         match std::fs::read(self.known(id)?.file(LOG)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            read => read.map_err(step(id, "read the log of its monitor")),
+            read => read.map_err(step(id, "read the monitor log")),
         }
     }
 }

@@ -43,11 +43,11 @@ impl MicroDriver {
             Err(error) => vec![Error::Host(error.to_string())],
         };
         if let Err(error) = self.change_access(guest, &record).await {
-            tracing::warn!(instance = %id, %error, "the guest API changes when the agent in the guest starts");
+            tracing::warn!(instance = %id, %error, "the guest API change takes effect when the guest agent starts");
         }
         match self.hardware(guest).await {
             Ok(wanted) => failed.extend(self.change_hardware(id, &record.hardware, &wanted).await),
-            // QEMU is to run it next, and can.
+            // QEMU will run it next, and is able to.
             Err(error) if vm.micro.is_none() => failed.push(refused(id, error.user_message())),
             Err(error) => failed.push(error),
         }
@@ -60,7 +60,7 @@ impl MicroDriver {
         let mut later: Vec<String> = changed.into_iter().map(|name| format!("device {name}")).collect();
         later.extend((wanted.processors != has.processors).then(|| LIMITS_CPU.to_string()));
         later.extend((wanted.memory > has.memory).then(|| format!("{LIMITS_MEMORY} above {} MiB", has.memory >> 20)));
-        let waits = |what| refused(id, format!("{what}: a microVM gets that at its next start"));
+        let waits = |what| refused(id, format!("{what}: a microVM applies this at its next start"));
         let mut failed: Vec<Error> = later.into_iter().map(waits).collect();
         // This cannot wait: its volume would count as unused, and could be deleted under the guest.
         let keeps = |name| refused(id, format!("device {name}: a microVM cannot lose it while it runs: stop it first"));
@@ -86,7 +86,7 @@ impl MicroDriver {
                 (least, since) = (status.memory, Instant::now());
             }
             if status.stage != Stage::Running || since.elapsed() > BALLOON_TIMEOUT {
-                let why = "it is paused, needs the rest, or has no driver for its balloon";
+                let why = "it is paused, needs the memory, or has no balloon driver";
                 return Err(refused(
                     id,
                     format!("limits.memory: the guest still has {} MiB: {why}", status.memory >> 20),

@@ -80,7 +80,7 @@ impl MicroDriver {
             Ok(status) => (State::Frozen, status.problem.as_deref().map(printable)),
             Err(_) if !process.alive() => (State::Stopped, None),
             Err(error) => {
-                tracing::debug!(instance = %id, %error, "the guest counts as running until its monitor answers or ends");
+                tracing::debug!(instance = %id, %error, "assuming the guest is running until its monitor responds or exits");
                 (State::Running, None)
             }
         }

@@ -28,7 +28,7 @@ pub(super) struct Record {
     pub(super) state: PathBuf,
     /// Whether its agent is not asked for what it measures.
     pub(super) ignores_agent: bool,
-    /// Whether it goes on with what it had in memory, but has not run yet. Its interfaces may be down.
+    /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
     pub(super) arrives: bool,
 }
 

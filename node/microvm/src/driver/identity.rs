@@ -1,5 +1,5 @@
-//! A copy that goes on with the memory of its source has to learn who it is. Its monitor gives it a new generation ID, and keeps
-//! its links down until its drivers have read their new addresses. The rest is done by a script in the guest.
+//! A copy that resumes with the memory of its source needs its own identity. Its monitor gives it a new generation ID,
+//! and keeps its links down until its drivers have read their new addresses. A script in the guest does the rest.
 //!
 //! A file in the runtime directory holds the script's arguments until that has run, also for a later driver. A copy that cannot
 //! learn who it is does not run on as its source: it is stopped, and another file says why.
@@ -43,12 +43,12 @@ pub(super) fn is_pending(directory: &Directory) -> bool {
     directory.file(FILE).exists()
 }
 
-/// Why the last run was ended, if for lack of an identity.
+/// Why the last run was stopped, if the cause was a missing identity.
 pub(super) fn failure(directory: &Directory) -> Option<String> {
     std::fs::read_to_string(directory.file(FAILURE)).ok()
 }
 
-/// Tells a copy who it is, as soon as its agent answers, or else stops it.
+/// Gives a copy its identity as soon as its agent answers, or else stops it.
 pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
     let directory = host.directory(id);
     let Ok(arguments) = std::fs::read_to_string(directory.file(FILE)) else { return };
@@ -57,15 +57,15 @@ pub(super) async fn renew(host: &Host, id: InstanceId, process: Process) {
             Ok(()) => return,
             Err(error) => error.to_string(),
         },
-        Some(_) => "its host name, its machine ID or the address of a card cannot be changed".to_owned(),
-        None => format!("its agent did not answer within {} seconds", TIMEOUT.as_secs()),
+        Some(_) => "its host name, machine ID or NIC address cannot be changed".to_owned(),
+        None => format!("its agent did not respond within {} seconds", TIMEOUT.as_secs()),
     };
     let why =
         format!("the fork did not get its own identity, and was stopped: {why}. Its next start boots it from its disk");
     // Even without the reason, it has to stop.
     let _ = directory.write_if_changed(FAILURE, &why);
     if let Err(error) = kill(id, process).await {
-        tracing::error!(instance = %id, %error, "cannot stop a fork that has the identity of its source");
+        tracing::error!(instance = %id, %error, "cannot stop a fork that still has its source's identity");
     }
 }
 
@@ -92,12 +92,12 @@ pub(super) async fn wait(directory: &Directory, process: Process, limit: Duratio
     let begun = Instant::now();
     while is_pending(directory) {
         if !process.alive() {
-            let ended = || "the fork ended before it had its own identity".to_owned();
+            let ended = || "the fork exited before it had its own identity".to_owned();
             return Err(Error::Host(failure(directory).unwrap_or_else(ended)));
         }
         if begun.elapsed() > limit {
-            let why = "the fork was paused before it had its own identity, and gets that once it runs again";
-            return Err(Error::Host(format!("{why}: see whether its storage pool is full")));
+            let why = "the fork was paused before it had its own identity, and will get one when it runs again";
+            return Err(Error::Host(format!("{why}: check whether its storage pool is full")));
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -1,7 +1,7 @@
-//! Moves of running machines: see [`basalt_driver::migrate`].
+//! Live migration: see [`basalt_driver::migrate`].
 //!
 //! ```text
-//!   old home                                                     new home
+//!   source                                                       target
 //!     the monitor tells what has changed on a disk  == disk ===>   this driver writes it            see `disk`
 //!     the monitor sends pages, round by round       == memory =>   an empty monitor takes them      see `send`
 //!     paused: the last changes, pages and the state ===========>   paused, ready to run
@@ -41,7 +41,7 @@ type DiskLine = (String, File, Box<dyn ByteStream>);
 
 fn parse(description: &str) -> Result<Description, Error> {
     serde_json::from_str(description)
-        .map_err(|error| Error::Unsupported(format!("the VM's description is not understood: {error}")))
+        .map_err(|error| Error::Unsupported(format!("cannot parse the VM's description: {error}")))
 }
 
 /// Returns a socket for the monitor, and the task that connects it to the line.
@@ -73,7 +73,7 @@ impl MicroDriver {
         Ok((lines.memory, all.map(open).collect::<Result<_, Error>>()?))
     }
 
-    /// Waits until the disks that it writes to are on the host's disk: its old home deletes its own soon.
+    /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
     async fn sync_disks(&self, id: InstanceId) -> Result<(), Error> {
         let disks = self.host.record(id)?.hardware.disks;
         let sync =
@@ -90,8 +90,7 @@ impl Migratable for MicroDriver {
 
     async fn check(&self, description: &str) -> Result<(), Error> {
         let lacking = parse(description)?.processor.lacking(&self.offer().await?.1.processor);
-        lacking
-            .map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running machine: {why}"))))
+        lacking.map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running VM: {why}"))))
     }
 
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
@@ -105,8 +104,7 @@ impl Migratable for MicroDriver {
         let is_it = |own: &&basalt_vmm::protocol::Disk| {
             own.name == name && volume.is_none_or(|disk| own.path == disk.source && (own.readonly || !disk.readonly))
         };
-        let why =
-            || format!("device {name} was added or changed, and the VM does not have it like that: restart it first");
+        let why = || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
         disks.iter().find(is_it).ok_or_else(|| Error::Unsupported(why()))?;
         self.host.monitor(id).tell("follow its disk", Request::Track { name }).await
     }
@@ -128,13 +126,14 @@ impl Migratable for MicroDriver {
         let monitor = self.host.monitor(id);
         let written =
             futures_util::future::try_join_all(disks.into_iter().map(|(_, file, line)| disk::receive(file, line)));
-        // The old home sends the end of the memory only after the last change was confirmed.
+        // The source sends the end of the memory only after the last change was acknowledged.
         tokio::select! {
             received = monitor.ask_with::<()>(RECEIVE, Request::Receive, Some(socket.as_fd())) => received?,
             Err(error) = written => return Err(step(id, "receive the changes of its disk")(error)),
         }
         drop(socket);
-        // The monitor's last word may be on its way: without it, the old home would take the move for failed.
+        // The monitor's last message may still be in transit: without it, the source would consider the migration
+        // failed.
         let _ = tokio::time::timeout(LAST_WORDS, pump.join()).await;
         Ok(())
     }
@@ -152,7 +151,7 @@ impl Migratable for MicroDriver {
         match self.host.monitor(id).status().await?.stage {
             Stage::Paused => self.sync_disks(id).await,
             Stage::Empty | Stage::Loaded | Stage::Running => {
-                Err(step(id, RECEIVE)(io::Error::other("not everything has come")))
+                Err(step(id, RECEIVE)(io::Error::other("the migration stream is incomplete")))
             }
         }
     }

@@ -45,7 +45,7 @@ pub(super) enum Source {
     /// It boots.
     Kernel,
     File(Arc<File>),
-    /// Its old home will send it.
+    /// The source will send it.
     Move,
 }
 
@@ -94,7 +94,7 @@ impl MicroDriver {
         blocking(write).await.map_err(step(id, "write the record"))
     }
 
-    /// What a guest would boot with; the error says what this host lacks for that.
+    /// What a guest would boot with; the error says what is missing on this host.
     pub(super) async fn hardware(&self, guest: &GuestSpec) -> Result<Hardware, Error> {
         let (hardware, vm) = (Hardware::of(guest)?, guest.vm()?);
         self.offer().await?;
@@ -218,7 +218,7 @@ impl MicroDriver {
         let process = process_of(&monitor.directory).ok_or(Error::NotRunning { id })?;
         for card in &plan.hardware.cards {
             match plan.source {
-                // Its network needs a moment to learn of it, and does so while the guest runs on at its old home.
+                // Its network needs a moment to learn of it, and does so while the guest still runs on the source.
                 Source::Move => card.tap.register(runner).await,
                 Source::Kernel | Source::File(_) => {
                     card.tap.attach(runner).await.map_err(command_error(id, "attach to the network"))?
@@ -232,7 +232,7 @@ impl MicroDriver {
             }
             Source::File(file) => {
                 let restored =
-                    monitor.ask_with::<()>("go on with its saved memory", Request::Restore, Some(file.as_fd())).await;
+                    monitor.ask_with::<()>("restore its saved memory", Request::Restore, Some(file.as_fd())).await;
                 restored
                     .map_err(|error| Error::Host(format!("{}. {}", error.user_message(), super::stateful::REMEDY)))?;
             }
@@ -250,7 +250,7 @@ impl MicroDriver {
         group.apply_all(&wanted).map(|()| entries).map_err(step(guest.id, "apply the limits"))
     }
 
-    /// Lets a paused VM run: after a pause, with saved memory, at its new home, or at the old one.
+    /// Resumes a paused VM: after a pause, from saved memory, on the target, or on the source.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         let record = self.host.record(id)?;
         // It would not match the disk any more.

@@ -23,7 +23,7 @@ use crate::saved::{self, Description, Head};
 
 const SAVE: &str = "save its memory";
 /// What to do if a VM cannot use its memory.
-pub(super) const REMEDY: &str = "`start --stateless` gives up what it had in memory";
+pub(super) const REMEDY: &str = "`start --stateless` discards its saved memory";
 
 async fn head(directory: &Path) -> std::io::Result<Option<Head>> {
     let directory = directory.to_owned();
@@ -45,11 +45,11 @@ impl MicroDriver {
     /// How a guest begins whose memory was saved, and that would otherwise boot with this hardware. `None` if there is none.
     pub(super) async fn saved_plan(&self, guest: &GuestSpec, now: &Hardware) -> Result<Option<Plan>, Error> {
         let directory = guest.vm()?.state.clone();
-        let refuse = |why: String| format!("it cannot go on with its saved memory: {why}. {REMEDY}");
+        let refuse = |why: String| format!("it cannot restore its saved memory: {why}. {REMEDY}");
         let unread = |error: std::io::Error| Error::Unsupported(refuse(error.to_string()));
         let Some(Head { content, vm, .. }) = head(&directory).await.map_err(unread)? else { return Ok(None) };
         if let Some(why) = vm.processor.lacking(&self.offer().await?.1.processor) {
-            // Another member may have what this one lacks.
+            // Another member may have what is missing on this one.
             return Err(Error::Host(refuse(format!("on this member, {why}"))));
         }
         let is_copy = vm.identity != Some(guest.id);
@@ -78,13 +78,13 @@ impl Stateful for MicroDriver {
         }
         let vm = self.description(id).await?;
         if let Some(disk) = vm.hardware.disks.iter().skip(1).find(|disk| !disk.readonly) {
-            return cannot(format!("disk {} would not match it any more: make it read-only, or remove it", disk.name));
+            return cannot(format!("disk {} would no longer match it: make it read-only, or remove it", disk.name));
         }
         let saved = self.write_memory(id, Head { name, content: Uuid::new_v4(), vm }, limit).await;
         if saved.is_err()
             && let Err(error) = self.resume_guest(id).await
         {
-            tracing::error!(instance = %id, %error, "cannot resume the VM, whose memory could not be saved");
+            tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
         }
         saved
     }

@@ -71,7 +71,7 @@ impl Carers {
         all.insert(id, Carer { process, care, welcome: None });
     }
 
-    /// Tells the networks of a guest that it runs here now.
+    /// Notifies a guest's networks that it now runs here.
     pub(super) fn welcome(&self, id: InstanceId) {
         let monitor = self.host.monitor(id);
         let announce = async move {
@@ -87,7 +87,7 @@ impl Carers {
     }
 }
 
-/// Tells a guest what has changed while its memory was saved.
+/// Notifies a guest of what changed while its memory was saved.
 async fn catch_up(host: &Host, id: InstanceId, process: Process) {
     identity::renew(host, id, process).await;
     let behind = host.directory(id).file(BEHIND);
@@ -98,7 +98,7 @@ async fn catch_up(host: &Host, id: InstanceId, process: Process) {
         if let Some((agent, access)) = host.agent(id).ok().zip(access)
             && let Err(error) = agent.set_access(&access).await
         {
-            tracing::info!(instance = %id, error = chain(&error), "the guest API stays as it was saved until its agent starts");
+            tracing::info!(instance = %id, error = chain(&error), "the guest API keeps its saved settings until the guest agent starts");
         }
         let _ = std::fs::remove_file(behind);
     }

@@ -12,7 +12,7 @@ use ipnet::Ipv4Net;
 use crate::BridgeSpec;
 
 pub(super) const PROGRAM: &str = "dnsmasq";
-/// Environment variable with the interface and addresses that dnsmasq was started for; the arguments do not tell.
+/// Environment variable with the interface and addresses that dnsmasq was started for; the arguments do not show them.
 pub(super) const TAG: &str = "BASALT_BRIDGE";
 
 pub(super) struct Files {
@@ -134,8 +134,8 @@ fn option<T: ToString>(name: &str, values: impl IntoIterator<Item = T>) -> Optio
     (!values.is_empty()).then(|| format!("--dhcp-option-force={name},{}", values.join(",")))
 }
 
-/// Subnets and gateways in turn. Clients that are given routes ignore the announced router (RFC 3442), so the default
-/// route is added to them.
+/// Alternating subnets and gateways. Clients that are given routes ignore the announced router (RFC 3442), so the
+/// default route is added to them.
 fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
     let own = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
     let default = own.map(|gateway| (Ipv4Net::default(), gateway));

@@ -1,9 +1,9 @@
 //! Lines for dnsmasq's configuration file that a user has written. dnsmasq reads them when it starts.
 //!
 //! ```text
-//!  given --dnsmasq --test--> taken --start--> in force
+//!  given --dnsmasq --test--> taken --start--> applied
 //!             |                 '-- does not start with them --> blamed: it runs without them, and tries again later
-//!             '-- refused: the lines taken before stay in force
+//!             '-- refused: the lines taken before stay applied
 //! ```
 
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub(super) fn blame(state: &State, spec: &BridgeSpec, lines: &str) -> Error {
 }
 
 fn not_applied(spec: &BridgeSpec, why: &str) -> Error {
-    Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not in force: {why}") }
+    Error::Partial { bridge: spec.name.clone(), mistake: format!("{RAW_DNSMASQ} is not applied: {why}") }
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
         runner.on_prefix(&["dnsmasq"], Answer::ok("")).on_prefix(&["dnsmasq"], bad);
         take_lines(&runner, &state, &spec("no-resolv")).await.unwrap();
         let why = take_lines(&runner, &state, &spec("nonsense")).await.unwrap_err().to_string();
-        assert_eq!(why, "bridge br0: raw.dnsmasq is not in force: dnsmasq: bad option at line 1");
+        assert_eq!(why, "bridge br0: raw.dnsmasq is not applied: dnsmasq: bad option at line 1");
         assert_eq!(state.read(TAKEN).unwrap().as_deref(), Some("no-resolv"));
         // Lines that dnsmasq did not start with are not tried again at once, unless they are set again.
         blame(&state, &spec("port=1"), "port=1");

@@ -23,7 +23,7 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
         if known || find(&port.name).await?.is_none() {
             ports.push((port, text.as_str()))
         } else {
-            done = done.and(Err(refuse(spec, port, "exists already: give only its name")))
+            done = done.and(Err(refuse(spec, port, "exists already: specify only its name")))
         }
     }
     if ports.is_empty() {

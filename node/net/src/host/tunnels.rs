@@ -33,7 +33,7 @@ pub(super) async fn ensure(state: &State, bridge: &Link, spec: &BridgeSpec) -> R
         if is_free(name) {
             ports.push((name, tunnel))
         } else {
-            done = done.and(Err(refuse(spec, name, "cannot be made: another interface has its name")))
+            done = done.and(Err(refuse(spec, name, "cannot be created: another interface has its name")))
         }
     }
     let names: Vec<&str> = ports.iter().map(|(name, _)| name.as_str()).collect();
@@ -105,21 +105,21 @@ async fn way_out(tunnel: &Tunnel, links: &[Link]) -> Result<Option<u32>, String>
     let Protocol::Vxlan { interface, .. } = &tunnel.protocol else { return Ok(None) };
     if let Some(name) = interface {
         let index = links.iter().find(|link| link.name == name.as_str()).map(|link| link.index);
-        return index.map(Some).ok_or_else(|| format!("cannot be made: there is no interface {name}"));
+        return index.map(Some).ok_or_else(|| format!("cannot be created: there is no interface {name}"));
     }
     if !tunnel.remote.is_multicast() {
         return Ok(None);
     }
     match netlink::default_link(tunnel.remote.is_ipv4()).await {
         Ok(Some(index)) => Ok(Some(index)),
-        Ok(None) => Err("cannot be made: set its interface, as there is no default route".into()),
-        Err(error) => Err(format!("cannot be made: the host's routes cannot be listed: {error}")),
+        Ok(None) => Err("cannot be created: set its interface, as there is no default route".into()),
+        Err(error) => Err(format!("cannot be created: cannot list the host's routes: {error}")),
     }
 }
 
 fn reason(error: &io::Error) -> String {
     match error.raw_os_error() {
-        Some(nix::libc::EEXIST) => "another tunnel of this host has the same ends, or the same id and port".into(),
+        Some(nix::libc::EEXIST) => "another tunnel on this host has the same endpoints, or the same id and port".into(),
         Some(_) | None => error.to_string(),
     }
 }

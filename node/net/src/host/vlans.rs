@@ -30,7 +30,7 @@ impl Host {
         let master = find(bridge).await?.ok_or_else(|| missing(bridge))?.index;
         let index = find(port).await?.ok_or_else(|| missing(port))?.index;
         if !netlink::filters_vlans(master).await.map_err(failed(bridge, "look it up"))? {
-            let mistake = format!("it does not filter VLANs, so {port} cannot have any there");
+            let mistake = format!("it has no VLAN filtering, so {port} cannot use VLANs on it");
             return Err(Error::Invalid { bridge: bridge.clone(), mistake });
         }
         // Down until it has its VLANs: the bridge first puts it into the default one.

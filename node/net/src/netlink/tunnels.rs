@@ -1,4 +1,4 @@
-//! Tunnels: interfaces that carry Ethernet over IP.
+//! Tunnels: interfaces that encapsulate Ethernet in IP.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,7 +11,7 @@ use rtnetlink::{LinkGre, LinkGre6, LinkVxlan};
 use super::with;
 use crate::IfName;
 
-/// How often packets of a tunnel over IPv6 may be put into others on their way, as `ip link` sets it (RFC 2473).
+/// How often packets of a tunnel over IPv6 may be further encapsulated in transit, as `ip link` sets it (RFC 2473).
 const ENCAPSULATIONS: u8 = 4;
 
 /// The request for a tunnel. Packets leave by the interface `link`, or as the host routes them.

@@ -54,7 +54,7 @@ fn guests_do_not_choose_their_names() {
         let theirs = other.dhcp(&bed, "web");
         stranger.dhcp(&bed, "web");
         let resolve = |name: &str| web.try_run(&format!("busybox nslookup -type=a {name} 10.83.7.1"));
-        // dnsmasq reads its files a moment after it was told to.
+        // dnsmasq reads its files shortly after it is notified.
         let known = async |name: &str, address: &str| {
             let deadline = Instant::now() + Duration::from_secs(5);
             while !resolve(name).is_ok_and(|found| found.contains(address)) {

@@ -20,7 +20,7 @@ async fn ports(host: &Host) -> Vec<String> {
     ports
 }
 
-/// The reason why something is not in force, although guests can use the bridge.
+/// Why something is not applied, although guests can use the bridge.
 fn partial(done: Result<(), Error>) -> String {
     match done {
         Err(error @ Error::Partial { .. }) => error.to_string(),
@@ -291,7 +291,7 @@ fn a_bad_line_does_not_stop_dnsmasq() {
         assert!(daemon.is_some());
         let why = partial(host.ensure_bridge(&with("nonsense=1")).await);
         assert!(why.contains("bad option at line 1"), "{why}");
-        assert_eq!(bed.daemon("bas0"), daemon, "the earlier lines stay in force");
+        assert_eq!(bed.daemon("bas0"), daemon, "the earlier lines stay applied");
         // dnsmasq accepts this line, but does not start with it: the host has no such address.
         for _ in 0..2 {
             let why = partial(host.ensure_bridge(&with("listen-address=192.0.2.99")).await);

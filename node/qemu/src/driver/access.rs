@@ -99,17 +99,17 @@ impl GuestAccess for QemuDriver {
     }
 
     async fn console_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
-        console::log(&self.known(id)?).map_err(step(id, "read the log of the console"))
+        console::log(&self.known(id)?).map_err(step(id, "read the console log"))
     }
 
     async fn clear_console_log(&self, id: InstanceId) -> Result<(), Error> {
-        console::clear(&self.known(id)?).map_err(step(id, "clear the log of the console"))
+        console::clear(&self.known(id)?).map_err(step(id, "clear the console log"))
     }
 
     async fn engine_log(&self, id: InstanceId) -> Result<Vec<u8>, Error> {
         match std::fs::read(self.known(id)?.file("qemu.log")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            other => other.map_err(step(id, "read the log of QEMU")),
+            other => other.map_err(step(id, "read the QEMU log")),
         }
     }
 }

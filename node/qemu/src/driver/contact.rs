@@ -1,4 +1,4 @@
-//! Contact with the agent of a guest whose vsock(7) a program carries.
+//! Contact with the agent of a guest whose vsock(7) is provided by a program.
 //!
 //! vhost-device-vsock stops serving its guest, without a word, if somebody connects while the guest's driver begins to use the
 //! device, or while the VM is paused. All later connections wait for nothing. So one task for each VM connects first,
@@ -77,7 +77,8 @@ impl Sought {
     }
 }
 
-/// Waits until the guest's agent listens. Where the kernel carries vsock, only waits while a guest that is not new is paused.
+/// Waits until the guest's agent listens. Where the kernel provides vsock, waits only while a guest that is not new is
+/// paused.
 pub(super) async fn find(host: &Host, id: InstanceId, device: Device) {
     if device == Device::Unknown {
         until_runs(host, id).await;
@@ -130,13 +131,13 @@ async fn seek(host: &Host, id: InstanceId, mut device: Device, time_limit: Durat
             Port::NoDriver if device == Device::Unknown => Device::Dead,
             Port::NoDriver if writes < missed_after => Device::New,
             Port::NoDriver => {
-                tracing::info!(instance = %id, "the guest does not use its vsock device: it gets another one");
+                tracing::info!(instance = %id, "the guest is not using its vsock device: replacing it with another one");
                 // The guest may only be slow, or have no driver at all.
                 missed_after = missed_after.saturating_mul(2);
                 Device::Dead
             }
             Port::Silent => {
-                tracing::info!(instance = %id, "the guest's vsock does not answer: it gets another one");
+                tracing::info!(instance = %id, "the guest's vsock is not responding: replacing it with another one");
                 Device::Dead
             }
         };
@@ -194,7 +195,7 @@ async fn replace(host: &Host, id: InstanceId) {
         if unserved == ATTEMPTS {
             unserved = 0;
             if let Err(error) = start_program(host, id).await {
-                tracing::warn!(instance = %id, error = chain(&*error), "cannot start the program for the guest's vsock again");
+                tracing::warn!(instance = %id, error = chain(&*error), "cannot restart the guest's vsock helper");
             }
         }
         tokio::time::sleep(backoff.next_delay()).await;

@@ -51,7 +51,7 @@ pub(crate) struct VmRecord {
     /// Those that it can gain and lose. `None` if it was started before they were listed.
     #[serde(default)]
     pub(crate) devices: Option<Devices>,
-    /// Whether it goes on with what it had in memory, but has not run yet. Its interfaces may be down.
+    /// Whether it resumes with its memory state, but has not run yet. Its interfaces may be down.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) arrives: bool,
     /// Whether its agent is not asked for what it measures.
@@ -60,7 +60,7 @@ pub(crate) struct VmRecord {
     /// The NUMA nodes of this host that it is confined to, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nodes: Vec<u32>,
-    /// The USB devices that it is to have whenever they are plugged into the host, by name.
+    /// The USB devices that it should have whenever they are plugged into the host, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) usb: BTreeMap<String, UsbFilter>,
 }
@@ -111,11 +111,11 @@ impl QemuDriver {
         let start = start.or(last.as_ref().map(|last| last.start)).unwrap_or(0);
         let mut settled = Run { last, starting: None };
         if let Some(process) = process_of(&directory) {
-            // QEMU may still be creating the machine: then the guest has not run.
+            // QEMU may still be creating the VM: then the guest has not run.
             let asked =
                 async { Qmp::connect(&directory.file("qmp.sock"), START_TIMEOUT).await?.run(&QueryStatus {}).await };
             match asked.await {
-                // Nor has one whose memory was on its way: this agent cannot receive the rest.
+                // Nor has one whose memory was in transit: this agent cannot receive the rest.
                 Ok(status) if matches!(status.status, RunState::Prelaunch | RunState::Inmigrate) => {
                     self.clean_up(id).await?;
                 }

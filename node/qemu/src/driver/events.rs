@@ -37,7 +37,7 @@ pub(super) enum EventsSince {
     Start,
     /// The guest may have rebooted before.
     Now,
-    /// The guest goes on with memory that was saved long ago.
+    /// The guest resumes from memory that was saved long ago.
     Save,
 }
 
@@ -86,7 +86,7 @@ async fn listen(
 ) {
     while process.alive() {
         if let Err(error) = receive(host, wakeups, id, &mut since).await {
-            tracing::debug!(instance = %id, error = chain(&error), "lost the connection for QEMU's events");
+            tracing::debug!(instance = %id, error = chain(&error), "lost the QEMU event connection");
         }
         tokio::time::sleep(RETRY).await;
     }
@@ -113,7 +113,7 @@ async fn receive(
             // A guest can say so again and again.
             "GUEST_PANICKED" if crash::told(&host.directory(id)).is_none() => {
                 if let Err(error) = crash::begin(&host.directory(id)) {
-                    tracing::warn!(instance = %id, %error, "cannot write down that the guest has crashed");
+                    tracing::warn!(instance = %id, %error, "cannot record the guest crash");
                 }
                 let _ = wakeups.send(Event { id }).await;
             }
@@ -148,7 +148,7 @@ async fn empty_drives(host: &Host, id: InstanceId) {
     // Guests eject the CD with their agent at each boot, and need it at the next one.
     let stays = host.vm_record(id).ok().and_then(|record| record.agent_cd().map(Plugged::id));
     if let Err(error) = take_ejected(&host.directory(id).file("qmp.sock"), stays).await {
-        tracing::warn!(instance = %id, error = chain(&error), "the guest may find an ejected CD again when it reboots");
+        tracing::warn!(instance = %id, error = chain(&error), "an ejected CD may reappear when the guest reboots");
     }
 }
 
@@ -171,12 +171,12 @@ async fn update_share(host: &Host, id: InstanceId) {
     let began = agent_status::end(&host.directory(id)).await;
     let written = spawn_blocking("qemu share", move || mark_templates_written(&share, began)).await;
     if let Ok(Err(error)) = written {
-        tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files once more");
+        tracing::warn!(instance = %id, error = chain(&error), "the guest may write its template files again");
     }
     if record.agent_cd().is_some()
         && let Err(error) = cd::write(&*host.runner, &record.state).await
     {
-        tracing::warn!(instance = %id, error = chain(&*error), "cannot renew the CD with the guest's agent");
+        tracing::warn!(instance = %id, error = chain(&*error), "cannot regenerate the guest's agent CD");
     }
 }
 

@@ -50,8 +50,8 @@ fn options(readonly: bool) -> &'static str {
 }
 
 impl QemuDriver {
-    /// Unmounts the directories that a running guest is about to lose: those of its devices that are neither `wanted` nor
-    /// `unknown`. Updates the list for its agent. Returns the directories that it is to have.
+    /// Unmounts the directories that a running guest is about to lose: those of its devices that are neither `wanted`
+    /// nor `unknown`. Updates the list for its agent. Returns the directories that it should have.
     pub(super) async fn leave_directories(
         &self,
         guest: &GuestSpec,

@@ -31,7 +31,7 @@ impl QemuDriver {
     pub(super) fn open_calls(&self, id: InstanceId) -> Result<(), Error> {
         let (directory, user) = (self.directory(id), hardware::user(id));
         let opened = self.sockets.open(id, directory.path(), &vsock::host(directory.path(), HOST_PORT), [user; 2]);
-        opened.map_err(step(id, "make the socket of the guest API"))
+        opened.map_err(step(id, "create the socket of the guest API"))
     }
 
     /// Lets programs in a running guest call, or no longer. An agent that does not answer does so when it starts.
@@ -44,7 +44,7 @@ impl QemuDriver {
                 return Ok(());
             }
             if let Err(error) = self.host.set_access(guest.id, &access).await {
-                tracing::info!(instance = %guest.id, %error, "the guest API changes when its agent starts");
+                tracing::info!(instance = %guest.id, %error, "the guest API change takes effect when the guest agent starts");
             }
             write_access(&share, &access).map_err(|error| step(guest.id, "write the share")(io::Error::other(error)))
         };
@@ -55,12 +55,13 @@ impl QemuDriver {
 }
 
 impl Host {
-    /// Tells the agent of a guest that goes on with saved memory what it may ask now: it has not read its share again.
+    /// Notifies the agent of a guest that resumes from saved memory of what it may request now: it has not reread its
+    /// share.
     pub(super) async fn renew_access(&self, id: InstanceId) {
         let share = self.vm_record(id).map(|record| record.state.join("config"));
         let Some(access) = share.ok().and_then(|share| read_access(&share)) else { return };
         if let Err(error) = self.set_access(id, &access).await {
-            tracing::info!(instance = %id, %error, "the guest API stays as it was saved until its agent starts");
+            tracing::info!(instance = %id, %error, "the guest API keeps its saved settings until the guest agent starts");
         }
     }
 
@@ -82,7 +83,7 @@ impl GuestCalls for QemuDriver {
         }
         if Vsock::of_host() == Vsock::Kernel {
             let accepting = accept(Arc::clone(&self.host), self.sockets.sender());
-            self.kernel_calls.get_or_init(|| spawn("calls through the kernel", accepting));
+            self.kernel_calls.get_or_init(|| spawn("kernel vsock connections", accepting));
         }
         Some(calls)
     }
@@ -115,7 +116,7 @@ async fn accept(host: Arc<Host>, calls: mpsc::Sender<Call>) {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a call of a virtual machine");
+                tracing::warn!(%error, "cannot accept a connection from a VM");
                 tokio::time::sleep(RETRY).await;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Machines whose memory the host merges: it keeps pages only once that are alike in several of them (KSM).
+//! VMs whose memory the host merges: pages that are identical in several of them are stored only once (KSM).
 //!
 //! The kernel merges only memory that no other program shares. So such a VM cannot have devices that programs beside QEMU
 //! serve.
@@ -12,7 +12,7 @@ use crate::vsock::Vsock;
 /// Says whether the kernel merges pages.
 pub(super) const SWITCH: &str = "/sys/kernel/mm/ksm/run";
 
-/// Checks that no program needs the memory of a VM that is to be merged.
+/// Checks that no program needs the memory of a VM that will use merging.
 pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
     if let Some(directory) = disks.iter().find(|disk| disk.path.is_some()) {
         let why = format!("the VM also has the directory {}, which needs shared memory: remove one", directory.device);
@@ -28,8 +28,8 @@ pub(super) fn check(disks: &[Disk], vsock: &Vsock) -> Result<(), Error> {
     }
 }
 
-/// Has the kernel merge pages, unless its administrator has said something else. It goes on when the VM has ended: others
-/// may rely on it.
+/// Enables page merging in the kernel, unless the administrator has configured otherwise. It continues after the VM has
+/// stopped: others may rely on it.
 pub(super) fn begin(switch: &Path) -> std::io::Result<()> {
     match std::fs::read_to_string(switch)?.trim() {
         "0" => std::fs::write(switch, "1"),

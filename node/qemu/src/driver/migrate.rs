@@ -1,7 +1,7 @@
-//! Moves of running machines: see [`basalt_driver::migrate`].
+//! Live migration: see [`basalt_driver::migrate`].
 //!
 //! ```text
-//!   old home                                            new home
+//!   source                                              target
 //!     bitmap `changes` on the root disk                   -incoming defer, -S
 //!     copies what has changed, round by round == disk =>  NBD server on its disks: see `changes`
 //!     migrate, pause-before-switchover   == memory ====>  migrate-incoming
@@ -50,14 +50,14 @@ const CHANGES: &str = "changes";
 /// How often QEMU is asked how far it is while the VM is paused, and while it runs.
 const SOON: Duration = Duration::from_millis(2);
 const LOOK: Duration = Duration::from_millis(10);
-/// Sent on the line of the disk once the old home uses it.
+/// Sent on the disk's connection once the source uses it.
 const READY: u8 = 1;
 /// Socket for what has changed on a disk.
 const DISK_SOCKET: &str = "disk.sock";
 /// The device that is the root disk.
 const ROOT: &str = "root";
 
-/// What carries the vsock of a VM, in its description.
+/// What provides a VM's vsock, in its description.
 const KERNEL: &str = "kernel";
 const PROGRAM: &str = "program";
 
@@ -109,7 +109,7 @@ fn pump(name: &'static str, engine: UnixStream, line: Box<dyn ByteStream>) -> Ta
         let (mut engine, mut line) = (engine, line);
         if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut engine, &mut line, 256 << 10, 256 << 10).await
         {
-            tracing::debug!(name, %error, "a connection of a VM that moves has ended");
+            tracing::debug!(name, %error, "a connection of a migrating VM has ended");
         }
     })
 }
@@ -121,7 +121,7 @@ fn pair() -> std::io::Result<(std::fs::File, UnixStream)> {
     Ok((std::fs::File::from(std::os::fd::OwnedFd::from(theirs)), UnixStream::from_std(ours)?))
 }
 
-/// How far a move is, if it goes on; `None` once it is in the state that is waited for.
+/// The progress of an ongoing migration; `None` once it is in the awaited state.
 fn went_on(seen: Migration, wanted: &str) -> Result<Option<Migration>, String> {
     match seen.status.as_deref() {
         Some(status) if status == wanted => Ok(None),
@@ -131,7 +131,7 @@ fn went_on(seen: Migration, wanted: &str) -> Result<Option<Migration>, String> {
 }
 
 impl QemuDriver {
-    /// Lets a paused VM run: after a pause, at its new home, or at the old one if its move has failed.
+    /// Resumes a paused VM: after a pause, on the target, or on the source if its migration failed.
     pub(super) async fn resume_guest(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
         self.forget_memory(id).await?;
@@ -161,7 +161,7 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// Checks that a VM has a disk as its new home will make it. Otherwise, what it writes would be lost, or get onto
+    /// Checks that a VM's disk matches what the target will create. Otherwise, its writes would be lost, or go to
     /// another disk.
     fn check_disk(&self, id: InstanceId, disk: &Disk) -> Result<(), Error> {
         let devices = self.host.vm_record(id)?.devices;
@@ -172,7 +172,7 @@ impl QemuDriver {
             Ok(())
         } else {
             Err(Error::Unsupported(format!(
-                "device {} was added or changed, and the VM does not have it like that: restart it first",
+                "device {} was added or changed, but this is not applied to the VM: restart it first",
                 disk.device
             )))
         }
@@ -192,7 +192,7 @@ impl QemuDriver {
         let vm = self.host.vm_record(id)?;
         let cannot = |why: String| Error::Unsupported(format!("{refusal}: {why}"));
         let devices = vm.devices.as_ref();
-        let devices = devices.ok_or_else(|| cannot("an earlier release has started it: restart it first".into()))?;
+        let devices = devices.ok_or_else(|| cannot("it was started by an earlier release: restart it first".into()))?;
         if let Some(why) = devices.anchor() {
             return Err(cannot(why));
         }
@@ -228,13 +228,13 @@ impl QemuDriver {
 
 fn parse<T: DeserializeOwned>(description: &str) -> Result<T, Error> {
     serde_json::from_str(description)
-        .map_err(|error| Error::Unsupported(format!("the VM's description is not understood: {error}")))
+        .map_err(|error| Error::Unsupported(format!("cannot parse the VM's description: {error}")))
 }
 
 #[async_trait]
 impl Migratable for QemuDriver {
     async fn describe(&self, id: InstanceId) -> Result<String, Error> {
-        let description = self.describe_guest(id, "it cannot be moved while it runs").await?;
+        let description = self.describe_guest(id, "it cannot be live-migrated").await?;
         serde_json::to_string(&description).map_err(|error| Error::Host(error.to_string()))
     }
 
@@ -242,7 +242,7 @@ impl Migratable for QemuDriver {
         let there: Description = parse(description)?;
         let here = self.description(there.vm.clone(), String::new()).await?;
         match unfit(&there, &here) {
-            Some(why) => Err(Error::Host(format!("this member cannot take over the running machine: {why}"))),
+            Some(why) => Err(Error::Host(format!("this member cannot take over the running VM: {why}"))),
             None => Ok(()),
         }
     }
@@ -310,7 +310,7 @@ impl Migratable for QemuDriver {
 
     async fn stay(&self, id: InstanceId) -> Result<(), Error> {
         if self.host.vm_record(id).is_ok_and(|record| record.arrives) {
-            // It was about to go on with saved memory when the agent was killed.
+            // It was about to resume from saved memory when the agent was killed.
             return self.resume_guest(id).await;
         }
         self.forget_memory(id).await?;

@@ -3,8 +3,8 @@
 //! ```text
 //!   machine.json   lists each device from before it is plugged in until nothing is left of it
 //! ```
-//! After a crash, or when a guest releases a device too late, QEMU may lack a device that is listed. The VM then
-//! does not follow its configuration, and the next change begins with the removal of what is left of the device.
+//! After a crash, or when a guest releases a device too late, a listed device may be missing in QEMU. The VM then does
+//! not match its configuration, and the next change first removes what is left of the device.
 //!
 //! Each device follows by itself: the VM keeps what it has of one that fails, and the agent tries that again. One
 //! that QEMU refuses in place of another waits for the next start: with each attempt, the guest would lose the other
@@ -49,8 +49,8 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 type Failures = BTreeMap<String, String>;
 
 impl QemuDriver {
-    /// Gives a running VM the devices of a new configuration, and tells it of disks that have grown. Returns why
-    /// some have not changed.
+    /// Gives a running VM the devices of a new configuration, and notifies it of disks that have grown. Returns why
+    /// some devices have not changed.
     pub(super) async fn change_devices(&self, guest: &GuestSpec) -> Result<Vec<Error>, Error> {
         let id = guest.id;
         let record = VmRecord { usb: usb_filters(guest.vm()?), ..self.host.vm_record(id)? };
@@ -94,7 +94,8 @@ impl QemuDriver {
         Ok(errors)
     }
 
-    /// Whether QEMU lacks a device that is listed, or the host has other USB devices for it by now. `false` if it does not answer.
+    /// Whether a listed device is missing in QEMU, or the host now has other USB devices for it. `false` if it does not
+    /// answer.
     pub(super) async fn lacks_device(&self, id: InstanceId) -> bool {
         let Ok(VmRecord { devices: Some(devices), usb, .. }) = self.host.vm_record(id) else { return false };
         let has_changed = |(name, filter): (String, UsbFilter)| {
@@ -110,7 +111,7 @@ impl QemuDriver {
     }
 }
 
-/// The USB devices that a VM is to have, by name.
+/// The USB devices that a VM should have, by name.
 pub(super) fn usb_filters(vm: &Vm) -> BTreeMap<String, UsbFilter> {
     let filters = vm.passthrough.iter().filter_map(|(name, hardware)| match hardware {
         Passthrough::Usb(filter) => Some((name.clone(), filter.clone())),
@@ -139,7 +140,7 @@ fn check_unlisted(directory: &Directory, wanted: &[Device]) -> Result<(), BoxErr
     if has_all(&String::from_utf8_lossy(&command), wanted) && wanted.iter().all(follows) {
         Ok(())
     } else {
-        Err("an earlier release has started the machine: its devices change at its next start".into())
+        Err("the VM was started by an earlier release: device changes apply at its next start".into())
     }
 }
 
@@ -170,8 +171,8 @@ struct Slots<'a> {
 }
 
 impl Slots<'_> {
-    /// Makes all changes that are possible. The devices with names in `unknown` are wanted too, but cannot be had: the
-    /// machine keeps what it has of them.
+    /// Applies all possible changes. The devices named in `unknown` are requested too, but unavailable: the VM keeps
+    /// what it has of them.
     async fn change(&mut self, wanted: &[Device], unknown: &BTreeSet<&str>) -> Result<Failures, BoxError> {
         let mut failures = self.remove_leftovers().await?;
         self.devices.refused.retain(|(refused, _)| wanted.iter().any(|device| device.is_same(refused)));
@@ -235,7 +236,7 @@ impl Slots<'_> {
             gone.push(held);
         }
         let Err(why) = self.plug(device).await else { return Ok(()) };
-        let why = format!("{}; until its next start, the VM keeps what it had", chain(&*why));
+        let why = format!("{}; until its next start, the VM keeps the previous configuration", chain(&*why));
         self.devices.refused.push((device.clone(), why.clone()));
         self.restore(&gone).await;
         Err(why.into())
@@ -250,7 +251,7 @@ impl Slots<'_> {
         }
     }
 
-    /// Removes what is left of devices that QEMU lacks. Returns why that fails.
+    /// Removes what is left of devices that are missing in QEMU. Returns the reasons for failures.
     async fn remove_leftovers(&mut self) -> Result<Failures, BoxError> {
         let found = names(&mut self.qmp).await?;
         let is_gone = |held: &&Plugged| !found.contains(&held.id());
@@ -268,10 +269,10 @@ impl Slots<'_> {
     async fn plug(&mut self, device: &Device) -> Result<(), BoxError> {
         let new = Plugged { place: self.devices.free_place(device), device: disks::as_plugged(device) };
         if !self.devices.has_place(&new) {
-            return Err("all ports of the VM are taken: it gets the device at its next start".into());
+            return Err("all ports of the VM are in use: the device is added at its next start".into());
         }
         if self.devices.merges_memory && matches!(device, Device::FileSystem(_)) {
-            return Err("the VM has started with limits.memory.merge: it gets the directory at its next start".into());
+            return Err("the VM was started with limits.memory.merge: the directory is added at its next start".into());
         }
         self.devices.plugged.push(new.clone());
         let made = match self.write() {
@@ -282,10 +283,11 @@ impl Slots<'_> {
             && let Err(error) = self.unplug(&new).await
         {
             // The next change begins with it.
-            tracing::warn!(device = device.name(), error = chain(&*error), "cannot remove what is left of a device");
+            tracing::warn!(device = device.name(), error = chain(&*error), "cannot clean up after a device");
         }
         made?;
-        // At once, as other devices may take long. What fails is tried again with those of all disks, and told then.
+        // Immediately, as other devices may be slow. Failures are retried with the changes to all disks, and reported
+        // then.
         self.adjust_disks(std::slice::from_ref(device), &mut Failures::new()).await
     }
 

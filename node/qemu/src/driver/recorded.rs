@@ -1,9 +1,9 @@
-//! Machines keep the hardware of their first start: see [`Recorded`].
+//! VMs keep the hardware of their first start: see [`Recorded`].
 //!
 //! ```text
 //!   start:    record -> command line -> paused VM -> record -> it runs
 //!   change:   devices of the running VM ----------> record
-//!   arrival:  what the old home says -> paused VM -> record
+//!   incoming:  what the source says -> paused VM -> record
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -101,9 +101,9 @@ impl QemuDriver {
             Ok(())
         } else {
             Err(Error::Host(format!(
-                "this member's QEMU lacks the machine type {board}, with which the VM was first started: install a \
-                 release of QEMU that has it, run the VM on another member, or set {HARDWARE_VERSION} to another \
-                 value, which gives it new hardware"
+                "this member's QEMU does not support the machine type {board}, with which the VM was first \
+                 started: install a QEMU release that does, run the VM on another member, or change \
+                 {HARDWARE_VERSION}, which gives it new hardware"
             )))
         }
     }
@@ -134,7 +134,7 @@ impl QemuDriver {
 }
 
 fn no_answer(error: ExecError) -> Error {
-    Error::Host(format!("QEMU does not say what it has: {}", chain(&error)))
+    Error::Host(format!("QEMU does not say what it supports: {}", chain(&error)))
 }
 
 async fn write(id: InstanceId, state: &Path, recorded: Recorded) -> Result<(), Error> {

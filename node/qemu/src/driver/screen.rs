@@ -81,7 +81,7 @@ impl GuestScreen for QemuDriver {
         self.running(id).await?;
         let version = self.version().await.map_err(Error::Host)?;
         if version < WRITES_PNG {
-            let why = format!("QEMU {version} takes no screenshots: upgrade it to {WRITES_PNG} or newer");
+            let why = format!("QEMU {version} does not support screenshots: upgrade it to {WRITES_PNG} or newer");
             return Err(Error::Unsupported(why));
         }
         let taken = async { take(&mut self.qmp(id).await?).await };
@@ -103,7 +103,7 @@ fn read(mut picture: File) -> io::Result<Vec<u8>> {
     let length = picture.metadata()?.len();
     if length > MAX_PICTURE {
         let megabytes = length >> 20;
-        return Err(io::Error::other(format!("it has {megabytes} MiB: choose a smaller screen in the guest")));
+        return Err(io::Error::other(format!("it is {megabytes} MiB: lower the screen resolution in the guest")));
     }
     let mut bytes = Vec::new();
     picture.read_to_end(&mut bytes)?;

@@ -105,7 +105,7 @@ impl QemuDriver {
         // The guest takes memory, or gives it back, while its devices change: clients wait for both.
         let resizing = match check_memory_of(guest) {
             Ok(()) => Some(self.limit_memory(guest).await),
-            // The guest could not start with it, which is told already.
+            // The guest could not start with it, which is already reported.
             Err(_) => None,
         };
         self.change_access(guest).await;
@@ -227,7 +227,8 @@ impl QemuDriver {
         Ok(())
     }
 
-    /// QEMU's command line, and the NUMA nodes in it. If the host lacks something, fails here, before anything is changed.
+    /// QEMU's command line, and the NUMA nodes in it. If something is missing on the host, fails here, before anything
+    /// is changed.
     async fn command(
         &self,
         guest: &GuestSpec,
@@ -239,7 +240,7 @@ impl QemuDriver {
         let Prerequisites { version, program, firmware, is_new_kind } = self.prerequisites(guest).await?;
         if directory.path().as_os_str().len() + LONGEST_SOCKET.len() > SOCKET_PATH {
             let path = directory.path().display();
-            return Err(Error::Host(format!("{path} is too long for sockets in it: choose a shorter state directory")));
+            return Err(Error::Host(format!("{path} is too long for socket paths: choose a shorter state directory")));
         }
         let firmware = match firmware {
             None => None,
@@ -290,21 +291,21 @@ impl QemuDriver {
         if devices.merges_memory
             && let Err(error) = merge::begin(Path::new(merge::SWITCH))
         {
-            tracing::warn!(instance = %id, %error, "this host does not merge the memory of VMs");
+            tracing::warn!(instance = %id, %error, "this host does not merge VM memory");
         }
         record.write(&directory).map_err(step(id, "write the record"))?;
         let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::FILE].into_iter().chain(sockets) {
             ignore_missing(std::fs::remove_file(directory.file(name)))
-                .map_err(step(id, "remove the files of the last start"))?;
+                .map_err(step(id, "remove the files of the previous start"))?;
         }
         for name in ["vsock", "tpm"] {
             ignore_missing(std::fs::remove_dir_all(directory.file(name)))
-                .map_err(step(id, "remove the files of the last start"))?;
+                .map_err(step(id, "remove the files of the previous start"))?;
         }
         // Users may ask why the last run ended only after the next start: `boot.autorestart` does not wait.
         ignore_missing(std::fs::rename(directory.file("qemu.log"), directory.file("qemu.log.old")))
-            .map_err(step(id, "keep the last log"))?;
+            .map_err(step(id, "keep the previous log"))?;
         self.take_hardware(guest, devices).await?;
         if let Vsock::Program(program) = vsock {
             let (user, vsock_id) = (hardware::user(id), guest.vm()?.vsock_id);
@@ -323,7 +324,7 @@ impl QemuDriver {
             server.start(&*self.host.runner).await.map_err(command_error(id, "serve a directory"))?;
         }
         // QEMU inherits a listening socket: we can connect at once, and notice if it ends before it answers.
-        let socket = UnixListener::bind(directory.file("qmp.sock")).map_err(step(id, "make the control socket"))?;
+        let socket = UnixListener::bind(directory.file("qmp.sock")).map_err(step(id, "create the control socket"))?;
         let log = directory.file("qemu.log");
         let command = with_status_file(&directory.file("status"), command);
         let launch = Launch { groups: &groups, log: &log, socket: socket.into(), command };

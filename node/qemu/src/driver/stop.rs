@@ -1,4 +1,4 @@
-//! Ending machines: by their power button, or by force.
+//! Stopping VMs: by their power button, or by force.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl QemuDriver {
         if group.exists() {
             group.remove().await.map_err(step(id, "remove the cgroups"))?;
         }
-        passthrough::give_back(id, &[]).await.map_err(step(id, "give the host its hardware back"))?;
+        passthrough::give_back(id, &[]).await.map_err(step(id, "return passthrough devices to the host"))?;
         if let Some(devices) = self.host.vm_record(id).ok().and_then(|record| record.devices) {
             for interface in devices.interfaces() {
                 let removed = interface.tap().remove(&*self.host.runner).await;

@@ -71,7 +71,7 @@ pub(super) fn words(text: &str) -> Result<Vec<String>, Error> {
         }
     }
     if quote.is_some() {
-        return Err(Error::Unsupported("raw.qemu: a quote is not closed".into()));
+        return Err(Error::Unsupported("raw.qemu: unterminated quote".into()));
     }
     words.extend(word);
     Ok(words)

@@ -86,7 +86,7 @@ impl Device {
     pub(crate) fn built_in(&self) -> Option<&'static str> {
         match self {
             Device::Drive(drive) if drive.io.bus == DiskBus::Sata => Some("this disk on sata"),
-            Device::Pci(device) if device.functions.len() > 1 => Some("this card with several functions"),
+            Device::Pci(device) if device.functions.len() > 1 => Some("this multi-function card"),
             Device::Interface(_) | Device::Drive(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
         }
     }
@@ -164,16 +164,16 @@ impl Device {
     /// Why a VM with it can neither be moved while it runs, nor have its memory saved.
     pub(super) fn anchor(&self) -> Option<String> {
         match self {
-            Device::FileSystem(directory) => {
-                Some(format!("directory {} of its member is shared with it", directory.name))
-            }
+            Device::FileSystem(directory) => Some(format!("host directory {} is shared with it", directory.name)),
             Device::Drive(drive) if drive.io.bus == DiskBus::Nvme => {
                 Some(format!("device {} has {IO_BUS}=nvme, whose state QEMU cannot save", drive.name))
             }
             Device::Interface(Interface { name, bus: NicBus::Usb, .. }) => {
                 Some(format!("device {name} has {}=usb, whose state QEMU cannot save", nic::IO_BUS))
             }
-            Device::Pci(_) | Device::Usb(_) => Some(format!("device {} is hardware of its member", self.name())),
+            Device::Pci(_) | Device::Usb(_) => {
+                Some(format!("device {} is passed through from its member", self.name()))
+            }
             Device::Drive(_) | Device::Interface(_) => None,
         }
     }

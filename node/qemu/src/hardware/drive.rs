@@ -49,7 +49,7 @@ impl Drive {
     pub(crate) fn of_disk(disk: &Disk, revision: u32) -> Result<Self, Error> {
         let device = &disk.device;
         if disk.source.is_dir() {
-            let why = "path is missing: it says where the VM mounts the directory";
+            let why = "path is missing: it specifies where the VM mounts the directory";
             return Err(Error::Unsupported(format!("device {device}: {why}")));
         }
         if device == ROOT {

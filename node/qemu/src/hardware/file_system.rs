@@ -30,7 +30,7 @@ impl FileSystem {
         // As the shell names it: without `//` and `/./`.
         let source: PathBuf = root.join(&disk.within).components().collect();
         if !source.is_dir() {
-            let why = "a virtual machine can mount directories, but no single files";
+            let why = "a virtual machine can mount directories, but not single files";
             return Err(Error::Unsupported(format!("device {device}: source: {why}")));
         }
         if virtiofs::program().is_none() {

@@ -4,8 +4,8 @@
 //!   processors   the VM starts with empty slots for them
 //!   memory       a virtio-mem device, from which the guest takes small blocks, and to which it returns them
 //! ```
-//! Memory modules would need slots, could only go as a whole, and would count for the balloon before the guest uses them. The
-//! device is also the same at each home of a VM, however much the guest has taken.
+//! Memory modules would need slots, could only be removed whole, and would count towards the balloon before the guest
+//! uses them. The device is also the same on every owner of a VM, however much the guest has taken.
 //!
 //! Emulated VMs lack it. When their memory is sent or saved, QEMU 10 looks for changes of the additional part in the wrong
 //! place, and ends.
@@ -24,7 +24,7 @@ pub(crate) const MORE_MEMORY: &str = "more-memory";
 const BLOCK: u64 = 2 << 20;
 /// Linux manages memory in multiples of this.
 const SECTION: u64 = 128 << 20;
-/// Machines with less memory get no more while they run: Linux would set 64 MiB aside for devices that cannot reach it.
+/// VMs with less memory get no more while they run: Linux would reserve 64 MiB for devices that cannot address it.
 const LEAST_MEMORY: u64 = 1 << 30;
 /// How much a VM can get, as a multiple of what it starts with. What Linux needs to manage new memory, it takes from that.
 const GROWTH: u64 = 3;
@@ -66,7 +66,7 @@ impl Headroom {
         Headroom { processors, memory: more / SECTION * SECTION }
     }
 
-    /// How much the VM gets of additional memory that it is to have.
+    /// How much of the requested additional memory the VM gets.
     pub(crate) fn grants(self, wanted: u64) -> u64 {
         wanted.min(self.memory) / BLOCK * BLOCK
     }

@@ -39,8 +39,8 @@ impl Interface {
         Ok(Interface { name, host_name, mac, mtu, bridge, registration, bus: NicBus::Virtio, more_queues: 0 })
     }
 
-    /// Its end on the host. QEMU makes those that a VM starts with, and they end with it. It lacks the rights to make one
-    /// that is plugged in later.
+    /// Its end on the host. QEMU creates those that a VM starts with, and they are removed when it exits. It does not
+    /// have the privileges to create one that is hot-plugged later.
     pub(crate) fn tap(&self) -> Tap {
         let Interface { host_name, mtu, bridge, registration, .. } = self.clone();
         Tap { host_name, mtu, bridge, registration }

@@ -180,14 +180,14 @@ impl Devices {
         }
         match own.first() {
             Some(new) => {
-                let why = format!("device {} was added, and the VM lacks it: restart it first", new.name());
+                let why = format!("device {} was added, but the VM does not have it yet: restart it first", new.name());
                 Err(Error::Unsupported(why))
             }
             None => Ok(Devices { plugged, refused: Vec::new(), ..elsewhere.clone() }),
         }
     }
 
-    /// The first free place for a device. A VM may lack the port: see [`Devices::has_place`].
+    /// The first free place for a device. The VM may not have the port: see [`Devices::has_place`].
     pub(crate) fn free_place(&self, device: &Device) -> usize {
         let mut place = *possible(device).start();
         while !self.is_free(place, device) {
@@ -206,7 +206,7 @@ impl Devices {
         is_there && possible(&plugged.device).contains(&plugged.place)
     }
 
-    /// Checks that a VM has a place for each device that it is to start with.
+    /// Checks that a VM has a place for each device that it will start with.
     pub(crate) fn check_places(&self) -> Result<(), Error> {
         let Some(Plugged { device, .. }) = self.plugged.iter().find(|held| !self.has_place(held)) else {
             return Ok(());
@@ -217,8 +217,8 @@ impl Devices {
         )))
     }
 
-    /// Gives a device that QEMU is to make its queues, if it has any for disks. By itself, QEMU would count the processors, and
-    /// those of a VM that goes on elsewhere, or with saved memory, may have changed since its start.
+    /// Sets the disk queue count, if any, of a device that QEMU will create. By default QEMU uses the processor count,
+    /// which may have changed since the start of a VM that resumes on another host or from saved memory.
     pub(crate) fn set_queues(&self, device: &mut Value) {
         let Some(queues) = self.queues else { return };
         match device["driver"].as_str() {
@@ -231,11 +231,11 @@ impl Devices {
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn anchor(&self) -> Option<String> {
         let tpm = self.tpm.as_ref();
-        let tpm = tpm.map(|name| format!("device {name} is a TPM, which would lose what it has in memory"));
+        let tpm = tpm.map(|name| format!("device {name} is a TPM, which would lose its volatile state"));
         self.plugged.iter().find_map(|held| held.device.anchor()).or(tpm)
     }
 
-    /// What of a running VM's TPM waits for the next start, if it is to have the `wanted` one.
+    /// The TPM change that is deferred until a running VM's next start, given the `wanted` TPM.
     pub(crate) fn tpm_waits(&self, wanted: Option<&String>) -> Option<String> {
         match (&self.tpm, wanted) {
             (None, Some(name)) => Some(format!("device {name}: the VM gets its TPM at its next start")),

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// Flags that do not tell processors apart. KVM provides some of them everywhere. Others come with updates of the
-/// microcode, and protect the VM.
+/// Flags that do not distinguish processors. KVM provides some of them everywhere. Others come with microcode updates
+/// and protect the VM.
 const COMMON: [&str; 14] = [
     "amd_psfd",
     "arat",
@@ -88,10 +88,10 @@ impl Processor {
         }
         if self.address_bits > other.address_bits {
             let (needed, has) = (self.address_bits, other.address_bits);
-            return Some(format!("its processor has physical addresses of {has} bits, not of {needed}"));
+            return Some(format!("its processor has a physical address width of {has} bits, not of {needed}"));
         }
         let missing: Vec<&str> = self.flags.difference(&other.flags).take(5).map(String::as_str).collect();
-        (!missing.is_empty()).then(|| format!("its processor lacks {}", missing.join(", ")))
+        (!missing.is_empty()).then(|| format!("its processor does not support {}", missing.join(", ")))
     }
 
     /// What a VM with this processor has of it on a host with the one `here`.

@@ -29,8 +29,8 @@ pub(crate) struct Recorded {
     /// What it started with last: see [`crate::firmware::record`]. `None` if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) firmware: Option<String>,
-    /// How many slots for processors it has. `None` if it has neither free ones, nor devices for more memory and for crashes, as
-    /// machines of earlier releases.
+    /// Number of processor slots. `None` if the VM has neither free slots nor devices for memory hotplug and crash
+    /// reporting, like VMs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) processor_slots: Option<u32>,
     pub(crate) places: Places,
@@ -49,7 +49,7 @@ impl Recorded {
         }
     }
 
-    /// What a VM was started with before. `None` if it never was, or is to get new hardware.
+    /// What a VM was previously started with. `None` if it was never started, or will get new hardware.
     pub(crate) fn of(vm: &Vm) -> io::Result<Option<Self>> {
         Recorded::read(&vm.state, vm.hardware_version.as_deref())
     }
@@ -59,7 +59,7 @@ impl Recorded {
         Ok(Recorded::last(state)?.filter(|last| last.version.as_deref() == version))
     }
 
-    /// What is recorded, whether the VM is to keep it or not.
+    /// The recorded hardware, whether or not the VM will keep it.
     pub(crate) fn last(state: &Path) -> io::Result<Option<Self>> {
         let path = state.join(VM_HARDWARE);
         let text = match std::fs::read(&path) {
@@ -70,7 +70,7 @@ impl Recorded {
             Ok(recorded) => Ok(Some(recorded)),
             // Backups from elsewhere may hold anything. A VM that does not start is worse than new hardware.
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot read which hardware a VM had; it gets new hardware");
+                tracing::warn!(path = %path.display(), %error, "cannot read a VM's hardware record; it gets new hardware");
                 Ok(None)
             }
         }

@@ -1,5 +1,5 @@
-//! Devices of a VM that goes on with saved memory. Its system knows those that it had then, so it gets the same. What has
-//! changed in its configuration since then follows once it runs, as for any running VM.
+//! Devices of a VM that resumes from saved memory. The guest OS expects the devices that it had then, so it gets the
+//! same ones. Later configuration changes are applied once it runs, as for any running VM.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -27,7 +27,7 @@ impl Devices {
             let name = device.name();
             let found = own.iter().position(|own| own.name() == name).map(|at| own.remove(at));
             let found = found.and_then(|own| known_as(own, device, is_same_file));
-            let lost = || Error::Unsupported(format!("device {name} was removed or replaced since then"));
+            let lost = || Error::Unsupported(format!("device {name} was removed or replaced in the meantime"));
             plugged.push(Plugged { place: *place, device: found.ok_or_else(lost)? });
         }
         Ok(Devices { plugged, refused: Vec::new(), ..saved.clone() })

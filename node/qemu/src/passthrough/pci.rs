@@ -58,7 +58,7 @@ impl PciDevice {
                 && has(*address, "device", filter.product)
         };
         let card = match all.iter().copied().filter(matches).collect::<Vec<_>>()[..] {
-            [] => return Err("this member has no such graphics card: `lspci -nn` lists those that it has".into()),
+            [] => return Err("this member has no such graphics card: `lspci -nn` lists the available ones".into()),
             [card] => card,
             ref several => return Err(format!("the cards {} all match: choose one with the key pci", listed(several))),
         };
@@ -94,13 +94,13 @@ impl PciDevice {
             claims.stake(&key(group), owner, |_| ())?;
             let leaving = leaving(sysfs, group, &owner.functions)?;
             if !sysfs.join("bus/pci/drivers").join(DRIVER).exists() {
-                return Err(format!("this member's kernel lacks the driver {DRIVER}"));
+                return Err(format!("this member's kernel does not have the {DRIVER} driver"));
             }
             claims.stake(&key(group), owner, |claim| claim.functions.extend(&leaving))?;
             for address in leaving {
                 let bound = bind(sysfs, address, DRIVER).map_err(|error| format!("cannot take {address}: {error}"));
                 if bound.is_err() || driver(sysfs, address).as_deref() != Some(DRIVER) {
-                    return bound.and(Err(format!("{DRIVER} does not take {address}: the kernel's log says why")));
+                    return bound.and(Err(format!("{DRIVER} does not take {address}: see the kernel log")));
                 }
             }
             // For a QEMU that runs already, and has given up its rights. The file ends with the group's last device.
@@ -127,7 +127,7 @@ pub(super) fn give_back(sysfs: &Path, functions: &[PciAddress]) -> io::Result<()
     present.into_iter().try_for_each(|address| probe(sysfs, address, ""))
 }
 
-/// Returns the functions of a group that have to leave their drivers for a VM that is to have the `wanted` ones.
+/// Returns the functions of a group that must be unbound from their drivers to assign the `wanted` ones to a VM.
 ///
 /// # Errors
 /// The host uses one of them, or has another one of the group.
@@ -138,8 +138,8 @@ fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Ve
     for address in others.into_iter().filter(|address| !is_of_class(sysfs, *address, BRIDGE)) {
         if let Some(driver) = driver(sysfs, address).filter(|driver| !PASSIVE.contains(&driver.as_str())) {
             return Err(format!(
-                "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): give the VM that \
-                 one, too, or put the card into another slot"
+                "it shares IOMMU group {group} with {address}, which this member uses (driver {driver}): pass \
+                 that device through as well, or move the card to another slot"
             ));
         }
     }
@@ -151,10 +151,10 @@ fn leaving(sysfs: &Path, group: u32, wanted: &BTreeSet<PciAddress>) -> Result<Ve
 fn function(sysfs: &Path, address: PciAddress) -> Result<Function, String> {
     let directory = directory(sysfs, address);
     if !directory.exists() {
-        return Err(format!("this member has no PCI device {address}: `lspci` lists those that it has"));
+        return Err(format!("this member has no PCI device {address}: `lspci` lists the available ones"));
     }
     if is_of_class(sysfs, address, BRIDGE) {
-        return Err(format!("{address} is a bridge: name the device behind it"));
+        return Err(format!("{address} is a bridge: specify the device behind it"));
     }
     let group = std::fs::read_link(directory.join("iommu_group")).ok().and_then(|group| file_name(&group).parse().ok());
     let group = group.ok_or_else(|| {

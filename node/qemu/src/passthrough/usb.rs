@@ -50,7 +50,7 @@ impl UsbDevice {
         let mut found: Vec<Self> =
             entries(&sysfs.join("bus/usb/devices")).into_iter().filter(matches).filter_map(read).collect();
         match found.len() {
-            0 if filter.required => Err("this member has no such USB device: `lsusb` lists those that it has".into()),
+            0 if filter.required => Err("this member has no such USB device: `lsusb` lists the available ones".into()),
             0 | 1 => Ok(found.pop()),
             count => {
                 Err(format!("{count} USB devices match: choose one with the key serial, or with busnum and devnum"))

@@ -59,7 +59,7 @@ commands! {
     /// Its arguments are those of `-blockdev`.
     BlockdevAdd { #[serde(flatten)] node: Value } = "blockdev-add" -> Done;
     BlockdevDel { node_name: String } = "blockdev-del" -> Done;
-    /// Tells the guest that a disk has grown to `size` bytes.
+    /// Notifies the guest that a disk has grown to `size` bytes.
     BlockResize { node_name: String, size: u64 } = "block_resize" -> Done;
     /// Limits what the guest may read from a disk, and write to it.
     BlockSetIoThrottle { id: String, #[serde(flatten)] limits: Value } = "block_set_io_throttle" -> Done;
@@ -112,7 +112,7 @@ commands! {
     MigrateContinue { state: &'static str } = "migrate-continue" -> Done;
     MigrateCancel {} = "migrate_cancel" -> Done;
     QueryMigrate {} = "query-migrate" -> Migration;
-    /// Tells switches where the VM's interfaces are now.
+    /// Announces the new location of the VM's interfaces to switches.
     AnnounceSelf { #[serde(flatten)] rounds: Value } = "announce-self" -> Done;
 }
 
@@ -190,7 +190,7 @@ pub(crate) struct MemoryDeviceData {
     pub(crate) id: Option<String>,
     /// How much the guest has, in bytes.
     pub(crate) size: u64,
-    /// How much it is to have, if it decides on that.
+    /// The requested amount, subject to the guest's cooperation.
     pub(crate) requested_size: u64,
 }
 
@@ -273,11 +273,11 @@ impl RunState {
             | RunState::FinishMigrate
             | RunState::Postmigrate => None,
             RunState::IoError => Some(
-                "the VM was paused because its disk failed, as when the storage pool is full: free some space, \
-                 then start the VM to continue",
+                "the VM was paused after a disk error, for example because the storage pool is full: free some \
+                 space, then start the VM to resume it",
             ),
-            RunState::GuestPanicked => Some("the guest's system crashed (panic): its console log says why"),
-            RunState::Halted => Some("QEMU stopped the VM after an error; its log may say why"),
+            RunState::GuestPanicked => Some("the guest's OS crashed (panic): see its console log"),
+            RunState::Halted => Some("QEMU stopped the VM after an error; see its log"),
         }
     }
 }

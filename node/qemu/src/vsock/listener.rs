@@ -1,4 +1,4 @@
-//! Connections from all guests whose vsock(7) the host's kernel carries.
+//! Connections from all guests whose vsock(7) is provided by the host kernel.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};

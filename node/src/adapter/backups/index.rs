@@ -60,7 +60,7 @@ pub(super) fn read_config(text: &[u8]) -> Result<Config, PortError> {
 
 /// Refuses an index that describes something else than its type says.
 pub(super) fn check(index: &Index) -> Result<(), PortError> {
-    let why = "the index of the backup describes something else than its type says";
+    let why = "the backup index describes something else than its declared type";
     let is_volume = index.kind == CUSTOM;
     if index.config.container.is_some() == is_volume { Err(PortError::Invalid(why.into())) } else { Ok(()) }
 }
@@ -70,14 +70,14 @@ fn is_whole(config: &Config) -> bool {
 }
 
 fn utf8(text: &[u8]) -> Result<&str, PortError> {
-    std::str::from_utf8(text).map_err(|_| PortError::Invalid("the index of the backup is not text".into()))
+    std::str::from_utf8(text).map_err(|_| PortError::Invalid("the backup index is not text".into()))
 }
 
 /// The parser bounds depth, aliases and the number of values by itself.
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, PortError> {
     let invalid = |error: serde_saphyr::Error| {
         let why: String = error.to_string().lines().next().unwrap_or_default().chars().take(200).collect();
-        PortError::Invalid(format!("the index of the backup cannot be read: {why}"))
+        PortError::Invalid(format!("cannot read the backup index: {why}"))
     };
     serde_saphyr::from_str(text).map_err(invalid)
 }

@@ -28,13 +28,15 @@ pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc
             && a_voter_answers(&*raft, &peers).await
             && hears_no_voter(&*raft, &heartbeats).await
         {
-            tracing::warn!("no voter reaches the cluster port of this leader: handing over; look for a firewall here");
+            tracing::warn!(
+                "no voter can reach this leader's cluster port: transferring leadership; check this host's firewall"
+            );
             raft.leave_leadership().await;
         }
     }
 }
 
-/// Whether this member goes on leading for [`STEPS`] without a heartbeat of another voter.
+/// Whether this member remains leader for [`STEPS`] without a heartbeat from another voter.
 async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool {
     let since = Instant::now();
     for _ in 0..STEPS {

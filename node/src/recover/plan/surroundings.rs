@@ -39,7 +39,7 @@ impl Planner {
             let config = self.valid(&what, network.kind.keys(), &network.config);
             let command = Command::Network(NetworkCommand::Add(Network { config, ..network.clone() }));
             if let Err(why) = self.propose(command) {
-                self.plan.notes.push(format!("{what} cannot be as it was: {why}"));
+                self.plan.notes.push(format!("{what} cannot be restored to its previous state: {why}"));
                 self.miss("network", network.name.as_str(), &network.project);
             }
         }
@@ -100,7 +100,7 @@ impl Planner {
                     }
                 }
                 Some(_) => {
-                    self.plan.notes.push(format!("{what} is not as it was, and stays as it is now"));
+                    self.plan.notes.push(format!("{what} differs from its previous state, and is left unchanged"));
                     continue;
                 }
             };

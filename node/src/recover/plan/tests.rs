@@ -98,7 +98,7 @@ fn record(find: &mut Find) -> &mut Record {
     }
 }
 
-/// Carries out a plan, and returns the instance if it is back.
+/// Executes a plan, and returns the instance if it was recovered.
 fn carry_out(state: &mut ClusterState, plan: &Plan) -> Option<Instance> {
     for step in &plan.steps {
         if let Step::Propose(command) = step {
@@ -158,7 +158,7 @@ fn a_newer_copy_than_the_cluster_has_is_told() {
     let plan = plan(&state, &[(A, finds()), (B, newer)].into(), false);
     assert!(plan.volumes.is_empty(), "{plan:?}");
     let told =
-        plan.notes.iter().filter(|note| note.contains("on node2 stays as it is: the cluster goes on with an older"));
+        plan.notes.iter().filter(|note| note.contains("on node2 stays as it is: the cluster continues with an older"));
     assert_eq!(told.count(), 2, "{:?}", plan.notes);
 }
 

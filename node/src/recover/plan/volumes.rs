@@ -62,7 +62,7 @@ impl Planner {
             return;
         }
         self.plan.steps.push(Step::Instance(instance.id));
-        // The home finds that they are taken already.
+        // The owner finds that they have already been taken.
         let late = late.into_iter().map(|s| SnapshotCommand::Create {
             instance: instance.id,
             id: s.id,
@@ -93,7 +93,7 @@ impl Planner {
     }
 }
 
-/// Splits snapshots, which are ordered by age, into the oldest, for which a command has no room, and all others.
+/// Splits snapshots, ordered by age, into the oldest, which do not fit in a command, and the rest.
 fn fitting<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
     let mut room = ROOM;
     let fits = |snapshot: &&T| {

@@ -9,14 +9,13 @@ use basalt_driver::host::find_program;
 use basalt_runtime::{BoxError, CommandRunner, Invocation};
 
 const PROGRAM: &str = "genisoimage";
-/// Size of the image in bytes, with room for the largest agent. It is always the same: a VM that reboots, or comes from
-/// another host, finds new content in the drive that it knows.
+/// Size of the image in bytes, enough for the largest agent. It is constant: a VM that reboots, or migrates from
+/// another host, finds new content in the same drive.
 pub const SIZE: u64 = 64 << 20;
 
 /// Checks that the host can make the CD; the error says what to install.
 pub fn check() -> Result<(), String> {
-    let missing =
-        || format!("this member has no {PROGRAM}, which makes the CD with the agent: apt-get install {PROGRAM}");
+    let missing = || format!("this member has no {PROGRAM}, which builds the agent CD: apt-get install {PROGRAM}");
     find_program(PROGRAM).map(drop).ok_or_else(missing)
 }
 

@@ -87,7 +87,7 @@ struct Answer<T> {
 
 impl Client {
     pub(super) fn new(transport: Transport, keys: &Keys) -> Result<Self, Error> {
-        let unusable = |source| Error::Host { doing: "use the keys of the agent in the guest", source };
+        let unusable = |source| Error::Host { doing: "use the guest agent's keys", source };
         Ok(Self { transport, tls: Arc::new(tls_config(keys).map_err(unusable)?).into() })
     }
 

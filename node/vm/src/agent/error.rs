@@ -11,10 +11,10 @@ pub enum Error {
     /// No agent answers: the guest has none, or it is not running.
     #[error("VM agent isn't currently running")]
     Absent,
-    #[error("{doing}: the agent in the guest did not answer within {} s", .after.as_secs())]
+    #[error("{doing}: the guest agent did not respond within {} s", .after.as_secs())]
     Timeout { doing: String, after: Duration },
     /// The connection broke, or the answer is invalid.
-    #[error("{doing}: no valid answer from the agent in the guest")]
+    #[error("{doing}: no valid response from the guest agent")]
     Failed { doing: String, source: BoxError },
     /// The agent's own message.
     #[error("{0}")]

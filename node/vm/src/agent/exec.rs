@@ -129,7 +129,9 @@ pub(super) async fn start(
         };
         let code = match Box::pin(streams.run(end)).await {
             // A script would take the part for the whole.
-            (Ok(0), false) => Err(Error::failed("read the output", "the connection broke before its end")),
+            (Ok(0), false) => {
+                Err(Error::failed("read the output", "the connection broke before the output was complete"))
+            }
             (code, _) => code,
         };
         sender.send_replace(Some(code.map_err(|error| chain(&error))));
@@ -152,7 +154,7 @@ async fn ended(client: &Client, operation: &str) -> Result<EndedOperation, Error
 }
 
 fn pipe_error(source: io::Error) -> Error {
-    Error::Host { doing: "make pipes for a process in the guest", source: source.into() }
+    Error::Host { doing: "create pipes for a guest process", source: source.into() }
 }
 
 fn post(request: &ExecRequest) -> Result<Vec<u8>, Error> {
@@ -191,7 +193,7 @@ impl Process {
             // Without a receiver, the process has ended.
             Ok(()) | Err(mpsc::error::TrySendError::Closed(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Full(_)) => {
-                Err(self.failed("signal", "the guest is not accepting any at the moment".into()))
+                Err(self.failed("signal", "the guest is not accepting signals at the moment".into()))
             }
         }
     }
@@ -213,7 +215,7 @@ impl GuestProcess for Process {
 
     async fn wait(&mut self) -> Result<i32, basalt_driver::Error> {
         let code = self.code.wait_for(Option::is_some).await.ok().and_then(|code| code.clone());
-        let lost = || Err("the task that waits for it was lost".to_owned());
+        let lost = || Err("the task waiting for it was lost".to_owned());
         code.unwrap_or_else(lost).map_err(|detail| self.failed("wait for a process", detail))
     }
 }

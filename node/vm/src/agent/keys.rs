@@ -40,7 +40,7 @@ pub struct Keys {
 /// Why keys could not be loaded or created.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    #[error("cannot create a certificate for the agent in the guest")]
+    #[error("cannot create a certificate for the guest agent")]
     Make(#[from] rcgen::Error),
     #[error("cannot {doing} {}", .path.display())]
     File { doing: &'static str, path: PathBuf, source: io::Error },

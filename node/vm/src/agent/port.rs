@@ -1,4 +1,4 @@
-//! The agent's port in a guest, reached through the Unix socket of a program that carries vsock(7).
+//! The agent's port in a guest, reached through the Unix socket of a program that provides vsock(7).
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -52,7 +52,7 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
 /// socket stays open until the guest has answered, even if this future is dropped.
 pub(super) async fn connect_through_program(socket: &Path) -> io::Result<UnixStream> {
     let socket = socket.to_owned();
-    #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and ends by itself")]
+    #[expect(clippy::disallowed_methods, reason = "it must outlive its caller, and terminates on its own")]
     let connected = tokio::spawn(async move { tokio::time::timeout(LINGER, connect_through_socket(&socket)).await? });
     connected.await?
 }

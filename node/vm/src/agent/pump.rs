@@ -69,8 +69,8 @@ impl Streams {
         Ok((GuestIo::Pipes { stdin, stdout, stderr }, streams))
     }
 
-    /// Runs until all output is copied and the process has ended. The end of its input ends nothing. Also returns whether
-    /// the output is complete, as far as pipes tell.
+    /// Runs until all output is copied and the process has exited. End of input does not stop it. Also returns whether
+    /// the output is complete, as far as pipes indicate.
     pub(super) async fn run<T>(self, end: impl Future<Output = T>) -> (T, bool) {
         match self {
             Streams::Terminal(local, socket) => {

@@ -16,9 +16,9 @@ use super::script::to_run;
 
 /// How long the guest may take for each step. It may have much to write.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Its arguments are a list of what is mounted, the most important one of these, and after how many seconds the file systems go on
-/// in any case: nobody could log in to a guest whose host has forgotten it. It prints a line once they are frozen, and fails if
-/// they were not until the end.
+/// Its arguments are a list of mounts, the most important of these, and the number of seconds after which the file
+/// systems are thawed unconditionally: nobody could log in to a guest that its host left frozen. It prints a line once
+/// they are frozen, and fails if they did not stay frozen until the end.
 const SCRIPT: &str = r#"
 trap '' PIPE
 set -f

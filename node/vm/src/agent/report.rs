@@ -9,7 +9,7 @@ use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 
 /// How long a guest may take to report. Listing instances waits for it.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How much of each kind a guest may tell, and how long its names may be: it is not trusted.
+/// Limits on the number of items of each kind that a guest may report, and on name length: it is not trusted.
 const MOST: usize = 64;
 const LONGEST_NAME: usize = 256;
 /// How the kernel of a guest tells apart what its CPUs do.

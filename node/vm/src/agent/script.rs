@@ -35,8 +35,8 @@ pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: 
     tokio::time::timeout(limit, Box::pin(run)).await.ok().flatten()
 }
 
-/// Sets the clock of a guest that goes on with saved memory to that of the host, if it has an agent. Otherwise it stands where
-/// it was, and programs that correct it may take hours.
+/// Sets the clock of a guest that resumes from saved memory to the host's time, if it has an agent. Otherwise the clock
+/// keeps its old value, and programs that correct it may take hours.
 pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
     for _ in 0..ATTEMPTS {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -48,5 +48,5 @@ pub async fn set_clock(id: InstanceId, agent: impl Fn() -> Option<Agent>) {
         }
         tokio::time::sleep(RETRY).await;
     }
-    tracing::info!(instance = %id, "cannot set the clock of the guest, which stands where its memory was saved");
+    tracing::info!(instance = %id, "cannot set the clock of the guest, which still shows the time its memory was saved");
 }

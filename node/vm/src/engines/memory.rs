@@ -1,4 +1,4 @@
-//! Memory that is saved or moved. Only the engine that a VM ran in can go on with it.
+//! Saved or migrated memory. Only the engine that a VM ran in can resume from it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,7 +30,8 @@ impl Engines {
         match other.saved(&guest.vm()?.state).await? {
             None => Ok(()),
             Some(_) => Err(Error::Unsupported(format!(
-                "its memory was saved with {VM_ENGINE}={}: set that again, or give up the memory with `start --stateless`",
+                "its memory was saved with {VM_ENGINE}={}: restore that setting, or discard the memory with \
+                 `start --stateless`",
                 other.engine().as_str()
             ))),
         }

@@ -1,4 +1,4 @@
-//! The tables that describe the machine, a hardware-reduced platform of ACPI 6.5 (section 4.1).
+//! The tables that describe the VM, a hardware-reduced ACPI 6.5 platform (section 4.1).
 
 use acpi_tables::Aml;
 use acpi_tables::aml::{
@@ -22,7 +22,7 @@ const PRODUCT: [u8; 8] = *b"MICROVM ";
 /// Bits of `IAPC_BOOT_ARCH`. That for a keyboard controller is not set.
 const NO_VGA: u16 = 1 << 2;
 const NO_CMOS_CLOCK: u16 = 1 << 5;
-/// What `Notify` tells a button that was pressed, and a generation ID that has changed.
+/// The `Notify` value for a button press and for a generation ID change.
 const CHANGED: u8 = 0x80;
 
 fn bytes(of: &dyn Aml) -> Vec<u8> {
@@ -71,7 +71,8 @@ fn device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
     bytes(&Device::new(Path::new(&format!("\\_SB_.{name}")), parts))
 }
 
-/// The serial port, the port for panics, the power button, the generation ID, and the device that tells of the last two.
+/// The serial port, the panic port, the power button, the generation ID, and the device that signals events for the
+/// last two.
 fn board() -> Vec<u8> {
     let edge = |line| Interrupt::new(true, true, false, false, line);
     let (ports, line) = (IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8), edge(SERIAL_LINE));

@@ -69,7 +69,7 @@ pub(super) fn find(systems: &[FileSystem]) -> Option<Linux<'_>> {
             let mut text = Vec::new();
             system.open(path)?.take(MAX_TEXT).read_to_end(&mut text).ok()?;
             let entry = parse(&String::from_utf8_lossy(&text))?;
-            // GRUB may be told to look in another one.
+            // GRUB may be configured to search another one.
             std::iter::once(system).chain(systems).find_map(|system| {
                 let initrds = entry.initrds.iter().map(|path| system.open(path)).collect::<Option<_>>()?;
                 Some(Linux { kernel: system.open(&entry.kernel)?, initrds, arguments: entry.arguments.join(" ") })

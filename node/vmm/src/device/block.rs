@@ -1,4 +1,4 @@
-//! A disk (VIRTIO 1.2, section 5.2). Its requests are carried out one after the other.
+//! A disk (VIRTIO 1.2, section 5.2). Its requests are executed sequentially.
 
 mod disk;
 

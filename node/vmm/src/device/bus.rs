@@ -15,7 +15,7 @@ use crate::sys;
 
 const LAST_SERIAL_PORT: u16 = SERIAL_PORT + 7;
 const LAST_PCI_DATA_PORT: u16 = PCI_DATA_PORT + 3;
-/// What the keyboard controller of a PC is told to reset it.
+/// The reset command of a PC's keyboard controller.
 const KEYBOARD_RESET: u8 = 0xfe;
 /// The only event that [`PANIC_PORT`] offers: see `docs/specs/pvpanic.rst` of QEMU.
 const PANICKED: u8 = 1;
@@ -28,11 +28,11 @@ pub(crate) struct Bus {
     functions: Vec<Arc<Function>>,
     /// What the guest has last written to [`PCI_ADDRESS_PORT`].
     selected: AtomicU32,
-    /// Whether the guest has told of a panic since it booted.
+    /// Whether the guest has reported a panic since it booted.
     pub(crate) has_panicked: AtomicBool,
 }
 
-/// The devices of a paused machine.
+/// The devices of a paused VM.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct BusState {
     serial: SerialState,
@@ -154,7 +154,7 @@ impl Bus {
     }
 
     pub(crate) fn restore(&self, saved: BusState) -> Result<()> {
-        ensure!(saved.functions.len() == self.functions.len(), "it had another number of devices");
+        ensure!(saved.functions.len() == self.functions.len(), "it had a different number of devices");
         self.selected.store(saved.selected, SeqCst);
         self.has_panicked.store(saved.has_panicked, SeqCst);
         self.serial.restore(saved.serial)?;

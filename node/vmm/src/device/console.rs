@@ -80,7 +80,7 @@ impl Device for Console {
                 (port, PORT_READY) => self.waiting.extend([(port, PORT_NAME), (port, PORT_OPEN)]),
                 _ => {}
             }
-            ensure!(self.waiting.len() <= MAX_WAITING, "the driver reads none of the answers to its messages");
+            ensure!(self.waiting.len() <= MAX_WAITING, "the driver does not read the replies to its messages");
             queues.finish(FROM_GUEST, &chain)?;
         }
         while let Some(&(port, event)) = self.waiting.front()

@@ -38,7 +38,7 @@ pub(crate) struct Tap {
 
 impl Tap {
     pub(crate) fn open(config: &Interface) -> Result<Self> {
-        let file = sys::open_tap(&config.tap, HEADER as i32).with_context(|| format!("make the tap {}", config.tap))?;
+        let file = sys::open_tap(&config.tap, HEADER as i32).with_context(|| format!("create tap {}", config.tap))?;
         Ok(Tap { file, config: config.clone() })
     }
 
@@ -54,7 +54,7 @@ impl Tap {
 pub(crate) struct Net {
     tap: Arc<Tap>,
     buffer: Vec<u8>,
-    /// What the tap was last told (`TUN_F_*`).
+    /// The flags last set on the tap (`TUN_F_*`).
     offloads: u32,
     /// The address that the driver has read, if that is another than the card has. Such a guest is a copy that still takes itself
     /// for its source, so its link is down until the driver starts again.
@@ -71,7 +71,7 @@ impl Net {
         let accepted = pairs.iter().filter(|(feature, _)| features & GUEST_CHECKSUM != 0 && features & feature != 0);
         let offloads = accepted.fold(0, |all, (_, flag)| all | flag);
         if std::mem::replace(&mut self.offloads, offloads) != offloads {
-            sys::set_offloads(&self.tap.file, offloads).context("set the offloads of its tap")?;
+            sys::set_offloads(&self.tap.file, offloads).context("set its tap offloads")?;
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Net {
         Ok(())
     }
 
-    /// Returns whether the guest has room for more. Otherwise, packets wait in the tap.
+    /// Returns whether the guest has buffer space for more. Otherwise, packets wait in the tap.
     fn receive(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
         while self.former_mac.is_none()
             && let Some(mut chain) = queues.pop(RECEIVE)?
@@ -104,7 +104,7 @@ impl Net {
                 }
             };
             if length > chain.writable.len().min(MAX_FRAME) {
-                // The rest is left for the next call, so that a flood of these cannot keep the machine from halting.
+                // The rest is left for the next call, so that a flood of these cannot keep the VM from halting.
                 queues.put_back(RECEIVE);
                 return Ok(true);
             }

@@ -36,7 +36,7 @@ struct Registers {
     common: Common,
 }
 
-/// A function of a paused machine.
+/// A function of a paused VM.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FunctionState {
     id: u16,
@@ -220,7 +220,7 @@ impl Function {
             let _ = function.notified.read();
             let mut wait = function.work().unwrap_or_else(|error| sys::fail(format_args!("{error:#}")));
             if let Some(problem) = wait.full {
-                // It tries again when the machine runs again.
+                // It retries when the VM resumes.
                 function.halts.store(true, SeqCst);
                 let _ = events.send(Event::Full(problem));
             }
@@ -249,7 +249,7 @@ impl Function {
         let fits = saved.id == self.kind.id && [saved.positions.len(), common.queues()] == [self.kind.queues; 2];
         ensure!(fits, "it had another device in place of a {name}");
         let lacking = common.accepted().unwrap_or(0) & !self.features;
-        ensure!(lacking == 0, "its {name} had features that it lacks here ({lacking:#x})");
+        ensure!(lacking == 0, "its {name} had features that are unsupported here ({lacking:#x})");
         for (index, position) in saved.positions.into_iter().enumerate() {
             let queue = common.is_enabled(index).then(|| common.queue(index, position, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;

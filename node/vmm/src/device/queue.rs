@@ -11,7 +11,7 @@ use vm_memory::{Bytes, GuestAddress, GuestMemoryBackend};
 
 use crate::memory::Memory;
 
-/// Chains that a device takes from one queue before it turns to its others, and interrupts the guest.
+/// Chains that a device takes from one queue before it serves its other queues and interrupts the guest.
 const BATCH: usize = 64;
 /// The most buffers in one chain: four times the largest queue, as Linux ignores that limit in indirect tables.
 const MAX_BUFFERS: usize = 1024;
@@ -126,7 +126,7 @@ fn check<'a>(memory: &'a Memory, queue: &Queue, chain: DescriptorChain<&Memory>)
         let buffers = if is_writing { &mut checked.writable } else { &mut checked.readable };
         buffers.parts.push_back((address, length));
     }
-    ensure!(has_ended, "a chain of descriptors loops, leaves its table or is too long");
+    ensure!(has_ended, "a descriptor chain loops, leaves its table or is too long");
     Ok(checked)
 }
 

@@ -90,7 +90,7 @@ impl Host {
         Ok(client)
     }
 
-    /// One of each type, in turn.
+    /// One of each type, in rotation.
     pub(super) fn device(&self, number: u8) -> Result<Box<dyn Device>> {
         Ok(match number % 7 {
             0 => Box::new(Block::new(Arc::clone(&self.disk))),
@@ -153,7 +153,7 @@ impl Driver {
         write(0x14, 15, 1)
     }
 
-    /// The same driver after its machine was saved, and has gone on with another device.
+    /// The same driver after its VM was saved and resumed with another device.
     pub(super) fn moved_to(self, device: Box<dyn Device>) -> Result<Self> {
         let next = Driver::unready(device)?;
         next.function.restore(rmp_serde::from_slice(&rmp_serde::to_vec_named(&self.function.save()?)?)?)?;
@@ -177,7 +177,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Makes a request available that has these bytes, and this much room for its answer. Returns the address of that.
+    /// Makes a request available with these bytes and this much space for the response. Returns the address of the
+    /// response.
     pub(super) fn offer(&mut self, queue: usize, request: &[u8], room: u32) -> Result<u64> {
         self.buffers += 1;
         let address = BUFFERS + self.buffers % 12 * 0x2_0000;

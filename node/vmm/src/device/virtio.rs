@@ -1,4 +1,4 @@
-//! What a device is to the rest of the machine.
+//! The interface between a device and the rest of the VM.
 
 use std::os::fd::RawFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -27,7 +27,7 @@ pub(crate) trait Interrupts: Send + Sync {
     fn message(&self, address: u64, data: u32);
 }
 
-/// What the guest or a device asks of the machine.
+/// A request to the VM from the guest or a device.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     PowerOff,
@@ -58,7 +58,7 @@ pub(crate) struct Wait {
     /// Descriptors, with events as for poll(2).
     pub(super) files: Vec<(RawFd, i16)>,
     pub(super) timeout: Option<Duration>,
-    /// The guest has to be paused until the host has room again, for this reason.
+    /// The guest must be paused, for this reason, until the host has free space again.
     pub(super) full: Option<String>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) trait Device: Send {
     /// The guest has to be stopped.
     fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait>;
 
-    /// What another monitor needs to go on with it.
+    /// The state that another monitor needs to resume it.
     fn save(&self) -> Result<Vec<u8>> {
         Ok(Vec::new())
     }

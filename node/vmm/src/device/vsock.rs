@@ -98,7 +98,10 @@ impl Vsock {
     fn take(&mut self, chain: &mut Chain<'_>) -> Result<()> {
         let header = Header::parse(&chain.readable.header()?);
         let (ports, length) = (header.ports, header.length as usize);
-        ensure!(length <= chain.readable.len().min(MAX_PAYLOAD), "a packet is shorter than it says, or too long");
+        ensure!(
+            length <= chain.readable.len().min(MAX_PAYLOAD),
+            "a packet is shorter than its declared length, or too long"
+        );
         chain.readable.read_exact(&mut self.buffer[..length])?;
         let answer = match (header.operation, self.connections.get_mut(&ports)) {
             (Some(_), Some(connection)) => connection.take(&header, &self.buffer[..length]),
@@ -132,7 +135,8 @@ impl Vsock {
         Ok(())
     }
 
-    /// Sends what the host has written, a packet of each connection in turn. Returns whether the guest has room for more.
+    /// Sends what the host has written, round-robin, one packet per connection. Returns whether the guest has buffer
+    /// space for more.
     fn send_data(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
         let mut ready: VecDeque<_> = self.connections.iter_mut().collect();
         while let Some((ports, connection)) = ready.pop_front() {

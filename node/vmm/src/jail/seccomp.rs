@@ -56,8 +56,8 @@ const KVM_RUN: u64 = 0xae80;
 const KVM_IRQ_LINE: u64 = 0xae61;
 const KVM_SIGNAL_MSI: u64 = 0xaea5;
 const TUN_SET_OFFLOAD: u64 = 0x54d0;
-/// They get and set the dirty log, memory slots, interrupt chips, the clock, registers, MSRs, the local APIC, CPUID, the run
-/// state, events, debug registers, the rate of the TSC, XSAVE and XCRs, and tell the guest that it was paused.
+/// They get and set the dirty log, memory slots, interrupt chips, the clock, registers, MSRs, the local APIC, CPUID,
+/// the run state, events, debug registers, the TSC frequency, XSAVE and XCRs, and notify the guest that it was paused.
 const KVM_STATE: &[u64] = &[
     0xae42, 0xae46, 0xae62, 0xae63, 0xae7b, 0xae7c, 0xae81, 0xae82, 0xae83, 0xae84, 0xae88, 0xae89, 0xae8e, 0xae8f,
     0xae90, 0xae98, 0xae99, 0xae9f, 0xaea0, 0xaea1, 0xaea2, 0xaea3, 0xaea4, 0xaea5, 0xaea6, 0xaea7, 0xaead,

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::*;
 
-/// Names what the program is to try: a role, and something that it must not do.
+/// Names what the program should attempt: a role, and a forbidden action.
 const ATTEMPT: &str = "BASALT_VMM_ATTEMPT";
 
 #[test]

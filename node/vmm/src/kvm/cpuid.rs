@@ -1,5 +1,6 @@
-//! What the instruction CPUID tells the guest: all that KVM offers, but nested virtualisation and performance counters, whose
-//! state is not saved. Each processor is a socket of its own. See Intel's SDM volume 2A and AMD's APM volume 3, appendix E.
+//! What the CPUID instruction reports to the guest: all that KVM supports, except nested virtualisation and performance
+//! counters, whose state is not saved. Each processor is a separate socket. See Intel's SDM volume 2A and AMD's APM
+//! volume 3, appendix E.
 
 use anyhow::Result;
 use kvm_bindings::{KVM_MAX_CPUID_ENTRIES, Msrs, kvm_cpuid_entry2, kvm_msr_entry};

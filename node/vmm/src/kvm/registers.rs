@@ -36,7 +36,7 @@ fn list(values: impl Iterator<Item = (u32, u64)>) -> Result<Msrs> {
     Ok(Msrs::from_entries(&entries.collect::<Vec<_>>())?)
 }
 
-/// Reads those of some registers that the processor has. KVM stops at each one that it lacks.
+/// Reads those of the given registers that the processor has. KVM stops at each unsupported one.
 fn read_msrs(vcpu: &VcpuFd, mut wanted: &[u32]) -> Result<Vec<(u32, u64)>> {
     let mut values = Vec::new();
     while !wanted.is_empty() {
@@ -55,7 +55,7 @@ fn write_msrs(vcpu: &VcpuFd, mut values: &[(u32, u64)]) -> Result<()> {
         if let Some(&(index, value)) = batch.get(count) {
             // It was never used, or cannot change.
             let is_harmless = value == 0 || read_msrs(vcpu, &[index])? == [(index, value)];
-            ensure!(is_harmless, "the processor of this host refuses {value:#x} in its register {index:#x}");
+            ensure!(is_harmless, "this host's processor rejects {value:#x} in register {index:#x}");
         }
         values = &values[batch.len().min(count + 1)..];
     }

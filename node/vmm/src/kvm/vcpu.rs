@@ -78,7 +78,7 @@ impl Vcpus {
             for thread in self.threads.get().into_iter().flatten() {
                 let _ = thread.kill(SIGRTMIN());
             }
-            running = self.changed.wait_timeout(running, SIGNAL_AGAIN).expect("a panic ends the process").0;
+            running = self.changed.wait_timeout(running, SIGNAL_AGAIN).expect("a panic terminates the process").0;
         }
     }
 
@@ -95,7 +95,7 @@ impl Vcpus {
             *self
                 .changed
                 .wait_while(lock(&self.running), |_| self.halts.load(SeqCst))
-                .expect("a panic ends the process") += 1;
+                .expect("a panic terminates the process") += 1;
             self.run_until_halted(&mut lock(&self.fds[id]), bus, events);
             *lock(&self.running) -= 1;
             self.changed.notify_all();
@@ -124,7 +124,7 @@ impl Vcpus {
             }
             match event {
                 Some(Event::Panic) => drop(events.send(Event::Panic)),
-                // Only the first processor that asks is heard: the others would reset the machine again.
+                // Only the first processor's request is honoured: the others would reset the VM again.
                 Some(event) if !self.has_asked.swap(true, SeqCst) => {
                     self.halts.store(true, SeqCst);
                     let _ = events.send(event);

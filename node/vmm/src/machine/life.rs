@@ -52,7 +52,7 @@ impl Machine {
 
     pub(crate) fn boot(&self) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the VM has a guest already");
+        ensure!(life.processors.is_none(), "the VM already has a guest");
         life.processors = Some((self.vm.model.clone(), self.vm.set_model(&self.vm.model)?));
         self.load()?;
         self.set_stage(Stage::Loaded);
@@ -141,7 +141,7 @@ impl Machine {
         lock(&self.watchers).retain(|watcher| send(watcher, line.as_bytes(), flags) == Ok(line.len()));
     }
 
-    /// Carries out what the guest and its devices ask for. Returns when the guest has turned itself off.
+    /// Executes requests from the guest and its devices. Returns when the guest has powered off.
     pub(crate) fn supervise(&self, events: &Receiver<Event>) -> Result<()> {
         let mut resets = VecDeque::new();
         loop {

@@ -1,4 +1,4 @@
-//! Machines that go on in another monitor: through a file, or over a connection.
+//! VMs that resume in another monitor: through a file, or over a connection.
 
 use std::fs::File;
 use std::os::unix::net::UnixStream;
@@ -33,7 +33,7 @@ impl Machine {
     /// The state of a paused VM.
     fn state(&self, life: &Life) -> Result<Vec<u8>> {
         // Elsewhere, it would wait for that for ever.
-        ensure!(!self.vm.vcpus.has_asked.load(SeqCst), "the guest is about to reboot or to turn off");
+        ensure!(!self.vm.vcpus.has_asked.load(SeqCst), "the guest is about to reboot or power off");
         let saved = Saved {
             memory: memory::size(self.memory),
             generation: self.generation,
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Gives a state to an empty VM that has the memory for it.
     fn accept(&self, life: &mut Life, state: &[u8]) -> Result<()> {
-        let state = state.strip_prefix(&[FORMAT]).context("a later release has saved it, or it is damaged")?;
+        let state = state.strip_prefix(&[FORMAT]).context("it was saved by a later release, or it is damaged")?;
         let saved: Saved = rmp_serde::from_slice(state).context("its state is damaged")?;
         ensure!(saved.memory == memory::size(self.memory), "it had {} MiB of memory", saved.memory >> 20);
         let reset = self.vm.set_model(&saved.model)?;
@@ -76,13 +76,13 @@ impl Machine {
 
     pub(crate) fn restore(&self, from: &File) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the VM has a guest already");
+        ensure!(life.processors.is_none(), "the VM already has a guest");
         self.accept(&mut life, &file::map(self.memory, from)?)
     }
 
     pub(crate) fn receive(&self, from: &UnixStream) -> Result<()> {
         let mut life = lock(&self.life);
-        ensure!(life.processors.is_none(), "the VM has a guest already");
+        ensure!(life.processors.is_none(), "the VM already has a guest");
         stream::receive(self.memory, from, |state| self.accept(&mut life, state))
     }
 

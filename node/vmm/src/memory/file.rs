@@ -1,4 +1,4 @@
-//! A saved machine: a sparse file with its memory, followed by the state of its processors and devices.
+//! A saved VM: a sparse file with its memory, followed by the state of its processors and devices.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
@@ -17,13 +17,13 @@ use crate::sys;
 const MAPPINGS: u64 = 4096;
 const SMALLEST: u64 = 2 << 20;
 
-/// The memory takes more room than was allowed.
+/// The memory takes more space than allowed.
 #[derive(Debug)]
 pub(crate) struct TooLarge(u64);
 
 impl std::fmt::Display for TooLarge {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "it takes more than {} MiB", self.0 >> 20)
+        write!(out, "it needs more than {} MiB", self.0 >> 20)
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u6
 pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let size = size(memory);
     let length = file.seek(SeekFrom::End(0))?.saturating_sub(size);
-    ensure!((1..=MAX_STATE).contains(&length), "the file is not that of a machine with {} MiB", size >> 20);
+    ensure!((1..=MAX_STATE).contains(&length), "the file is not from a VM with {} MiB", size >> 20);
     let mut state = vec![0; length as usize];
     file.read_exact_at(&mut state, size)?;
     // Holes are left out: the host would keep a page of zeros in its cache for each one that the guest writes to.

@@ -1,4 +1,4 @@
-//! A machine on its way to another monitor.
+//! A VM migrating to another monitor.
 //!
 //! ```text
 //!   offset (8 bytes) | length (4) | pages      again and again; a page may come more than once
@@ -32,7 +32,7 @@ pub(crate) fn send(memory: &Memory, pages: Option<&Pages>, to: impl Write) -> Re
 /// Sends the state, and waits until it was accepted.
 pub(crate) fn finish(state: &[u8], mut to: impl Read + Write) -> Result<()> {
     frame(&mut to, STATE, state)?;
-    to.read_exact(&mut [0]).context("the other monitor has not accepted the machine")
+    to.read_exact(&mut [0]).context("the other monitor did not accept the VM")
 }
 
 /// Fills memory that is still zero, and passes the state to `accept`.

@@ -29,7 +29,7 @@ impl Link {
         let mut newest = self.shared.newest();
         match newest.filter(|(known, seen)| *known == cluster && index < *seen) {
             Some((_, seen)) => Err(format!(
-                "its data is older (entry {index}) than what its cluster has shown before (entry {seen}); after \
+                "its data is older (entry {index}) than previously seen from its cluster (entry {seen}); after \
                  restoring the whole cluster from copies of its servers, restart basaltd"
             )),
             None => {

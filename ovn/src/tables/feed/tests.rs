@@ -79,7 +79,7 @@ fn a_reconnect_resumes_or_reloads() {
     assert!(row(&feed, ROW).is_some() && row(&feed, OTHER).is_some());
     assert_eq!(begin(&feed, &json!([false, SEVEN, {"T": {OTHER.to_string(): {"initial": {}}}}])), Ok(false));
     assert!(row(&feed, ROW).is_none() && row(&feed, OTHER).is_some());
-    // After an upgrade of the server, the loaded rows lack the new column.
+    // After a server upgrade, the loaded rows do not have the new column.
     let mut text =
         json!({"name": "D", "tables": {"T": {"columns": {"name": {"type": "string"}, "later": {"type": "string"}}}}});
     text["version"] = "2".into();

@@ -174,7 +174,7 @@ fn nothing_to_a_moving_interface_is_rejected() {
     assert_eq!(rejecting(&facts), [0, 1]);
 }
 
-/// The chassis that may bind the port of an instance on its way from one member to another.
+/// The chassis that may bind the port of an instance migrating between members.
 fn requested(northd: Option<Release>, stage: LiveStage) -> String {
     let mut state = state(&[], &[]);
     for number in [1, 2] {

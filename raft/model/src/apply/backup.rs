@@ -136,8 +136,8 @@ fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     Ok(())
 }
 
-/// Ends all backups of a volume whose snapshots do not come along: it has moved, or is about to be replaced. Its home
-/// removes what there is of them.
+/// Ends all backups of a volume whose snapshots are not preserved: it has moved, or is about to be replaced. Its owner
+/// removes what remains of them.
 pub(super) fn end(state: &mut ClusterState, volume: VolumeId) {
     for id in ids(state, volume) {
         if let Some(backup) = state.backups.get_mut(&(volume, id)) {
@@ -158,8 +158,8 @@ fn ids(state: &ClusterState, volume: VolumeId) -> Vec<SnapshotId> {
     state.backups_of(volume).map(|backup| backup.id).collect()
 }
 
-/// Records how the home got on with a wanted snapshot, if that is a backup. One that was marked for deletion meanwhile
-/// stays marked. Returns whether it is a backup.
+/// Records the owner's result for a requested snapshot, if it is a backup. One that was marked for deletion in the
+/// meantime stays marked. Returns whether it is a backup.
 pub(super) fn settle(state: &mut ClusterState, key: Key, stage: &Stage) -> bool {
     let Some(backup) = state.backups.get_mut(&key) else { return false };
     if backup.stage == Stage::Pending {
@@ -168,7 +168,7 @@ pub(super) fn settle(state: &mut ClusterState, key: Key, stage: &Stage) -> bool 
     true
 }
 
-/// Forgets a backup whose snapshot the home has removed. Returns whether it was one.
+/// Drops the record of a backup whose snapshot the owner has removed. Returns whether it was a backup.
 pub(super) fn forget(state: &mut ClusterState, key: Key) -> bool {
     let Some(backup) = state.backups.get(&key) else { return false };
     if backup.stage == Stage::Deleting {

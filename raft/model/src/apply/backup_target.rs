@@ -1,4 +1,4 @@
-//! Backup targets, and the backups that are on their way to them.
+//! Backup targets, and the backups in transit to them.
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
@@ -145,7 +145,7 @@ fn end(state: &mut ClusterState, key: &Key, run: Run) {
     drop_snapshot(state, (key.0, id));
 }
 
-/// Has the home remove the snapshot of a backup.
+/// Makes the owner remove the snapshot of a backup.
 fn drop_snapshot(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
     if let Some(backup) = state.backups.get_mut(&key) {
         backup.stage = Stage::Deleting;
@@ -153,7 +153,7 @@ fn drop_snapshot(state: &mut ClusterState, key: (VolumeId, SnapshotId)) {
     }
 }
 
-/// Gives a volume the series of the one whose place it takes, so that its backups go on from there.
+/// Gives a volume the series of the one it replaces, so that its backups continue from there.
 pub(super) fn follow(state: &mut ClusterState, from: VolumeId, to: VolumeId) {
     let moved: Vec<(Key, Series)> = state
         .series

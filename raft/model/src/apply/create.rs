@@ -58,7 +58,7 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     add(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, coming)
 }
 
-/// Creates an instance on the home that the proposer has chosen. The snapshots become available with the content.
+/// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
 pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &[Snapshot]) -> Outcome {
     if is_known(state, instance)? {
         return Ok(());
@@ -77,7 +77,7 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
-    // A recovered guest may run already, and its home counts its starts.
+    // A recovered guest may already be running, and its owner counts its starts.
     let mut fresh = super::instance::find(state, instance.id)?;
     fresh.run.start = fresh.run.start.max(instance.run.start);
     Ok(())

@@ -106,8 +106,8 @@ fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: Nod
     Ok(())
 }
 
-/// Work on the content of the instance does not matter, nor copies that are being made of it: only its lost home could end the
-/// one, or be the source of the others.
+/// Work on the instance's content is ignored, as are copies of it in progress: only its lost owner could finish that
+/// work, or be the source of the copies.
 fn can_begin_with_copy(state: &ClusterState, found: &Instance, to: NodeId) -> Outcome {
     let name = &found.name;
     if !state.standbys_of(found.id).any(|keeper| keeper == to) {
@@ -160,7 +160,7 @@ fn complete(
     // What was evacuated still belongs to its member, to which a restore brings it back.
     let is_away = |evacuation: &Evacuation| Some(evacuation.origin) != on_its_way.to;
     instance.pending.evacuation = found.pending.evacuation.clone().filter(is_away);
-    // After a rebuild that has failed, the disk is older than the home.
+    // After a failed rebuild, the disk's epoch is older than the owner's.
     instance.pending.abandoned.extend(found.pending.kept_root.into_iter().chain([on_its_way.epoch]));
     while instance.pending.abandoned.len() > ABANDONED {
         instance.pending.abandoned.pop_first();

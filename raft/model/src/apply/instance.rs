@@ -324,7 +324,7 @@ pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
     add_tombstone(&mut state.tombstones, &mut state.instances_removed, id);
 }
 
-/// Remembers that `id` was removed, and drops the oldest tombstones to make room.
+/// Records that `id` was removed, and evicts the oldest tombstones to free space.
 pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removed: &mut u64, id: K) {
     *removed += 1;
     tombstones.insert(id, *removed);

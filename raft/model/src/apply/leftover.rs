@@ -5,7 +5,8 @@ use super::instance::remove;
 use crate::instance::Intent;
 use crate::{ClusterState, InstanceId, NodeId};
 
-/// Removes a deleted instance if its home is fenced. Any other may still run, and stays until its home has ended it.
+/// Removes a deleted instance if its owner is fenced. Any other may still be running, and stays until its owner has
+/// terminated it.
 pub(super) fn leave(state: &mut ClusterState, id: InstanceId) {
     let deleted = state.instances.get(&id).filter(|instance| instance.run.intent == Intent::Deleted);
     let home = deleted.and_then(|instance| Some((instance, instance.placement.home()?.0)));

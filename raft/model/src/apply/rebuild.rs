@@ -6,9 +6,9 @@
 //!                                        +--home: AbortRebuild--> made, with the volume and the snapshots of epoch 3
 //! ```
 //! The new epoch makes a rebuild safe to retry: a complete volume under the new epoch is the requested one, and a
-//! volume of an earlier epoch is the one to replace. If the home cannot tell which of them it has, the instance stays
-//! stopped and reports the reason; the next start, or the next rebuild, tries again. Below feature level 9 that happens
-//! whenever a rebuild fails.
+//! volume of an earlier epoch is the one to replace. If the owner cannot determine which of them it has, the instance
+//! stays stopped and reports the reason; the next start or rebuild retries. Below feature level 9 that happens whenever
+//! a rebuild fails.
 
 use super::create::coming;
 use super::instance::{add_tombstone, alive, find, owned};
@@ -48,7 +48,7 @@ pub(super) fn begin(
     for (snapshot, stage) in stages(state, id) {
         match stage {
             Stage::Ready if former_root.is_some() => set_stage(state, (id, snapshot), Stage::Former),
-            // Its home removes it from whichever root file system the instance then has.
+            // Its owner removes it from whichever root file system the instance then has.
             Stage::Deleting | Stage::Former if former_root.is_some() => {}
             Stage::Ready
             | Stage::Deleting

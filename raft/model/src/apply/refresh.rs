@@ -4,7 +4,7 @@
 //!   Refresh --> its home brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
 //!                         '--- it cannot ---------------> old content, all old snapshots
 //! ```
-//! The home reports the end as it does for every request. What it reports of earlier requests ends nothing.
+//! The owner reports completion as for every request. Its reports on earlier requests complete nothing.
 
 use super::instance::{alive, find};
 use super::rebuild::{at_rest, bury, set_stage, stages};
@@ -125,7 +125,7 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -
     super::copy::end(state, id, why.is_none());
     for (snapshot, stage) in stages(state, id) {
         match (stage, why) {
-            // Its home removes it from the volume, which is still the same.
+            // Its owner removes it from the volume, which is still the same.
             (Stage::Former, None) => set_stage(state, (id, snapshot), Stage::Deleting),
             (Stage::Former, Some(_)) => set_stage(state, (id, snapshot), Stage::Ready),
             (Stage::Receiving, Some(_)) => bury(state, (id, snapshot)),

@@ -1,9 +1,9 @@
 //! Moves: to another member, another pool, another project. A running instance can only go to another member; see
 //! [`crate::instance::Live`].
 //!
-//! The only commit point is `CommitMove`, which the new home proposes once it holds a complete volume under the move's
-//! own epoch. Until then the old home remains the home; afterwards it sees that it no longer is, and removes its data.
-//! An aborted move leaves the old home unchanged; anything that the new home created is stamped with an epoch that is
+//! The only commit point is `CommitMove`, which the target proposes once it holds a complete volume under the move's
+//! own epoch. Until then the source remains the owner; afterwards it sees that it no longer is, and removes its data.
+//! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is
 //! never used again. All of this also holds for the storage volumes that the instance carries.
 
 use super::evacuation::remark;
@@ -115,8 +115,8 @@ fn fits(state: &ClusterState, found: &Instance, plan: &MovePlan) -> Outcome {
     check_spec(state, &plan.project, &plan.spec)
 }
 
-/// Checks that the instance will have its storage volumes on its new home, once those that are `carried` have arrived, and not
-/// others of their names.
+/// Checks that the instance will have its own storage volumes on the target once the `carried` ones have arrived, and
+/// not others with the same names.
 pub(super) fn volumes_are_there(
     state: &ClusterState,
     found: &Instance,
@@ -174,7 +174,7 @@ pub(super) fn under_way(
     }
 }
 
-/// Sets the new home that the leader chose.
+/// Sets the target that the leader chose.
 pub(super) fn assign(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, node: NodeId) -> Outcome {
     let (found, mut on_its_way) = under_way(state, id, target_epoch)?;
     open_member(state, node)?;
@@ -191,7 +191,7 @@ pub(super) fn assign(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     Ok(())
 }
 
-/// Enters the next stage of a live move.
+/// Enters the next stage of a live migration.
 pub(super) fn advance(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, stage: LiveStage) -> Outcome {
     let (found, mut on_its_way) = under_way(state, id, target_epoch)?;
     let stale = || Err(Rejected::Stale(format!("the move of instance {} is not that far", found.name)));
@@ -218,7 +218,7 @@ pub(super) fn ended(instance: &mut Instance) {
     }
 }
 
-/// Commits the move. If something that the plan names no longer exists, the move is aborted instead, and the new home
+/// Commits the move. If something that the plan names no longer exists, the move is aborted instead, and the target
 /// sees that.
 pub(super) fn commit(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, at: Timestamp) -> Outcome {
     let stage = state.instances.get(&id).and_then(|found| found.placement.moving()?.stage());
@@ -228,7 +228,7 @@ pub(super) fn commit(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     arrive(state, id, target_epoch, at)
 }
 
-/// Makes the new home the home.
+/// Makes the target the owner.
 pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, at: Timestamp) -> Outcome {
     if state
         .instances
@@ -239,10 +239,10 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     }
     let (found, on_its_way) = under_way(state, id, target_epoch)?;
     let Some(node) = on_its_way.to else {
-        return Err(Rejected::Stale(format!("instance {} is on its way to nobody", found.name)));
+        return Err(Rejected::Stale(format!("no target has been chosen for the move of {}", found.name)));
     };
     if on_its_way.stage().is_some_and(|stage| !stage.is_last()) {
-        return Err(Rejected::Stale(format!("instance {} still runs at its old home", found.name)));
+        return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
     }
     let carried: Vec<Volume> = state.carried_by(id).into_iter().cloned().collect();
     let carried: Vec<&Volume> = carried.iter().collect();
@@ -270,7 +270,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     instance.report = Some(report(instance.generation));
     if let Some(stage) = on_its_way.stage() {
         instance.run.request += 1;
-        // A machine that was only paused for the move goes on.
+        // A VM that was only paused for the migration resumes.
         instance.run.start += u64::from(stage != LiveStage::Sent);
     }
     drop(instance);
@@ -279,15 +279,15 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     Ok(())
 }
 
-/// Aborts the move; the home stays the same.
+/// Aborts the move; the owner stays the same.
 pub(super) fn abort(state: &mut ClusterState, id: InstanceId, target_epoch: Epoch, reason: &str) -> Outcome {
     let (_, on_its_way) = under_way(state, id, target_epoch)?;
     let mut instance = find(state, id)?;
     instance.placement = Placement::On { node: on_its_way.from, epoch: on_its_way.epoch };
     instance.pending.move_failed = Some(reason.to_owned());
     if on_its_way.stage().is_some_and(|stage| stage != LiveStage::Copying) {
-        // The home starts the guest if that is down, and resumes it if that is paused. One that still runs is not replaced:
-        // that would take another `start`.
+        // The owner starts the guest if it is down, and resumes it if it is paused. One that is still running is not
+        // replaced: that would require another `start`.
         instance.run.request += 1;
     }
     Ok(())

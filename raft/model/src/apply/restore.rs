@@ -4,8 +4,8 @@
 //!   Restore: new configuration --> its home replaces the content --> the guest starts again if it ran
 //!                                        '--- it cannot -----------> former configuration --^
 //! ```
-//! The home reports the end as it does for every request. Below feature level 9, an instance keeps the new configuration
-//! after a restore that has failed, and stays stopped.
+//! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration
+//! after a failed restore, and stays stopped.
 
 use super::instance::{alive, find};
 use super::spec::replace_spec;
@@ -28,7 +28,7 @@ pub(super) fn begin(
     let name = &found.name;
     let Some(wanted) = state.snapshots.get(&(id, snapshot)) else { return Err(not_found("snapshot", snapshot)) };
     if !wanted.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not there yet, or no longer", wanted.name)));
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", wanted.name)));
     }
     if let Some(work) = found.content_work() {
         return Err(Rejected::Busy(format!("instance {name} {work}")));
@@ -59,8 +59,8 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Ends a restore that its home has settled. If there is a reason `why` it has failed, the instance gets its former
-/// configuration back.
+/// Ends a restore that its owner has settled. If `why` gives a reason for failure, the instance reverts to its previous
+/// configuration.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, why: Option<&str>) -> Outcome {
     let mut instance = find(state, id)?;
     let (Some(former), Some(why)) = (instance.pending.former_spec.take(), why) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Requests to start and stop guests, and what their homes report.
+//! Requests to start and stop guests, and their owners' reports.
 
 use super::Outcome;
 use super::instance::{find, owned, remove};

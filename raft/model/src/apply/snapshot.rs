@@ -29,7 +29,7 @@ impl Change for SnapshotCommand {
                     return Ok(());
                 }
                 let snapshot = find(state, *instance, *id)?;
-                // If the snapshot was marked for deletion meanwhile, it stays marked: its home removes it next.
+                // If the snapshot was marked for deletion in the meantime, it stays marked: its owner removes it next.
                 if snapshot.stage == Stage::Pending {
                     snapshot.stage = Stage::Ready;
                     snapshot.size = *size;
@@ -194,7 +194,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
 fn rename(state: &mut ClusterState, instance: InstanceId, id: SnapshotId, name: &SnapshotName) -> Outcome {
     let found = find(state, instance, id)?;
     if !found.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not there yet, or no longer", found.name)));
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
     if state.instances.get(&instance).is_some_and(|i| i.pending.refresh.is_some()) {
         // If that fails, the snapshots that it was to replace need their names again.

@@ -79,7 +79,7 @@ pub(super) fn same_nature(found: &Instance, spec: &Spec) -> Outcome {
     }
 }
 
-/// Returns `spec` with the volatile keys that the home has set since the user read the instance: users cannot drop
+/// Returns `spec` with the volatile keys that the owner has set since the user read the instance: users cannot drop
 /// those.
 pub(super) fn keep_volatile(found: &Spec, spec: &Spec) -> Spec {
     let mut spec = spec.clone();

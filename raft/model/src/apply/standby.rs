@@ -24,7 +24,7 @@ pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<Nod
     Ok(())
 }
 
-/// A member keeps no copy of an instance any more: it is its home now, for example.
+/// A member no longer keeps a copy of an instance, for example because it is now the owner.
 pub(super) fn end(state: &mut ClusterState, id: InstanceId, node: NodeId) {
     let Some(nodes) = state.standbys.get_mut(&id) else { return };
     nodes.remove(&node);

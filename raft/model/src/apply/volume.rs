@@ -172,10 +172,10 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
     after.volume_names.insert(key(&fresh), fresh.id);
     after.volumes.insert(fresh.id, fresh);
     snapshot::insert(&mut after, coming);
-    // If it is to take the place of another volume, whoever uses that one must be able to use it.
+    // If it will replace another volume, the users of that volume must be able to use it.
     let mut complete = after.clone();
     copy::complete(&mut complete, volume.id)?;
-    // Nothing has to make one that was found. So a home that cannot reach it now does not give it up.
+    // A discovered volume need not be created, so an owner that cannot reach it now does not abandon it.
     *state = if volume.origin.is_found() { complete } else { after };
     Ok(())
 }
@@ -260,9 +260,9 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     Ok(())
 }
 
-/// Leaves a volume to its home for removal. Its name is free from now on.
+/// Hands a volume to its owner for removal. Its name is free from now on.
 fn doom(state: &mut ClusterState, id: VolumeId) {
-    // The name of a volume that is doomed already may be that of a new one.
+    // A volume that is already being deleted may share its name with a new one.
     if let Some(volume) = state.volumes.get_mut(&id).filter(|volume| volume.holds_name()) {
         volume.stage = Stage::Deleting;
         let key = key(volume);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::Options;
 use crate::{BackupName, SnapshotId, Timestamp, VolumeId};
 
-/// Backups of instances and storage volumes. All of level 9. Their homes report on them as on any other snapshot.
+/// Backups of instances and storage volumes. All are level 9. Their owners report on them as on any other snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Requests a backup of the volume as it is when this command is applied. The proposer generates the id.

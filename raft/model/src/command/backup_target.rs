@@ -1,4 +1,4 @@
-//! Backup targets, and the backups that are on their way to them.
+//! Backup targets, and the backups in transit to them.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +25,7 @@ pub enum BackupTargetCommand {
         id: SnapshotId,
         at: Timestamp,
     },
-    /// The home of the volume has made the backup, or given up. Only the home sends it.
+    /// The volume's owner has completed or abandoned the backup. Only the owner sends it.
     End {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,

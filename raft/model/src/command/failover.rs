@@ -13,23 +13,24 @@ pub enum FailoverCommand {
     /// The leader begins a round of decisions. Those of earlier rounds are refused from now on.
     Begin {
         round: Round,
-        /// Longest lease that it is to grant, in milliseconds. The state keeps a longer one of a former leader until the
+        /// Longest lease that it will grant, in milliseconds. The state keeps a former leader's longer one until the
         /// leader of the same term has recorded a shorter one.
         lease_ms: u64,
     },
-    /// Whether the home ends the guest with its lease. Only then may others take over the instance by themselves.
+    /// Whether the owner terminates the guest when its lease ends. Only then may others take over the instance
+    /// automatically.
     Guard { id: InstanceId, epoch: Epoch, on: bool },
     /// An operator says that an offline member is off.
     Fence { node: NodeId, at: Timestamp },
-    /// A member with a standby copy takes over the instance, whose home is lost.
+    /// A member with a standby copy takes over the instance, whose owner is lost.
     TakeOver {
         id: InstanceId,
-        /// Epoch of the lost home.
+        /// Epoch of the lost owner.
         epoch: Epoch,
         to: NodeId,
         round: Round,
     },
-    /// The new home has made the root volume of its copy.
+    /// The new owner has created the root volume from its copy.
     Complete {
         id: InstanceId,
         target_epoch: Epoch,

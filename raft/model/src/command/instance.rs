@@ -30,7 +30,7 @@ pub enum InstanceCommand {
         node: NodeId,
         epoch: Epoch,
     },
-    /// The placement controller found no home; `reason` lists every member and why it was rejected.
+    /// The placement controller found no eligible member; `reason` lists every member and why it was rejected.
     RefusePlacement {
         id: InstanceId,
         reason: String,
@@ -52,17 +52,17 @@ pub enum InstanceCommand {
         stop: StopMode,
         at: Timestamp,
     },
-    /// Status report from the home.
+    /// Status report from the owner.
     Report {
         id: InstanceId,
         report: Report,
     },
-    /// The home has destroyed an instance whose intent is `Deleted`, or that was deleted while the home was off.
+    /// The owner has destroyed an instance whose intent is `Deleted`, or that was deleted while the owner was down.
     Forget {
         id: InstanceId,
         epoch: Epoch,
     },
-    /// Sets `volatile.*` keys that the home agent determined: facts about the host, not the user's intent.
+    /// Sets `volatile.*` keys that the owner's agent determined: facts about the host, not the user's intent.
     SetVolatile {
         id: InstanceId,
         epoch: Epoch,
@@ -93,7 +93,7 @@ pub enum InstanceCommand {
         target_epoch: Epoch,
         node: NodeId,
     },
-    /// Commits the move: the new home has all data. This is the only point of no return.
+    /// Commits the move: the target has all data. This is the only point of no return.
     #[serde(rename = "Landed")]
     CommitMove {
         id: InstanceId,
@@ -108,7 +108,7 @@ pub enum InstanceCommand {
         target_epoch: Epoch,
         reason: String,
     },
-    /// Level 2: one step in carrying out a member's order for one instance.
+    /// Level 2: one step in executing a member's order for one instance.
     #[serde(rename = "Trip")]
     Evacuate {
         id: InstanceId,
@@ -131,7 +131,7 @@ pub enum InstanceCommand {
         id: InstanceId,
         report: Report,
     },
-    /// Level 9: creates an instance whose content comes from another program or server. The proposer chooses the home,
+    /// Level 9: creates an instance whose content comes from another program or server. The proposer chooses the owner,
     /// which that program or server is connected to.
     Import {
         instance: Box<Instance>,
@@ -141,7 +141,7 @@ pub enum InstanceCommand {
     /// Level 9: gives an instance the present content of another one, in place. It must be stopped.
     Refresh {
         id: InstanceId,
-        /// What to copy; of the snapshots, those that the instance lacks.
+        /// What to copy, including only the snapshots that the instance does not have.
         source: Box<CopyOf>,
         /// Snapshots of the instance that are deleted once it has the new content.
         obsolete: Vec<SnapshotId>,
@@ -171,8 +171,8 @@ pub enum InstanceCommand {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_restart: bool,
     },
-    /// Level 9: the next stage of such a move: the new home has nearly everything, or the old home has stopped or paused the
-    /// guest.
+    /// Level 9: the next stage of such a move: the target has nearly everything, or the source has stopped or paused
+    /// the guest.
     AdvanceMove {
         id: InstanceId,
         target_epoch: Epoch,
@@ -190,7 +190,8 @@ pub enum InstanceCommand {
         memory: Memory,
         at: Timestamp,
     },
-    /// Level 9: `Create`, then `Place`. If the member cannot take it any more, the instance waits for a home like others.
+    /// Level 9: `Create`, then `Place`. If the member can no longer accept it, the instance waits for placement like
+    /// any other.
     CreateOn {
         instance: Box<Instance>,
         node: NodeId,

@@ -18,7 +18,7 @@ pub enum MemberCommand {
         member: Box<Member>,
         at: Timestamp,
     },
-    /// Facts that a member's agent announces about its machine.
+    /// Facts that a member's agent announces about its host.
     Announce {
         id: NodeId,
         announcement: Box<Announcement>,
@@ -67,7 +67,7 @@ pub enum MemberCommand {
         id: NodeId,
         order: Order,
     },
-    /// Level 2: the leader has carried out the order given at `at`.
+    /// Level 2: the leader has executed the order given at `at`.
     OrderDone {
         id: NodeId,
         at: Timestamp,

@@ -30,21 +30,21 @@ pub enum SnapshotCommand {
         instance: InstanceId,
         id: SnapshotId,
     },
-    /// The home has taken the snapshot.
+    /// The owner has taken the snapshot.
     Taken {
         instance: InstanceId,
         id: SnapshotId,
         epoch: Epoch,
         size: u64,
     },
-    /// The home could not take the snapshot.
+    /// The owner could not take the snapshot.
     Failed {
         instance: InstanceId,
         id: SnapshotId,
         epoch: Epoch,
         reason: String,
     },
-    /// The home has removed a snapshot in stage `Deleting`.
+    /// The owner has removed a snapshot in stage `Deleting`.
     Forget {
         instance: InstanceId,
         id: SnapshotId,

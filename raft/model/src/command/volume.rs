@@ -51,7 +51,7 @@ pub enum VolumeCommand {
         volume: VolumeId,
         id: SnapshotId,
     },
-    /// What the home has done.
+    /// What the owner has done.
     Report {
         id: VolumeId,
         epoch: Epoch,

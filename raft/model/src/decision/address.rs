@@ -36,7 +36,7 @@ pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
     commands
 }
 
-/// Returns why the interface cannot be used yet: it lacks an address that its network provides.
+/// Returns why the interface cannot be used yet: it is missing an address that its network provides.
 pub fn lacking(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
     let port = port::of(state, instance).into_iter().find(|p| p.device == device)?;

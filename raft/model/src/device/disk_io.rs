@@ -8,15 +8,15 @@ use super::{Properties, bad};
 use crate::keys::InvalidKey;
 use crate::keys::disk::{IO_BUS, IO_CACHE, TYPE};
 
-/// Number of ports of a machine's SATA controller.
+/// Number of ports on a VM's SATA controller.
 pub const SATA_PORTS: usize = 6;
 /// Number of ports of its USB controller.
 pub const USB_PORTS: usize = 8;
 
-/// What a machine sees a disk on.
+/// The bus on which a VM sees a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DiskBus {
-    /// The SCSI controller that every machine has.
+    /// The SCSI controller that every VM has.
     #[default]
     VirtioScsi,
     VirtioBlk,
@@ -26,13 +26,13 @@ pub enum DiskBus {
     Sata,
 }
 
-/// What the host does with what a machine writes.
+/// How the host handles a VM's writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum DiskCache {
     /// It bypasses its own memory, where the file system supports that well.
     #[default]
     None,
-    /// It may stay in memory until the machine asks for it to be written.
+    /// Data may stay in memory until the VM requests a flush.
     Writeback,
     /// The same, and such requests are ignored.
     Unsafe,
@@ -67,8 +67,8 @@ impl DiskIo {
     }
 }
 
-/// Says why a file cannot be a disk, if it is an image of another format than raw. Only its name tells: a guest can make the
-/// content of a raw image look like anything.
+/// Returns why a file cannot be a disk, if it is an image in a format other than raw. Only its name identifies the
+/// format: a guest can make the content of a raw image look like anything.
 pub fn not_raw(source: &Path) -> Option<String> {
     let ending = source.extension()?;
     let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;

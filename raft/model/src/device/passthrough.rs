@@ -33,7 +33,7 @@ pub struct UsbFilter {
     pub serial: Option<String>,
     pub bus: Option<u16>,
     pub number: Option<u16>,
-    /// Whether the machine cannot start without it.
+    /// Whether the VM cannot start without it.
     pub required: bool,
 }
 

@@ -6,11 +6,11 @@ use super::{Config, Instance, Origin, Spec};
 use crate::Epoch;
 use crate::keys::instance::describes_image;
 
-/// Root file system that a rebuild is to replace. It stays until the new one is complete. If the rebuild fails, the
+/// Root file system that a rebuild will replace. It stays until the new one is complete. If the rebuild fails, the
 /// instance keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerRoot {
-    /// Epoch that its volume carries.
+    /// Epoch of its volume.
     pub epoch: Epoch,
     pub architecture: String,
     pub origin: Origin,

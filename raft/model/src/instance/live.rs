@@ -1,23 +1,23 @@
 //! Moves during which the guest runs for as long as possible.
 //!
 //! ```text
-//!  new home                                      replicated      old home
+//!  target                                        replicated      source
 //!  fetches the volume, then what has changed     Copying         the guest runs
 //!    the rest is small ------AdvanceMove------>  Stopping        stops the guest
 //!                                                Stopped  <--AdvanceMove-- it is down
 //!  fetches the last changes --CommitMove------>  at home there   removes its copy
 //!  starts the guest
 //! ```
-//! A virtual machine goes on with what it has in memory. Its old home sends that while it runs:
+//! A VM continues with its memory intact. The source sends the memory while the VM runs:
 //!
 //! ```text
 //!  fetches the volume, then takes the memory     Copying         the machine runs
 //!                                                Paused   <--AdvanceMove-- it is paused, and little is left to send
-//!                                                Sent     <--AdvanceMove-- the new home has everything
+//!                                                Sent     <--AdvanceMove-- the target has everything
 //!  resumes the machine -------CommitMove------>  at home there   removes its copy
 //! ```
-//! If the guest ends by itself while it is copied, the move goes on as that of a stopped instance. If the move is aborted
-//! later, the old home starts or resumes the guest, unless it still runs.
+//! If the guest stops by itself during the copy, the move continues as that of a stopped instance. If the move is
+//! aborted later, the source starts or resumes the guest, unless it is still running.
 
 use serde::{Deserialize, Serialize};
 
@@ -38,17 +38,17 @@ pub struct Live {
 /// What happens to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LiveStage {
-    /// It runs at the old home.
+    /// It runs on the source.
     Copying,
-    /// The old home is to stop it.
+    /// The source must stop it.
     Stopping,
     /// It is down until the move has ended.
     Stopped,
-    /// The old home has paused it, and sends the rest of its memory.
+    /// The source has paused it, and is sending the rest of its memory.
     Paused,
-    /// It is paused at both homes, and may go on at one of them once the move has ended.
+    /// It is paused on both source and target, and may resume on one of them once the move has ended.
     Sent,
-    /// It is lost with its old home. The new one begins with its standby copy.
+    /// It is lost with its former owner. The new owner starts from its standby copy.
     Lost,
 }
 

@@ -9,12 +9,12 @@ use crate::keys::instance::VOLATILE_LAST_STATE_MEMORY;
 /// What becomes of a virtual machine's memory when it stops or starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Memory {
-    /// It is lost when the machine stops. If it was saved before, the machine goes on with it when it starts.
+    /// It is lost when the VM stops. If it was saved earlier, the VM resumes from it when it starts.
     #[default]
     Usual,
-    /// It is saved when the machine stops.
+    /// It is saved when the VM stops.
     Save,
-    /// What was saved is deleted when the machine starts.
+    /// Saved memory is deleted when the VM starts.
     Forget,
 }
 

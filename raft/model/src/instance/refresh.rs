@@ -7,7 +7,8 @@ use super::{Config, CopyOf, Instance, Origin};
 /// A refresh in progress. The instance keeps its old content if it fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refresh {
-    /// What to copy. The snapshots are those that the instance lacks. `None` if the content comes from outside.
+    /// What to copy. The snapshots are those that the instance does not have. `None` if the content comes from an
+    /// external source.
     pub source: Option<CopyOf>,
     /// Config keys that describe the image of the new content.
     pub image: Config,

@@ -1,10 +1,10 @@
-//! What the home of an instance says about its guest.
+//! What the owner of an instance reports about its guest.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, Generation, Timestamp};
 
-/// State of the guest, as its home reports it.
+/// State of the guest, as reported by its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The root file system exists and the guest is not running. With a `reason`, see [`Report::starts_by_itself`].
@@ -22,7 +22,7 @@ impl Phase {
     }
 }
 
-/// A report of the home agent; apply refuses it if its epoch is old.
+/// A report from the owner's agent; apply refuses it if its epoch is stale.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub epoch: Epoch,
@@ -32,7 +32,7 @@ pub struct Report {
     /// Whether the root file system exists. Once it has existed it is never created again: lost data is reported as
     /// lost.
     pub made: bool,
-    /// Last request that was carried out, or that failed permanently.
+    /// Last request that was executed, or that failed permanently.
     pub request: u64,
     /// Why the request failed, or what has gone wrong since.
     pub reason: Option<String>,
@@ -40,8 +40,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Whether the guest is down, but its home starts it without a request: again and again if a start after the host's
-    /// boot has failed, or after the next boot.
+    /// Whether the guest is down, but its owner will start it without a request: repeatedly if a start after host boot
+    /// has failed, or after the next boot.
     pub fn starts_by_itself(&self) -> bool {
         self.phase == Phase::Stopped && self.reason.is_some()
     }

@@ -27,7 +27,7 @@ pub struct Instances {
 
 #[derive(Clone, Default, PartialEq)]
 struct Index {
-    /// Instances by home, and by the member that they are moving to.
+    /// Instances by owner, and by the member that they are moving to.
     by_member: Table<(NodeId, InstanceId), ()>,
     unsettled: Table<InstanceId, ()>,
     by_address: Table<(Address, InstanceId), ()>,
@@ -122,13 +122,13 @@ impl Instances {
         self.changes.since(&earlier.changes)
     }
 
-    /// Returns the instances whose home is `node` and those that are moving there, ordered by id.
+    /// Returns the instances owned by `node` and those moving there, ordered by id.
     pub fn concerning(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         let all = (node, InstanceId(Uuid::nil()))..=(node, InstanceId(Uuid::max()));
         self.index.by_member.range(all).filter_map(|((_, id), ())| self.rows.get(id))
     }
 
-    /// Returns the instances that a controller may have to act on: without a home, moving, or being evacuated.
+    /// Returns the instances that a controller may have to act on: without an owner, moving, or being evacuated.
     pub fn unsettled(&self) -> impl Iterator<Item = &Instance> {
         self.index.unsettled.keys().filter_map(|id| self.rows.get(id))
     }

@@ -6,13 +6,13 @@ use super::{Family, Key, table};
 table! {
     "network_load_balancer", "Load balancers", "Set with `basalt network load-balancer set NETWORK ADDRESS`.";
 
-    HEALTHCHECK: Key<bool> = "healthcheck", BOOL, "false", "Whether backends that do not answer are left out.", live;
+    HEALTHCHECK: Key<bool> = "healthcheck", BOOL, "false", "Whether unresponsive backends are left out of load balancing.", live;
     HEALTHCHECK_FAILURE_COUNT: Key<u64> = "healthcheck.failure_count", number(1, 100), "3",
-        "Failed checks after which a backend is left out.", live;
+        "Number of failed checks after which a backend is excluded.", live;
     HEALTHCHECK_INTERVAL: Key<u64> = "healthcheck.interval", number(1, 3600), "10", "Seconds between checks.", live;
     HEALTHCHECK_SUCCESS_COUNT: Key<u64> = "healthcheck.success_count", number(1, 100), "3",
-        "Successful checks after which it is back.", live;
+        "Number of successful checks after which a backend is included again.", live;
     HEALTHCHECK_TIMEOUT: Key<u64> = "healthcheck.timeout", number(1, 3600), "30",
-        "Seconds after which a check has failed.", live;
+        "Timeout of a check, in seconds.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }

@@ -17,20 +17,21 @@ table! {
     "network_bridge", "Bridge networks", "Set with `basalt network set NETWORK`.";
 
     BRIDGE_EXTERNAL_INTERFACES: OptionalKey<String> = "bridge.external_interfaces", TEXT, "none",
-        "Comma-separated interfaces of every member that become ports of the bridge. They must have no address; \
-         `NAME/PARENT/VLAN` creates one for a VLAN (`eth1,lab5/eth2/5`).", live, since(LEVEL_9);
-    BRIDGE_HWADDR: OptionalKey<Mac> = "bridge.hwaddr", MAC, "generated once by each member; one for all members if it is an uplink",
+        "Comma-separated interfaces to add to the bridge on every member. They must have no address; \
+         `NAME/PARENT/VLAN` creates a VLAN interface (`eth1,lab5/eth2/5`).", live, since(LEVEL_9);
+    BRIDGE_HWADDR: OptionalKey<Mac> = "bridge.hwaddr", MAC, "generated once per member; shared by all members for an uplink",
         "Hardware address of the bridge, the same on all members.", live, since(LEVEL_9);
     BRIDGE_MTU: Key<u64> = "bridge.mtu", number(576, 65_535), "1500",
         "MTU of the bridge; 1400 by default if it has tunnels.", live;
-    DNS_DOMAIN: Key<String> = "dns.domain", DOMAIN, "basalt", "Domain of the names of instances.", live;
+    DNS_DOMAIN: Key<String> = "dns.domain", DOMAIN, "basalt", "DNS domain for instance names.", live;
     DNS_MODE: Key<&'static str> = "dns.mode", one_of(&["managed", "dynamic", "none"]), "managed",
-        "Who names instances: Basalt (managed), they themselves by DHCP (dynamic), or nobody (none).", live,
+        "How instance names are registered: by Basalt (managed), by the instances through DHCP (dynamic), or not \
+         at all (none).", live,
         since(LEVEL_9);
     DNS_NAMESERVERS: OptionalKey<Vec<IpAddr>> = "dns.nameservers", ADDRESSES, "the bridge's addresses",
         "Name servers that DHCP and router advertisements announce.", live, since(LEVEL_9);
     DNS_SEARCH: OptionalKey<String> = "dns.search", DOMAINS, "that of dns.domain",
-        "Domains in which instances look up short names.", live, since(LEVEL_9);
+        "DNS search domains for instances.", live, since(LEVEL_9);
     DNS_ZONE_FORWARD: OptionalKey<String> = "dns.zone.forward", DOMAINS, "none",
         "Zones that publish its names, at most one per project.", live;
     DNS_ZONE_REVERSE_IPV4: OptionalKey<String> = "dns.zone.reverse.ipv4", DOMAIN, "none",
@@ -47,73 +48,73 @@ table! {
     IPV4_DHCP_RANGES: OptionalKey<Ranges<Ipv4Addr>> = "ipv4.dhcp.ranges", RANGES4, "the whole subnet",
         "Addresses that DHCP gives out.", live;
     IPV4_DHCP_ROUTES: OptionalKey<String> = "ipv4.dhcp.routes", TEXT, "none",
-        "Routes that DHCP announces: subnets and their gateways in turn (`10.1.0.0/16,10.0.0.9`).", live,
+        "Routes that DHCP announces, as alternating subnets and gateways (`10.1.0.0/16,10.0.0.9`).", live,
         since(LEVEL_9);
     IPV4_FIREWALL: Key<bool> = "ipv4.firewall", BOOL, "true",
         "Whether firewall rules accept DHCP, DNS and routed traffic of the bridge.", live, since(LEVEL_9);
     IPV4_NAT: OptionalKey<bool> = "ipv4.nat", BOOL, "true when the address is auto",
         "Whether traffic to other networks is masqueraded.", live;
-    IPV4_NAT_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.nat.address", address(), "that of the outgoing interface",
+    IPV4_NAT_ADDRESS: OptionalKey<Ipv4Addr> = "ipv4.nat.address", address(), "the outgoing interface's address",
         "Source address of masqueraded traffic.", live, since(LEVEL_9);
     IPV4_NAT_ORDER: OptionalKey<&'static str> = "ipv4.nat.order", one_of(&["before", "after"]),
-        "the last loaded first",
-        "Whether masquerading comes before or after the member's other NAT rules; the first match counts.", live,
+        "most recently loaded first",
+        "Whether masquerading comes before or after the member's other NAT rules; the first match wins.", live,
         since(LEVEL_9);
     IPV4_OVN_RANGES: OptionalKey<Ranges<Ipv4Addr>> = "ipv4.ovn.ranges", RANGES4, "none",
         "Addresses for the routers of logical networks on this bridge.", live;
     IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none",
-        "More subnets behind the bridge, which every member routes to it.", live, since(LEVEL_9);
+        "Additional subnets that every member routes to the bridge.", live, since(LEVEL_9);
     IPV4_ROUTING: Key<bool> = "ipv4.routing", BOOL, "true",
         "Whether traffic is routed between the bridge and other networks.", live, since(LEVEL_9);
     IPV6_ADDRESS: OptionalKey<Ipv6Net> = "ipv6.address", SUBNET6, "auto where the host has IPv6",
         "The bridge's IPv6 address and prefix.", live;
     IPV6_DHCP: Key<bool> = "ipv6.dhcp", BOOL, "true",
-        "Whether router advertisements are sent, and other settings given by DHCPv6.", live, since(LEVEL_9);
+        "Whether to send router advertisements and provide other settings through DHCPv6.", live, since(LEVEL_9);
     IPV6_DHCP_EXPIRY: OptionalKey<u64> = "ipv6.dhcp.expiry", LEASE, "that of ipv4.dhcp.expiry",
         "How long a DHCPv6 lease lasts.", live, since(LEVEL_9);
     IPV6_DHCP_RANGES: OptionalKey<Ranges<Ipv6Addr>> = "ipv6.dhcp.ranges", RANGES6, "the whole subnet",
-        "Addresses that DHCPv6 gives out, with ipv6.dhcp.stateful.", live, since(LEVEL_9);
+        "Addresses that DHCPv6 assigns, with ipv6.dhcp.stateful.", live, since(LEVEL_9);
     IPV6_DHCP_STATEFUL: Key<bool> = "ipv6.dhcp.stateful", BOOL, "false",
-        "Whether DHCPv6 gives out addresses too.", live, since(LEVEL_9);
+        "Whether DHCPv6 also assigns addresses.", live, since(LEVEL_9);
     IPV6_FIREWALL: Key<bool> = "ipv6.firewall", BOOL, "true", "The same as ipv4.firewall for IPv6.", live,
         since(LEVEL_9);
     IPV6_NAT: Key<bool> = "ipv6.nat", BOOL, "false",
         "Whether IPv6 traffic to other networks is masqueraded; set to true when the address is auto.", live;
-    IPV6_NAT_ADDRESS: OptionalKey<Ipv6Addr> = "ipv6.nat.address", address(), "that of the outgoing interface",
+    IPV6_NAT_ADDRESS: OptionalKey<Ipv6Addr> = "ipv6.nat.address", address(), "the outgoing interface's address",
         "The same as ipv4.nat.address for IPv6.", live, since(LEVEL_9);
     IPV6_NAT_ORDER: OptionalKey<&'static str> = "ipv6.nat.order", one_of(&["before", "after"]),
-        "the last loaded first", "The same as ipv4.nat.order for IPv6.", live, since(LEVEL_9);
+        "most recently loaded first", "The same as ipv4.nat.order for IPv6.", live, since(LEVEL_9);
     IPV6_ROUTES: OptionalKey<Vec<IpNet>> = "ipv6.routes", NETWORKS6, "none", "The same as ipv4.routes for IPv6.", live,
         since(LEVEL_9);
     IPV6_ROUTING: Key<bool> = "ipv6.routing", BOOL, "true", "The same as ipv4.routing for IPv6.", live,
         since(LEVEL_9);
     RAW_DNSMASQ: OptionalKey<String> = "raw.dnsmasq", TEXT, "none",
-        "Lines for the configuration file of the bridge's dnsmasq, which checks them first.", live,
+        "Additional configuration lines for the bridge's dnsmasq, which validates them first.", live,
         since(LEVEL_9);
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
         "Comma-separated access control lists for traffic between the bridge and everything else, its member included. \
          Traffic between guests on the bridge is not filtered. Their rules can match addresses only.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: Key<&'static str> = "security.acls.default.egress.action", ACTION, "reject",
-        "What happens to other traffic from guests.", live;
+        "Action for unmatched traffic from guests.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: Key<bool> = "security.acls.default.egress.logged", BOOL, "false",
-        "Whether the kernel logs it.", live;
+        "Whether the kernel logs unmatched traffic from guests.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_ACTION: Key<&'static str> = "security.acls.default.ingress.action", ACTION, "reject",
-        "What happens to other traffic to guests.", live;
+        "Action for unmatched traffic to guests.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
-        "Whether the kernel logs it.", live;
+        "Whether the kernel logs unmatched traffic from guests.", live;
     TUNNEL_GROUP: Family = "tunnel.*.group", address::<IpAddr>(), "239.0.0.1",
-        "Multicast group of all ends, instead of remote; vxlan only.", live, since(LEVEL_9);
+        "Multicast group of all endpoints, instead of remote; vxlan only.", live, since(LEVEL_9);
     TUNNEL_ID: Family = "tunnel.*.id", number::<u32>(0, 16_777_215), "1",
-        "VNI, the same at all ends; vxlan only.", live, since(LEVEL_9);
-    TUNNEL_INTERFACE: Family = "tunnel.*.interface", INTERFACE, "chosen by the routes of each member",
-        "Interface of the members through which packets leave; vxlan only.", live, since(LEVEL_9);
+        "VNI, the same on all endpoints; vxlan only.", live, since(LEVEL_9);
+    TUNNEL_INTERFACE: Family = "tunnel.*.interface", INTERFACE, "determined by each member's routes",
+        "Outgoing interface of the members; vxlan only.", live, since(LEVEL_9);
     TUNNEL_LOCAL: Family = "tunnel.*.local", address::<IpAddr>(), "any",
-        "Source address of its packets. Only the member that has this address has the tunnel.", live,
+        "Source address of the tunnel. The tunnel exists only on the member that has this address.", live,
         since(LEVEL_9);
     TUNNEL_PORT: Family = "tunnel.*.port", number::<u16>(0, 65_535), "8472",
-        "UDP port of all ends; vxlan only.", live, since(LEVEL_9);
+        "UDP port of all endpoints; vxlan only.", live, since(LEVEL_9);
     TUNNEL_PROTOCOL: Family = "tunnel.*.protocol", one_of(&["gre", "vxlan"]), "",
-        "Connects the bridge to those of other hosts by a tunnel, whose name replaces the `*`.", live,
+        "Connects the bridge to bridges on other hosts through a tunnel. Replace `*` with the tunnel's name.", live,
         since(LEVEL_9);
     TUNNEL_REMOTE: Family = "tunnel.*.remote", address::<IpAddr>(), "", "Address of the host at the other end.", live,
         since(LEVEL_9);

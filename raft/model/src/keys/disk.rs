@@ -9,59 +9,59 @@ use crate::mount::MountFlag;
 
 table! {
     "device-disk", "Disks",
-    "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With another path, \
-     an instance sees a directory of its member there, and a container also a file. Without one, a virtual machine gets \
-     another disk. With a pool, the source is a storage volume instead. Of the member's directories and disks in profiles, \
-     containers get the former, and virtual machines the latter.";
+    "Devices of type disk: `basalt config device set INSTANCE DEVICE`. The root disk has `path=/`. With any \
+     other path, an instance mounts a host directory there; a container can also mount a file. Without a path, a \
+     VM gets an additional disk. With a pool, the source is a storage volume instead. In profiles, host \
+     directories apply to containers and host disks to virtual machines.";
 
     BOOT_PRIORITY: OptionalKey<u32> = "boot.priority", number(0, 4_294_967_295), "0 for the root disk",
-        "Virtual machines: the firmware tries the disks and interfaces that have a priority, the highest first.",
+        "VMs: the firmware tries the disks and interfaces that have a priority, highest first.",
         since(LEVEL_9);
     IO_BUS: Key<&'static str> = "io.bus", one_of(&["virtio-scsi", "virtio-blk", "nvme", "sata", "usb"]), "virtio-scsi",
-        "Virtual machines: how the disk is connected. Systems without virtio drivers see disks on sata, nvme and usb. A CD \
-         is a read-only disk on virtio-blk and nvme.", since(LEVEL_9);
+        "VMs: the bus that the disk is attached to. Guests without virtio drivers can use sata, nvme and usb. On \
+         virtio-blk and nvme, a CD appears as a read-only disk.", since(LEVEL_9);
     IO_CACHE: Key<&'static str> = "io.cache", one_of(&["none", "writeback", "unsafe"]), "none",
-        "Virtual machines: whether the member keeps what they read and write in its own memory, too (writeback). With \
-         unsafe, it also ignores requests to write it to the disk, and a crash of the member can destroy the disk.",
+        "VMs: whether the member caches reads and writes in host memory (writeback). With unsafe, it also \
+         ignores flush requests, and a crash of the member can corrupt the disk.",
         since(LEVEL_9);
     LIMITS_MAX: OptionalKey<DiskRate> = "limits.max", DISK_RATE, "unlimited",
         "Limits both reading and writing; overrides limits.read and limits.write.", live, since(LEVEL_9);
     LIMITS_READ: OptionalKey<DiskRate> = "limits.read", DISK_RATE, "unlimited",
-        "How fast the instance may read. Devices of a container that lie on the same disk of the member share the mean \
-         of their limits.", live, since(LEVEL_9);
-    LIMITS_WRITE: OptionalKey<DiskRate> = "limits.write", DISK_RATE, "unlimited", "How fast it may write.", live,
+        "Read limit. Container devices on the same disk of the member share the average of their limits.", live, since(LEVEL_9);
+    LIMITS_WRITE: OptionalKey<DiskRate> = "limits.write", DISK_RATE, "unlimited", "Write limit.", live,
         since(LEVEL_9);
     PATH: OptionalKey<String> = "path", LINE, "",
-        "Where the instance sees it; `/` for the root disk. In /proc and /sys, it must exist, as /proc/cpuinfo does.",
+        "Mount point in the instance; `/` for the root disk. Under /proc and /sys, the path must already exist, \
+         like /proc/cpuinfo.",
         checked_since(LEVEL_9);
     POOL: OptionalKey<PoolName> = "pool", text(), "", "The storage pool of the root disk or the volume.";
     PROPAGATION: OptionalKey<&'static str> = "propagation",
         one_of(&["private", "rprivate", "rshared", "rslave", "runbindable", "shared", "slave", "unbindable"]), "rslave",
         "Containers: mount propagation, as in mount(8). By default, later mounts of the member appear in the \
-         container; with private, they do not. Mounts of the container never appear on the member.",
+         container; with private, they do not. Mounts in the container never propagate to the member.",
         since(LEVEL_9);
-    RAW_MOUNT_OPTIONS: OptionalKey<Vec<MountFlag>> = "raw.mount.options", MOUNT_FLAGS, "those of the file system",
-        "Containers: more options for a directory. File systems mounted below it keep theirs.", since(LEVEL_9);
+    RAW_MOUNT_OPTIONS: OptionalKey<Vec<MountFlag>> = "raw.mount.options", MOUNT_FLAGS, "the options of the file system",
+        "Containers: additional mount options for a directory. File systems mounted below it keep their own.", since(LEVEL_9);
     READONLY: Key<bool> = "readonly", BOOL, "false",
-        "Whether the instance may only read it. File systems mounted below a directory stay writable, except with shift.";
+        "Whether the disk is read-only. File systems mounted below a directory stay writable, except with shift.";
     RECURSIVE: Key<bool> = "recursive", BOOL, "true",
         "Whether containers also see the file systems that are mounted below a directory.", since(LEVEL_9);
     REQUIRED: Key<bool> = "required", BOOL, "true",
-        "Whether the instance needs the source to start. If not, it gets the disk when it starts or changes while the \
-         source exists.", since(LEVEL_9);
+        "Whether the source must exist for the instance to start. If not, the disk is attached when the instance \
+         starts or changes while the source exists.", since(LEVEL_9);
     SHIFT: Key<bool> = "shift", BOOL, "false",
         "Containers: whether files have the same user and group IDs as on the member. Otherwise, they belong to nobody \
          in an unprivileged container, except for those of raw.idmap.", since(LEVEL_9);
-    SIZE: OptionalKey<u64> = "size", BYTES, "no limit; for virtual machines 10GiB, or the image's",
+    SIZE: OptionalKey<u64> = "size", BYTES, "no limit; for virtual machines 10GiB, or the image size",
         "Size of the root disk. A pool of plain directories (dir) does not limit containers.";
     SIZE_STATE: OptionalKey<u64> = "size.state", BYTES, "no limit",
-        "Virtual machines: how much room the saved memory may take, which is compressed. For the root disk.", live,
+        "VMs: maximum size of the saved memory, which is compressed. Root disk only.", live,
         since(LEVEL_9);
     SOURCE: OptionalKey<String> = "source", LINE, "",
-        "Path on the member: of a directory, of a file for containers, or of a block device or disk image for virtual machines. \
-         With a pool: the name of a storage volume, and perhaps a path in it (VOLUME/PATH). With cloud-init:config, a \
-         virtual machine gets a CD with the data for cloud-init, and with agent:config one with its agent.",
+        "Path on the member: a directory, a file (containers), or a block device or disk image (virtual \
+         machines). With a pool: the name of a storage volume, optionally with a path in it (VOLUME/PATH). With \
+         cloud-init:config, a VM gets a CD with the cloud-init data; with agent:config, a CD with its agent.",
         checked_since(LEVEL_9);
-    TYPE: OptionalKey<&'static str> = "type", one_of(&["disk"]), "", "Says that the device is a disk.";
+    TYPE: OptionalKey<&'static str> = "type", one_of(&["disk"]), "", "Identifies the device as a disk.";
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }

@@ -7,11 +7,11 @@ use super::{Family, OptionalKey, table};
 
 table! {
     "network_forward", "Forwards",
-    "Set with `basalt network forward set NETWORK ADDRESS`. A forward of a logical network listens on an address of \
-     its uplink. One of a bridge network works on the member that has the address on an interface, such as `lo`, and \
-     leads only to instances there.";
+    "Set with `basalt network forward set NETWORK ADDRESS`. On a logical network, a forward listens on an uplink \
+     address. On a bridge network, it works on the member that has the address on an interface, such as `lo`, and \
+     reaches only instances on that member.";
 
     TARGET_ADDRESS: OptionalKey<Vec<IpAddr>> = "target_address", ADDRESSES, "none",
-        "Default target, for everything that the forward's ports do not cover.", live;
+        "Default target for traffic that matches none of the forward's ports.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }

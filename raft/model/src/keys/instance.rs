@@ -20,13 +20,14 @@ use crate::schedule::Schedule;
 
 table! {
     "instance", "Instances and profiles",
-    "Set with `basalt config set INSTANCE` or in a profile. A profile may have keys for both types of instances: each \
-     instance ignores those of the other type.";
+    "Set with `basalt config set INSTANCE` or in a profile. A profile may contain keys for both instance types: \
+     each instance ignores the keys of the other type.";
 
     AGENT_NIC_CONFIG: Key<bool> = "agent.nic_config", BOOL, "false",
-        "Whether the agent in the machine gives its interfaces the names and MTUs of their devices, as in a container.",
+        "Whether the guest agent applies the configured device names and MTUs to the VM's interfaces, as in a \
+         container.",
         since(LEVEL_9), only(VirtualMachine);
-    BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
+    BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "the target's schedule",
         "When backups are sent to backups.target (@daily).", live, since(LEVEL_9);
     BACKUPS_TARGET: OptionalKey<BackupTargetName> = "backups.target", text(), "none",
         "Backup target that scheduled backups are sent to.", live, since(LEVEL_9);
@@ -40,153 +41,152 @@ table! {
         "Guests with a higher number start first.";
     BOOT_HOST_SHUTDOWN_ACTION: Key<&'static str> = "boot.host_shutdown_action",
         one_of(&["stop", "force-stop", "stateful-stop"]), "stop",
-        "When the host shuts down: shut the guest down too (stop), kill it at once (force-stop), or save the memory of a \
-         virtual machine with migration.stateful, which goes on after the boot (stateful-stop).", live,
+        "Action on host shutdown: shut the guest down (stop), kill it immediately (force-stop), or save the \
+         memory of a VM with migration.stateful and resume it after boot (stateful-stop).", live,
         since(LEVEL_9);
     BOOT_HOST_SHUTDOWN_TIMEOUT: Key<u64> = "boot.host_shutdown_timeout", number(0, 86_400), "30",
-        "Seconds that the guest has to shut down when its host does or its member is evacuated; then it is killed.",
+        "Seconds to wait for the guest to shut down on host shutdown or evacuation before it is killed.",
         live;
     BOOT_STOP_PRIORITY: Key<u64> = "boot.stop.priority", number(0, 1_000_000), "0",
-        "When the host shuts down, guests with a higher number stop first; among equals, the one that starts last.",
+        "On host shutdown, guests with a higher number stop first; ties stop in reverse start order.",
         live, since(LEVEL_9);
     CLOUD_INIT_NETWORK_CONFIG: OptionalKey<String> = "cloud-init.network-config", TEXT, "",
         "Network configuration for cloud-init; by default, DHCP on the first interface.";
     CLOUD_INIT_SSH_KEYS: Family = "cloud-init.ssh-keys.*", SSH_KEY, "",
-        "A key with which a user of the guest can log in by SSH; cloud-init adds it.", since(LEVEL_9);
+        "SSH key for a user of the guest; cloud-init installs it.", since(LEVEL_9);
     CLOUD_INIT_USER_DATA: OptionalKey<String> = "cloud-init.user-data", TEXT, "", "User data for cloud-init.";
     CLOUD_INIT_VENDOR_DATA: OptionalKey<String> = "cloud-init.vendor-data", TEXT, "", "Vendor data for cloud-init.";
     CLUSTER_EVACUATE: Key<&'static str> = "cluster.evacuate",
         one_of(&["auto", "migrate", "stop", "force-stop"]), "auto",
-        "What happens when its member is evacuated: it moves to another one (migrate), is stopped where it is (stop, \
-         force-stop), or moves if another member can take it, and is stopped otherwise (auto).", live;
+        "Action when its member is evacuated: move to another one (migrate), stop in place (stop, force-stop), \
+         or move if another member can accept it and stop otherwise (auto).", live;
     ENVIRONMENT: Family = "environment.*", VARIABLE, "",
         "Environment variables of the guest's init and of programs run in it.", checked_since(LEVEL_9);
     HARDWARE_NESTED: Key<bool> = "hardware.nested", BOOL, "false",
-        "Whether the machine needs KVM for machines of its own. It then runs only on members with nested virtualisation.",
+        "Whether the VM needs KVM to run nested VMs. It then runs only on members with nested virtualisation.",
         since(LEVEL_9), only(VirtualMachine);
     HARDWARE_VERSION: OptionalKey<String> = "hardware.version", TEXT, "",
-        "Changing it gives the machine new hardware at its next start. Otherwise it keeps the machine type, the \
-         processor and the device slots that it was first started with.", since(LEVEL_9), only(VirtualMachine);
+        "Changing it gives the VM new virtual hardware at its next start. Otherwise the VM keeps the machine \
+         type, CPU model and device slots that it was first started with.", since(LEVEL_9), only(VirtualMachine);
     HARDWARE_WATCHDOG: Key<bool> = "hardware.watchdog", BOOL, "false",
-        "Whether the machine has a watchdog (i6300ESB), which restarts it when its system stops to answer. The system must \
-         use it, as with RuntimeWatchdogSec of systemd.", since(LEVEL_9), only(VirtualMachine);
+        "Whether the VM has a watchdog (i6300ESB), which restarts it when the guest stops responding. The guest \
+         must enable it, for example with systemd's RuntimeWatchdogSec.", since(LEVEL_9), only(VirtualMachine);
     IMAGE: Family = "image.*", TEXT, "", "Properties of the image that the instance was made from.";
     LIMITS_CPU: OptionalKey<Cpu> = "limits.cpu", CPU, "all (virtual machines: 1)",
-        "How many CPUs (2) or which (0-3).", live;
+        "Number of CPUs (2) or a CPU set (0-3).", live;
     LIMITS_CPU_ALLOWANCE: OptionalKey<Allowance> = "limits.cpu.allowance", ALLOWANCE, "100%",
         "Share under contention (50%) or hard quota (25ms/100ms).", live;
     LIMITS_CPU_NODES: OptionalKey<Nodes> = "limits.cpu.nodes", NODES, "all",
-        "NUMA nodes of the member whose memory the machine uses, and their CPUs unless limits.cpu is a set. With balanced, \
-         the one node on which other machines have the least memory when it starts.", since(LEVEL_9),
+        "NUMA nodes of the member that provide the VM's memory, and its CPUs unless limits.cpu is a set. With \
+         balanced, the node on which other VMs have the least memory when it starts.", since(LEVEL_9),
         only(VirtualMachine);
     LIMITS_CPU_PRIORITY: Key<u64> = "limits.cpu.priority", number(0, 10), "10",
-        "Among guests with the same share of the CPUs, those with a higher number go first.", live;
+        "Among guests with the same CPU share, a higher number has priority.", live;
     LIMITS_DISK_PRIORITY: Key<u64> = "limits.disk.priority", number(0, 10), "5",
-        "Among guests on the same disk of the host, those with a higher number go first. Only for disks that use the \
-         scheduler BFQ or io.cost.", live, since(LEVEL_9);
+        "Among guests on the same disk of the host, a higher number has priority. Only for disks that use the \
+         BFQ scheduler or io.cost.", live, since(LEVEL_9);
     LIMITS_HUGEPAGES_1GB: OptionalKey<u64> = "limits.hugepages.1GB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 1GB.", live, since(LEVEL_9), only(Container);
+        "Limit on the guest's memory in 1GB huge pages.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_1MB: OptionalKey<u64> = "limits.hugepages.1MB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 1MB.", live, since(LEVEL_9), only(Container);
+        "Limit on the guest's memory in 1MB huge pages.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_2MB: OptionalKey<u64> = "limits.hugepages.2MB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 2MB.", live, since(LEVEL_9), only(Container);
+        "Limit on the guest's memory in 2MB huge pages.", live, since(LEVEL_9), only(Container);
     LIMITS_HUGEPAGES_64KB: OptionalKey<u64> = "limits.hugepages.64KB", SIZE, "unlimited",
-        "Memory that the guest may have in huge pages of 64KB.", live, since(LEVEL_9), only(Container);
+        "Limit on the guest's memory in 64KB huge pages.", live, since(LEVEL_9), only(Container);
     LIMITS_KERNEL_AS: OptionalKey<String> = "limits.kernel.as", RLIMIT, "the host's",
-        "Limit of each process: bytes of address space.", mainly(Container);
+        "Per-process limit: address space in bytes.", mainly(Container);
     LIMITS_KERNEL_CORE: OptionalKey<String> = "limits.kernel.core", RLIMIT, "the host's",
-        "Limit of each process: bytes of a core dump.", mainly(Container);
+        "Per-process limit: core dump size in bytes.", mainly(Container);
     LIMITS_KERNEL_CPU: OptionalKey<String> = "limits.kernel.cpu", RLIMIT, "the host's",
-        "Limit of each process: seconds of CPU time.", mainly(Container);
+        "Per-process limit: seconds of CPU time.", mainly(Container);
     LIMITS_KERNEL_DATA: OptionalKey<String> = "limits.kernel.data", RLIMIT, "the host's",
-        "Limit of each process: bytes of data.", mainly(Container);
+        "Per-process limit: data size in bytes.", mainly(Container);
     LIMITS_KERNEL_FSIZE: OptionalKey<String> = "limits.kernel.fsize", RLIMIT, "the host's",
-        "Limit of each process: bytes of a file.", mainly(Container);
+        "Per-process limit: file size in bytes.", mainly(Container);
     LIMITS_KERNEL_LOCKS: OptionalKey<String> = "limits.kernel.locks", RLIMIT, "the host's",
-        "Limit of each process: file locks.", mainly(Container);
+        "Per-process limit: file locks.", mainly(Container);
     LIMITS_KERNEL_MEMLOCK: OptionalKey<String> = "limits.kernel.memlock", RLIMIT, "the host's",
-        "Limit of each process: bytes locked in memory.", mainly(Container);
+        "Per-process limit: locked memory in bytes.", mainly(Container);
     LIMITS_KERNEL_NICE: OptionalKey<String> = "limits.kernel.nice", RLIMIT, "the host's",
-        "Limit of each process: how high the priority may be raised (20 minus the nice value).", mainly(Container);
+        "Per-process limit: priority ceiling (20 minus the nice value).", mainly(Container);
     LIMITS_KERNEL_NOFILE: OptionalKey<String> = "limits.kernel.nofile", RLIMIT, "the host's",
-        "Limit of each process: open files.", mainly(Container);
+        "Per-process limit: open files.", mainly(Container);
     LIMITS_KERNEL_NPROC: OptionalKey<String> = "limits.kernel.nproc", RLIMIT, "the host's",
-        "Limit of each process: processes of a user.", mainly(Container);
+        "Per-process limit: processes per user.", mainly(Container);
     LIMITS_KERNEL_RTPRIO: OptionalKey<String> = "limits.kernel.rtprio", RLIMIT, "the host's",
         "Limit of each process: real-time priority.", mainly(Container);
     LIMITS_KERNEL_SIGPENDING: OptionalKey<String> = "limits.kernel.sigpending", RLIMIT, "the host's",
-        "Limit of each process: pending signals.", mainly(Container);
+        "Per-process limit: pending signals.", mainly(Container);
     LIMITS_MEMORY: OptionalKey<Memory> = "limits.memory", MEMORY, "all (virtual machines: 1GiB)",
-        "Size (512MiB) or share of the host's memory (50%).", live;
+        "Size (512MiB) or percentage of the host's memory (50%).", live;
     LIMITS_MEMORY_ENFORCE: Key<&'static str> = "limits.memory.enforce", one_of(&["hard", "soft"]), "hard",
-        "Whether limits.memory always holds, or only while the host is short of memory.", live, only(Container);
+        "Whether limits.memory is always enforced, or only while the host is low on memory.", live, only(Container);
     LIMITS_MEMORY_HUGEPAGES: Key<bool> = "limits.memory.hugepages", BOOL, "false",
-        "Whether the machine's memory is in huge pages, which its member must have set aside (vm.nr_hugepages).",
+        "Whether the VM's memory is backed by huge pages, which must be reserved on its member (vm.nr_hugepages).",
         since(LEVEL_9), only(VirtualMachine);
     LIMITS_MEMORY_MERGE: Key<bool> = "limits.memory.merge", BOOL, "false",
-        "Whether the member keeps pages only once that are alike in several machines (KSM). That takes CPU time, and \
-         machines can find out what others have in their memory.", since(LEVEL_9), only(VirtualMachine);
+        "Whether the member merges identical pages across VMs (KSM). This costs CPU time and lets VMs infer each \
+         other's memory contents.", since(LEVEL_9), only(VirtualMachine);
     LIMITS_MEMORY_SWAP: Key<bool> = "limits.memory.swap", BOOL, "true",
         "Whether the guest's memory may be swapped out.", only(Container);
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", number(1, 4_194_304), "unlimited",
-        "How many processes the guest may have.", live, only(Container);
+        "Maximum number of processes in the guest.", live, only(Container);
     LINUX_KERNEL_MODULES: OptionalKey<Vec<String>> = "linux.kernel_modules", MODULES, "",
         "Kernel modules that the host loads for the guest.", live, since(LEVEL_9), only(Container);
     LINUX_SYSCTL: Family = "linux.sysctl.*", SYSCTL, "",
         "Kernel settings of the guest, such as linux.sysctl.net.ipv4.ip_forward.", checked_since(LEVEL_9),
         only(Container);
     MIGRATION_STATEFUL: Key<bool> = "migration.stateful", BOOL, "false",
-        "Whether the machine's memory can be saved: when it stops, in snapshots, and when its host shuts down. It can then \
-         have no shared directories, no other disks that it writes to, no TPM, no PCI or USB devices of its member, no disk on \
-         nvme and no interface on usb. For Windows, this applies from the next start, and only then can the machine \
-         be moved while it runs.", live, since(LEVEL_9), only(VirtualMachine);
+        "Whether the VM's memory can be saved: on stop, in snapshots and on host shutdown. This rules out shared \
+         directories, other writable disks, a TPM, host PCI or USB devices, disks on nvme and interfaces on usb. \
+         For Windows, it applies from the next start, and only then can the VM be live-migrated.", live, since(LEVEL_9), only(VirtualMachine);
     RAW_APPARMOR: OptionalKey<String> = "raw.apparmor", TEXT, "",
         "Rules to add to the guest's AppArmor profile, one per line, where the host uses AppArmor.",
         since(LEVEL_9), mainly(Container);
     RAW_IDMAP: OptionalKey<Vec<HostIds>> = "raw.idmap", HOST_IDS, "",
-        "Users and groups of the host that the guest also has, for shared directories. Needs a storage pool whose file \
-         system has id-mapped mounts.", since(LEVEL_9), mainly(Container);
+        "Users and groups of the host to map into the guest, for shared directories. Requires a storage pool \
+         whose file system supports id-mapped mounts.", since(LEVEL_9), mainly(Container);
     RAW_LXC: OptionalKey<String> = "raw.lxc", LXC, "",
         "Lines to append to LXC's own configuration.", checked_since(LEVEL_9), only(Container);
     RAW_QEMU: OptionalKey<String> = "raw.qemu", TEXT, "",
         "Arguments to append to QEMU's command line.", since(LEVEL_9), only(VirtualMachine);
     RAW_SECCOMP: OptionalKey<String> = "raw.seccomp", SECCOMP, "",
-        "Profile for the guest's system calls, instead of all others.", since(LEVEL_9), only(Container);
+        "Seccomp profile for the guest's system calls, used instead of all others.", since(LEVEL_9), only(Container);
     REPLICATION_FAILOVER: Key<bool> = "replication.failover", BOOL, "false",
         "Whether another member starts its standby copy when the instance's member is lost. A member that has lost \
          contact with the cluster stops the guest.", live, since(LEVEL_9);
     REPLICATION_INTERVAL: Key<u64> = "replication.interval", INTERVAL, "1m",
-        "Time from the start of one copy to the next.", live, since(LEVEL_9);
+        "Interval between the starts of consecutive copies.", live, since(LEVEL_9);
     REPLICATION_TARGETS: Key<usize> = "replication.targets", number(0, 2), "0",
-        "On how many other members a copy of the root disk is kept, with its snapshots.", live, since(LEVEL_9);
+        "Number of other members that keep a copy of the root disk and its snapshots.", live, since(LEVEL_9);
     SECURITY_AGENT_METRICS: Key<bool> = "security.agent.metrics", BOOL, "true",
-        "Whether the agent in the machine is asked for its addresses, CPU time, memory and disks. Otherwise, the member \
-         tells what it sees from outside.", live, since(LEVEL_9), only(VirtualMachine);
+        "Whether the guest agent is queried for the VM's addresses, CPU time, memory and disks. Otherwise, the \
+         member reports what is visible from the host.", live, since(LEVEL_9), only(VirtualMachine);
     SECURITY_CSM: Key<bool> = "security.csm", BOOL, "false",
-        "Whether the machine has a BIOS instead of UEFI, for systems that need one. Such a machine needs \
+        "Whether the VM uses a BIOS instead of UEFI, for guests that need one. Requires \
          security.secureboot=false.", since(LEVEL_9), only(VirtualMachine);
     SECURITY_DEVLXD: Key<bool> = "security.devlxd", BOOL, "true",
         "LXD's name for security.guestapi: if either is false, the guest has no API.", live, since(LEVEL_9);
     SECURITY_DEVLXD_IMAGES: Key<bool> = "security.devlxd.images", BOOL, "false",
-        "LXD's name for security.guestapi.images: one of the two is enough.", live, since(LEVEL_9),
+        "LXD's name for security.guestapi.images: setting either is sufficient.", live, since(LEVEL_9),
         mainly(Container);
     SECURITY_GUESTAPI: Key<bool> = "security.guestapi", BOOL, "true",
         "Whether the guest can read its own configuration at /dev/lxd/sock and /dev/incus/sock.", live,
         since(LEVEL_9);
     SECURITY_GUESTAPI_IMAGES: Key<bool> = "security.guestapi.images", BOOL, "false",
-        "Whether it can also download images there that are public, or cached from other servers.", live,
+        "Whether the guest can also download public or cached remote images through that API.", live,
         since(LEVEL_9), mainly(Container);
     SECURITY_IDMAP_BASE: OptionalKey<u32> = "security.idmap.base", number(65_536, 4_294_901_759), "chosen by Basalt",
         "First host ID of the guest's users and groups. The guest does not start while another running one uses part \
          of its range.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_ISOLATED: Key<bool> = "security.idmap.isolated", BOOL, "true",
-        "Whether the guest has a range of host IDs of its own. With false, it shares one with all other such guests, \
-         on every member, so that files in shared directories have the same owners; security.idmap.base and .size have no \
-         effect.", since(LEVEL_9), only(Container);
+        "Whether the guest has its own range of host IDs. If false, it shares one range with all other such \
+         guests, on every member, so that files in shared directories have the same owners; security.idmap.base \
+         and .size have no effect.", since(LEVEL_9), only(Container);
     SECURITY_IDMAP_SIZE: Key<u32> = "security.idmap.size", number(65_536, 1_000_000_000), "1000000",
-        "How many user and group IDs the guest has, from 0 on.", since(LEVEL_9), only(Container);
+        "Number of user and group IDs in the guest, starting at 0.", since(LEVEL_9), only(Container);
     SECURITY_IOMMU: Key<bool> = "security.iommu", BOOL, "false",
-        "Whether the machine has an IOMMU (Intel VT-d), with which it can give devices to programs and machines of its own.",
+        "Whether the VM has an IOMMU (Intel VT-d), which lets it pass devices through to programs and nested VMs.",
         since(LEVEL_9), only(VirtualMachine);
     SECURITY_NESTING: Key<bool> = "security.nesting", BOOL, "false",
         "Whether containers can run inside the guest.", mainly(Container);
@@ -198,53 +198,54 @@ table! {
         "Refuse to start the guest if that would change the owners of its files on disk, as in pools without id-mapped \
          mounts.", live, since(LEVEL_9), only(Container);
     SECURITY_SECUREBOOT: Key<bool> = "security.secureboot", BOOL, "true",
-        "Whether the firmware starts only what is signed with a trusted key. If this changes, the machine gets new UEFI \
+        "Whether the firmware boots only code signed with a trusted key. Changing this resets the VM's UEFI \
          variables.", since(LEVEL_9), only(VirtualMachine);
     SECURITY_SYSCALLS_ALLOW: OptionalKey<String> = "security.syscalls.allow", SYSCALLS, "all but those denied",
-        "The only system calls that the guest may make, one per line; any other ends the process.",
+        "The only system calls that the guest may make, one per line; any other kills the process.",
         since(LEVEL_9), only(Container);
     SECURITY_SYSCALLS_DENY: OptionalKey<String> = "security.syscalls.deny", SYSCALLS, "",
-        "System calls that the guest may not make, one per line. They end the process or, with errno 38, fail with \
-         that number.", since(LEVEL_9), only(Container);
+        "System calls that the guest may not make, one per line. They kill the process or, with errno 38, fail \
+         with that error number.", since(LEVEL_9), only(Container);
     SECURITY_SYSCALLS_DENY_COMPAT: Key<bool> = "security.syscalls.deny_compat", BOOL, "false",
-        "On x86_64: whether 32-bit and x32 system calls end the process that makes them.", since(LEVEL_9),
+        "On x86_64: whether 32-bit and x32 system calls kill the calling process.", since(LEVEL_9),
         only(Container);
     SECURITY_SYSCALLS_DENY_DEFAULT: Key<bool> = "security.syscalls.deny_default", BOOL, "true",
         "Whether system calls that act on the host's kernel fail, such as those that load modules.",
         since(LEVEL_9), only(Container);
     SMBIOS11: Family = "smbios11.*", TEXT, "",
-        "Texts that the system finds in its SMBIOS (type 11), each as NAME=VALUE. Systemd reads credentials there.",
+        "SMBIOS type 11 strings for the guest, each as NAME=VALUE. Systemd reads credentials from them.",
         since(LEVEL_9), only(VirtualMachine);
     SNAPSHOTS_EXPIRY: OptionalKey<Span> = "snapshots.expiry", SPAN, "never",
         "When snapshots are deleted automatically (3d, 4w).", live;
     SNAPSHOTS_PATTERN: Key<String> = "snapshots.pattern", SNAPSHOT_PATTERN, "snap%d",
-        "Names of snapshots that are taken without one: %d becomes a number, {{ creation_date }} the time in UTC.",
+        "Name pattern for unnamed snapshots: %d is replaced by a number, {{ creation_date }} by the time in UTC.",
         live, checked_since(LEVEL_9);
     SNAPSHOTS_SCHEDULE: OptionalKey<Schedule> = "snapshots.schedule", SCHEDULE, "never",
         "When snapshots are taken automatically (@daily, or @startup for each start).", live;
     SNAPSHOTS_SCHEDULE_STOPPED: Key<bool> = "snapshots.schedule.stopped", BOOL, "false",
-        "Whether they are also taken while the instance is stopped.", live;
+        "Whether scheduled snapshots are also taken while the instance is stopped.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
     VM_CMDLINE: OptionalKey<String> = "vm.cmdline", LINE, "",
         "MicroVMs: arguments to append to the kernel's command line.", since(LEVEL_9), only(VirtualMachine);
     VM_ENGINE: Key<&'static str> = "vm.engine", one_of(&["qemu", "micro"]), "qemu",
-        "What runs the machine. With micro, it is a microVM: Linux without firmware, a screen or hardware of the member.",
+        "Engine that runs the VM. With micro, it is a microVM: Linux without firmware, a display or hardware of \
+         the member.",
         since(LEVEL_9), only(VirtualMachine);
     VM_INITRD: OptionalKey<String> = "vm.initrd", LINE, "",
-        "MicroVMs: file of the member with the initial RAM disk for vm.kernel.", since(LEVEL_9), only(VirtualMachine);
-    VM_KERNEL: OptionalKey<String> = "vm.kernel", LINE, "that on the root disk",
-        "MicroVMs: file of the member with the Linux kernel to boot, a bzImage or an ELF file.", since(LEVEL_9),
+        "MicroVMs: initial RAM disk for vm.kernel, in the file system of the member.", since(LEVEL_9), only(VirtualMachine);
+    VM_KERNEL: OptionalKey<String> = "vm.kernel", LINE, "the one on the root disk",
+        "MicroVMs: Linux kernel to boot (bzImage or ELF), in the file system of the member.", since(LEVEL_9),
         only(VirtualMachine);
     VOLATILE_APPLY_TEMPLATE: OptionalKey<&'static str> = "volatile.apply_template",
         one_of(&["create", "copy", "rename"]), "",
-        "Fills in the image's templates for this event at the next start, which removes the key.", live,
+        "Applies the image's templates for this event at the next start, which removes the key.", live,
         checked_since(LEVEL_9);
     VOLATILE_BASE_IMAGE: OptionalKey<String> = "volatile.base_image", TEXT, "",
         "Fingerprint of the image that it was made from.", live;
     VOLATILE_CLOUD_INIT_INSTANCE_ID: OptionalKey<Uuid> = "volatile.cloud-init.instance-id", text(), "",
         "Instance ID for cloud-init, which runs again when it changes.", live;
     VOLATILE_CLOUD_INIT_SEED: OptionalKey<String> = "volatile.cloud-init.seed", TEXT, "",
-        "Checksum of the data for cloud-init and of the interfaces. When it changes, the guest gets a new instance ID.",
+        "Checksum of the cloud-init data and the interfaces. When it changes, the guest gets a new instance ID.",
         live;
     VOLATILE_EVACUATE_ORIGIN: OptionalKey<String> = "volatile.evacuate.origin", TEXT, "",
         "The member that it was evacuated from, and returns to.", live;
@@ -253,27 +254,27 @@ table! {
     VOLATILE_IDMAP_BASE: OptionalKey<u64> = "volatile.idmap.base", text(), "",
         "First host ID of the guest's users and groups.", live, only(Container);
     VOLATILE_IDMAP_SIZE: OptionalKey<u32> = "volatile.idmap.size", text(), "65536",
-        "How many IDs there are from that one on.", live, only(Container);
+        "Number of IDs in that range.", live, only(Container);
     VOLATILE_LAST_STATE_MEMORY: OptionalKey<Uuid> = "volatile.last_state.memory", text(), "",
-        "Identifies its saved memory, with which it goes on when it starts.", live, only(VirtualMachine);
+        "Identifies the saved memory that the VM resumes from at its next start.", live, only(VirtualMachine);
     VOLATILE_LAST_STATE_POWER: OptionalKey<String> = "volatile.last_state.power", TEXT, "",
         "Whether it runs (RUNNING, STOPPED); read-only.", live;
     VOLATILE_LAST_STATE_READY: Key<bool> = "volatile.last_state.ready", BOOL, "false",
-        "Whether the guest has told its API that it is ready.", live, checked_since(LEVEL_9);
+        "Whether the guest has reported through its API that it is ready.", live, checked_since(LEVEL_9);
     VOLATILE_QUIESCED: OptionalKey<bool> = "volatile.quiesced", text(), "",
-        "Of a snapshot: whether the file systems of the running machine had written everything, and were frozen.", live,
+        "Snapshots: whether the file systems of the running VM were flushed and frozen.", live,
         only(VirtualMachine);
     VOLATILE_UUID: OptionalKey<Uuid> = "volatile.uuid",
         text(), "", "UUID of the instance.", live;
     VOLATILE_UUID_GENERATION: OptionalKey<Uuid> = "volatile.uuid.generation", text(), "",
         "UUID that changes when the disk is restored or replaced.", live;
     VOLATILE_VERIFIES: OptionalKey<u64> = "volatile.verifies", text(), "",
-        "Number of the member that tries a backup with it, and deletes it afterwards.", live;
+        "ID of the member that uses it for a trial restore of a backup, and deletes it afterwards.", live;
     VOLATILE_VM_DEFINITION: OptionalKey<String> = "volatile.vm.definition", TEXT, "",
-        "Machine type that it keeps, which not every release of QEMU has, and the hardware.version that this belongs \
+        "Pinned machine type, which not every QEMU release supports, and the hardware.version that it belongs \
          to.", live, only(VirtualMachine);
     VOLATILE_VSOCK_ID: OptionalKey<u64> = "volatile.vsock_id", text(), "",
-        "Address of its agent on vsock.", live, only(VirtualMachine);
+        "The vsock address of the guest agent.", live, only(VirtualMachine);
     VOLATILE: Family = "volatile.*", TEXT, "", "Set by Basalt itself.", live;
 }
 

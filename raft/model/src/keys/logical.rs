@@ -13,7 +13,7 @@ table! {
     "network_ovn", "Logical networks (OVN)", "Set with `basalt network set NETWORK`.";
 
     BRIDGE_MTU: Key<u64> = "bridge.mtu", number(576, 65_535), "1442", "MTU of the network's interfaces.", live;
-    DNS_DOMAIN: Key<String> = "dns.domain", DOMAIN, "basalt", "Domain of the names of instances.", live;
+    DNS_DOMAIN: Key<String> = "dns.domain", DOMAIN, "basalt", "DNS domain for instance names.", live;
     DNS_ZONE_FORWARD: OptionalKey<String> = "dns.zone.forward", DOMAINS, "none",
         "Zones that publish its names, at most one per project.", live;
     DNS_ZONE_REVERSE_IPV4: OptionalKey<String> = "dns.zone.reverse.ipv4", DOMAIN, "none",
@@ -34,11 +34,11 @@ table! {
     SECURITY_ACLS: OptionalKey<String> = "security.acls", TEXT, "none",
         "Comma-separated access control lists of all interfaces on the network.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_ACTION: Key<&'static str> = "security.acls.default.egress.action", ACTION, "reject",
-        "What happens to other traffic from interfaces with lists.", live;
+        "Action for unmatched traffic from interfaces with ACLs.", live;
     SECURITY_ACLS_DEFAULT_EGRESS_LOGGED: Key<bool> = "security.acls.default.egress.logged", BOOL, "false",
         "Whether it is logged.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_ACTION: Key<&'static str> = "security.acls.default.ingress.action", ACTION, "reject",
-        "What happens to other traffic to interfaces with lists.", live;
+        "Action for unmatched traffic to interfaces with ACLs.", live;
     SECURITY_ACLS_DEFAULT_INGRESS_LOGGED: Key<bool> = "security.acls.default.ingress.logged", BOOL, "false",
         "Whether it is logged.", live;
     USER: Family = "user.*", TEXT, "", "For your own use.", live;

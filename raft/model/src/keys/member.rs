@@ -11,16 +11,16 @@ table! {
     "cluster", "Members", "Set with `basalt cluster edit MEMBER`.";
 
     CORE_DNS_ADDRESS: OptionalKey<String> = "core.dns_address", LISTEN, "none",
-        "Where the member serves network zones to their peers; port 53 unless another is given.", live;
+        "Address on which the member serves network zones to their peers; the default port is 53.", live;
     CORE_METRICS_ADDRESS: OptionalKey<String> = "core.metrics_address", LISTEN, "none",
-        "Where the member serves /1.0/metrics and nothing else; port 9100 unless another is given.", live,
+        "Address on which the member serves /1.0/metrics and nothing else; the default port is 9100.", live,
         since(LEVEL_9);
     SCHEDULER_INSTANCE: Key<&'static str> = "scheduler.instance", one_of(&["all", "group", "manual"]), "all",
-        "Who may place instances here: the scheduler, only requests for one of its groups, or only requests for it by \
-         name.", live;
+        "How instances may be placed here: by the scheduler, only by targeting one of its groups, or only by \
+         targeting it by name.", live;
     SCHEDULER_MEMORY_OVERCOMMIT: Key<u64> = "scheduler.memory_overcommit", number(10, 1000), "100",
-        "How much memory instances may be promised here, in percent of what the member has. With 150, they are expected \
-         to use no more than two thirds of their limits; with 90, a tenth is left to the host.", live,
+        "Memory that may be committed to instances, as a percentage of the member's memory. With 150, they are \
+         expected to use no more than two thirds of their limits; with 90, a tenth is left to the host.", live,
         since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live;
 }

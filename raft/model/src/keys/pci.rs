@@ -7,10 +7,10 @@ use crate::level::LEVEL_9;
 
 table! {
     "device-pci", "PCI devices",
-    "Devices of type pci: `basalt config device set INSTANCE DEVICE`. A virtual machine takes a PCI device of its member \
-     while it runs.";
+    "Devices of type pci: `basalt config device set INSTANCE DEVICE`. Passes a host PCI device through to a \
+     running VM.";
 
-    ADDRESS: OptionalKey<PciAddress> = "address", PCI_ADDRESS, "", "The device, as lspci names it.", since(LEVEL_9);
-    TYPE: OptionalKey<&'static str> = "type", one_of(&["pci"]), "", "Says that it is a PCI device.", since(LEVEL_9);
+    ADDRESS: OptionalKey<PciAddress> = "address", PCI_ADDRESS, "", "PCI address of the device, as shown by lspci.", since(LEVEL_9);
+    TYPE: OptionalKey<&'static str> = "type", one_of(&["pci"]), "", "Identifies the device as a PCI device.", since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
 }

@@ -8,19 +8,19 @@ use crate::schedule::Schedule;
 
 table! {
     "storage", "Storage pools",
-    "Set when a pool is created; live keys can also be changed later. Those that begin with `volume.` are the defaults of \
-     new storage volumes.";
+    "Set when a pool is created; live keys can also be changed later. Keys that begin with `volume.` are \
+     defaults for new storage volumes.";
 
     BTRFS_MOUNT_OPTIONS: OptionalKey<String> = "btrfs.mount_options", LINE, "user_subvol_rm_allowed",
-        "Options with which the file system of a btrfs pool is mounted, unless its source is a directory.", live,
+        "Mount options for the file system of a btrfs pool, unless its source is a directory.", live,
         since(LEVEL_9);
     RSYNC_BWLIMIT: OptionalKey<u64> = "rsync.bwlimit", check::SIZE, "no limit",
-        "Most bytes per second for each volume that is copied or moved to or from the pool, between members or pools. A \
-         plain number is in KiB.",
+        "Maximum bytes per second for each volume copied or moved to or from the pool, between members or pools. \
+         A plain number is in KiB.",
         live, since(LEVEL_9);
     SIZE: OptionalKey<u64> = "size", check::SIZE, "a fifth of the free space",
         "Size of the loop file of a zfs or btrfs pool, which can only grow; per member.", live, local;
-    SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory of Basalt's own",
+    SOURCE: OptionalKey<String> = "source", LINE, "a loop file or directory managed by Basalt",
         "Path, device or dataset that holds the pool; per member.", local, checked_since(LEVEL_9);
     VOLUME_INITIAL_GID: OptionalKey<u32> = "volume.initial.gid", number(0, 4_294_967_294), "0",
         "Default of initial.gid.", live, since(LEVEL_9);
@@ -43,15 +43,15 @@ table! {
     VOLUME_SNAPSHOTS_SCHEDULE: OptionalKey<Schedule> = "volume.snapshots.schedule", TIMES, "never",
         "Default of snapshots.schedule.", live, since(LEVEL_9);
     VOLUME_ZFS_BLOCKSIZE: OptionalKey<u64> = "volume.zfs.blocksize", check::SIZE, "that of ZFS",
-        "Default of zfs.blocksize; from the next start of basaltd on also for the disks of instances.",
+        "Default for zfs.blocksize; also applies to instance disks after basaltd restarts.",
         live, since(LEVEL_9);
     VOLUME_ZFS_REMOVE_SNAPSHOTS: OptionalKey<bool> = "volume.zfs.remove_snapshots", BOOL, "false",
         "Default of zfs.remove_snapshots.", live, since(LEVEL_9);
     VOLUME_ZFS_RESERVE_SPACE: OptionalKey<bool> = "volume.zfs.reserve_space", BOOL, "false",
-        "Default of zfs.reserve_space. Root disks of instances follow it when they are made or resized.",
+        "Default for zfs.reserve_space. Applies to instance root disks when they are created or resized.",
         live, since(LEVEL_9);
     VOLUME_ZFS_USE_REFQUOTA: OptionalKey<bool> = "volume.zfs.use_refquota", BOOL, "true",
-        "Default of zfs.use_refquota. Root disks of instances follow it when they are made or resized.",
+        "Default for zfs.use_refquota. Applies to instance root disks when they are created or resized.",
         live, since(LEVEL_9);
     ZFS_POOL_NAME: OptionalKey<String> = "zfs.pool_name", LINE, "basalt-<member>-<pool>",
         "Name of the zpool; per member.", local, checked_since(LEVEL_9);

@@ -11,21 +11,21 @@ table! {
 
     BACKUPS_COMPRESSION_ALGORITHM: OptionalKey<&'static str> = "backups.compression_algorithm",
         one_of(&["bzip2", "gzip", "none", "xz", "zstd"]), "that of the cluster",
-        "Compression of backup files, if the request names none.", live, since(LEVEL_9);
+        "Compression algorithm for backup files, if the request specifies none.", live, since(LEVEL_9);
     FEATURES_IMAGES: Key<bool> = "features.images", BOOL, "false",
-        "Whether the project has images and aliases of its own, and uses no others; fixed once it holds an instance or \
-         an image. New projects are created with true.";
+        "Whether the project has its own images and aliases, and uses no others; fixed once it contains an \
+         instance or an image. Set to true for new projects.";
     FEATURES_NETWORKS: Key<bool> = "features.networks", BOOL, "false",
-        "Whether the project has networks, network ACLs and address sets of its own; fixed once it holds anything.";
+        "Whether the project has its own networks, network ACLs and address sets; fixed once it contains anything.";
     FEATURES_NETWORKS_ZONES: Key<bool> = "features.networks.zones", BOOL, "false",
-        "Whether the project has network zones of its own.", live;
+        "Whether the project has its own network zones.", live;
     FEATURES_PROFILES: Key<bool> = "features.profiles", BOOL, "true",
-        "Whether the project has profiles of its own; fixed once it has an instance, or a profile besides the default \
-         one.";
+        "Whether the project has its own profiles; fixed once it has an instance, or a profile besides the \
+         default one.";
     FEATURES_STORAGE_VOLUMES: Key<bool> = "features.storage.volumes", BOOL, "true",
-        "Whether the project has storage volumes of its own, and uses no others; fixed once it has or uses one.";
+        "Whether the project has its own storage volumes, and uses no others; fixed once it has or uses one.";
     LIMITS_CONTAINERS: OptionalKey<u64> = "limits.containers", COUNT, "unlimited",
-        "How many containers the project may hold.", live;
+        "Maximum number of containers in the project.", live;
     LIMITS_CPU: OptionalKey<u64> = "limits.cpu", COUNT, "unlimited",
         "Sum of limits.cpu of its instances, which must all set it, as a count.", live;
     LIMITS_DISK: OptionalKey<u64> = "limits.disk", SIZE, "unlimited",
@@ -33,15 +33,15 @@ table! {
     LIMITS_DISK_POOL: Family = "limits.disk.pool.*", SIZE, "unlimited",
         "The same for one storage pool; 0 hides the pool.", live;
     LIMITS_INSTANCES: OptionalKey<u64> = "limits.instances", COUNT, "unlimited",
-        "How many instances the project may hold.", live;
+        "Maximum number of instances in the project.", live;
     LIMITS_MEMORY: OptionalKey<u64> = "limits.memory", SIZE, "unlimited",
         "Sum of limits.memory of its instances, which must all set it.", live;
     LIMITS_NETWORKS: OptionalKey<u64> = "limits.networks", COUNT, "unlimited",
-        "How many networks the project may hold.", live;
+        "Maximum number of networks in the project.", live;
     LIMITS_PROCESSES: OptionalKey<u64> = "limits.processes", COUNT, "unlimited",
         "Sum of limits.processes of its containers, which must all set it.", live;
     LIMITS_VIRTUAL_MACHINES: OptionalKey<u64> = "limits.virtual-machines", COUNT, "unlimited",
-        "How many virtual machines the project may hold.", live;
+        "Maximum number of virtual machines in the project.", live;
     RESTRICTED: Key<bool> = "restricted", BOOL, "false",
         "Block everything that reaches beyond the project, except for what restricted.* allows.", live;
     RESTRICTED_BACKUPS: Key<&'static str> = "restricted.backups", BLOCK, "block",
@@ -58,14 +58,14 @@ table! {
         one_of(&["allow", "unprivileged"]), "unprivileged",
         "security.privileged.", live;
     RESTRICTED_DEVICES_DISK: Key<&'static str> = "restricted.devices.disk", MANAGED, "managed",
-        "Disks: none but the root, those in a pool, or any.", live;
+        "Allowed disks: the root disk only, disks in a pool, or any.", live;
     RESTRICTED_DEVICES_DISK_PATHS: OptionalKey<String> = "restricted.devices.disk.paths", PATHS, "all",
-        "If any disk is allowed: the only directories of the host for them.", live;
+        "If any disk is allowed: the only directories of the host that may be used as sources.", live;
     RESTRICTED_DEVICES_GPU: Key<&'static str> = "restricted.devices.gpu", BLOCK, "block", "Devices of type gpu.", live;
     RESTRICTED_DEVICES_INFINIBAND: Key<&'static str> = "restricted.devices.infiniband", BLOCK, "block",
         "Devices of type infiniband.", live;
     RESTRICTED_DEVICES_NIC: Key<&'static str> = "restricted.devices.nic", MANAGED, "managed",
-        "Interfaces: none, those on a managed network, or any.", live;
+        "Allowed interfaces: none, those on a managed network, or any.", live;
     RESTRICTED_DEVICES_PCI: Key<&'static str> = "restricted.devices.pci", BLOCK, "block", "Devices of type pci.", live;
     RESTRICTED_DEVICES_PROXY: Key<&'static str> = "restricted.devices.proxy", BLOCK, "block",
         "Devices of type proxy. Those with bind=instance also need restricted.containers.lowlevel.", live;
@@ -85,12 +85,12 @@ table! {
     RESTRICTED_NETWORKS_ACCESS: OptionalKey<String> = "restricted.networks.access", TEXT, "all",
         "The only networks that may be used: a,b.", live;
     RESTRICTED_NETWORKS_SUBNETS: OptionalKey<String> = "restricted.networks.subnets", TEXT, "all",
-        "The only subnets of uplinks for listen addresses, external routes and subnets without NAT of the project's \
-         networks: `UPLINK:192.0.2.0/28`, comma-separated.", live, since(LEVEL_9);
+        "The only uplink subnets that the project's networks may use for listen addresses, external routes and \
+         subnets without NAT: `UPLINK:192.0.2.0/28`, comma-separated.", live, since(LEVEL_9);
     RESTRICTED_NETWORKS_UPLINKS: OptionalKey<String> = "restricted.networks.uplinks", TEXT, "",
-        "The uplinks that networks of the project may have: a,b.", live;
+        "The uplinks that the project's networks may use: a,b.", live;
     RESTRICTED_NETWORKS_ZONES: OptionalKey<String> = "restricted.networks.zones", DOMAINS, "all",
-        "The only network zones that the project and its networks may use, each with all those below it.", live,
+        "The only network zones that the project and its networks may use, including their subzones.", live,
         since(LEVEL_9);
     RESTRICTED_SNAPSHOTS: Key<&'static str> = "restricted.snapshots", BLOCK, "block",
         "Snapshots of instances and volumes.", live;

@@ -13,10 +13,10 @@ table! {
         "Major device number. With minor, the source need not exist.";
     MINOR: OptionalKey<u32> = "minor", number(0, 1_048_575), "the source's", "Minor device number.";
     MODE: Key<u32> = "mode", PERMISSIONS, "0660", "Permissions of the file.";
-    PATH: OptionalKey<String> = "path", LINE, "the source", "Where the container sees the file.";
+    PATH: OptionalKey<String> = "path", LINE, "the source", "Path of the file in the container.";
     REQUIRED: Key<bool> = "required", BOOL, "true",
-        "Whether the container needs the device to start. If not, it gets the device when it starts or changes while \
-         the device exists.";
+        "Whether the device must exist for the container to start. If not, it is attached when the container \
+         starts or changes while the device exists.";
     SOURCE: OptionalKey<String> = "source", LINE, "the path", "The device of the member, below /dev.";
     TYPE: OptionalKey<&'static str> = "type", one_of(&["unix-block", "unix-char"]), "", "The kind of device.";
     UID: Key<u32> = "uid", number(0, 4_294_967_294), "0", "User ID of the file in the container.";

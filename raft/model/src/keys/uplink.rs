@@ -15,16 +15,16 @@ table! {
     DNS_NAMESERVERS: OptionalKey<Vec<IpAddr>> = "dns.nameservers", ADDRESSES, "none",
         "Name servers for instances on logical networks behind it.", live;
     IPV4_GATEWAY: OptionalKey<Ipv4Net> = "ipv4.gateway", GATEWAY4, "none",
-        "The next hop, with the prefix length of the subnet there.", live;
+        "The next hop, with the prefix length of its subnet.", live;
     IPV4_OVN_RANGES: OptionalKey<Ranges<Ipv4Addr>> = "ipv4.ovn.ranges", RANGES4, "none",
         "Addresses for the routers of logical networks.", live;
-    IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none", "More subnets that are routed here.", live;
+    IPV4_ROUTES: OptionalKey<Vec<IpNet>> = "ipv4.routes", NETWORKS4, "none", "Additional subnets routed to this network.", live;
     IPV6_GATEWAY: OptionalKey<Ipv6Net> = "ipv6.gateway", GATEWAY6, "none",
-        "The next hop of IPv6, with its prefix length.", live;
+        "The IPv6 next hop, with its prefix length.", live;
     IPV6_OVN_RANGES: OptionalKey<Ranges<Ipv6Addr>> = "ipv6.ovn.ranges", RANGES6, "the whole subnet",
         "IPv6 addresses for the routers of logical networks.", live;
     IPV6_ROUTES: OptionalKey<Vec<IpNet>> = "ipv6.routes", NETWORKS6, "none",
-        "More IPv6 subnets that are routed here.", live;
+        "Additional IPv6 subnets routed to this network.", live;
     OVN_INGRESS_MODE: Key<&'static str> = "ovn.ingress_mode", one_of(&["l2proxy", "routed"]), "l2proxy",
         "Whether routers answer for the addresses behind them (l2proxy), or the next hop has routes to them.", live;
     PARENT: OptionalKey<NetworkName> = "parent", INTERFACE, "",

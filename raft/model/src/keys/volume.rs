@@ -9,24 +9,24 @@ use crate::schedule::Schedule;
 
 table! {
     "storage_volume", "Storage volumes",
-    "Set with `basalt storage volume set POOL VOLUME`. A pool can have a default for most of them, which new volumes \
-     get: `volume.size` for `size`.";
+    "Set with `basalt storage volume set POOL VOLUME`. For most keys, a pool can set a default for new volumes: \
+     `volume.size` for `size`.";
 
-    BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "that of the target",
+    BACKUPS_SCHEDULE: OptionalKey<Schedule> = "backups.schedule", TIMES, "the target's schedule",
         "When backups are sent to backups.target (@daily).", live, since(LEVEL_9);
     BACKUPS_TARGET: OptionalKey<BackupTargetName> = "backups.target", text(), "none",
         "Backup target that scheduled backups are sent to.", live, since(LEVEL_9);
     INITIAL_GID: Key<u32> = "initial.gid", number(0, 4_294_967_294), "0",
-        "Group of the top directory in a new file system.", since(LEVEL_9);
+        "Group of the root directory of a new file system.", since(LEVEL_9);
     INITIAL_MODE: Key<u32> = "initial.mode", MODE, "711",
-        "Permissions of the top directory in a new file system.", since(LEVEL_9);
+        "Permissions of the root directory of a new file system.", since(LEVEL_9);
     INITIAL_UID: Key<u32> = "initial.uid", number(0, 4_294_967_294), "0",
-        "Owner of the top directory in a new file system.", since(LEVEL_9);
+        "Owner of the root directory of a new file system.", since(LEVEL_9);
     SECURITY_SHARED: Key<bool> = "security.shared", BOOL, "false",
-        "Whether several virtual machines may have the same disk. Its file system must be made for that.", live,
+        "Whether several virtual machines may share the disk. Its file system must support shared access.", live,
         since(LEVEL_9);
     SECURITY_SHIFTED: Key<bool> = "security.shifted", BOOL, "false",
-        "No effect: all containers see the same owners of files, as LXD and Incus do it with this key.", live,
+        "No effect: all containers see the same file owners, as they do in LXD and Incus with this key.", live,
         since(LEVEL_9);
     SECURITY_UNMAPPED: Key<bool> = "security.unmapped", BOOL, "false",
         "No effect, like security.shifted.", live, since(LEVEL_9);
@@ -36,25 +36,24 @@ table! {
     SNAPSHOTS_EXPIRY: OptionalKey<Span> = "snapshots.expiry", SPAN, "never",
         "When snapshots are deleted automatically (3d, 4w).", live, since(LEVEL_9);
     SNAPSHOTS_PATTERN: Key<String> = "snapshots.pattern", SNAPSHOT_PATTERN, "snap%d",
-        "Names of snapshots that are taken without one: %d becomes a number, {{ creation_date }} the time in UTC.",
+        "Name pattern for unnamed snapshots: %d is replaced by a number, {{ creation_date }} by the time in UTC.",
         live, since(LEVEL_9);
     SNAPSHOTS_SCHEDULE: OptionalKey<Schedule> = "snapshots.schedule", TIMES, "never",
         "When snapshots are taken automatically (@daily).", live, since(LEVEL_9);
     USER: Family = "user.*", TEXT, "", "For your own use.", live, since(LEVEL_9);
     VOLATILE_IDMAP_LAST: OptionalKey<String> = "volatile.idmap.last", TEXT, "",
-        "Comes along with a volume of LXD or Incus: user and group IDs that its files had on disk.", live,
+        "Imported with a volume from LXD or Incus: the user and group IDs that its files had on disk.", live,
         since(LEVEL_9);
     VOLATILE_IDMAP_NEXT: OptionalKey<String> = "volatile.idmap.next", TEXT, "",
-        "The same for the IDs that they were about to get.", live, since(LEVEL_9);
+        "The same for the IDs that were to be applied next.", live, since(LEVEL_9);
     VOLATILE_VERIFIES: OptionalKey<u64> = "volatile.verifies", text(), "",
-        "Number of the member that tries a backup with it, and deletes it afterwards.", live, since(LEVEL_9);
+        "ID of the member that uses it for a trial restore of a backup, and deletes it afterwards.", live, since(LEVEL_9);
     ZFS_BLOCKSIZE: OptionalKey<u64> = "zfs.blocksize", BYTES, "that of ZFS",
-        "On ZFS: size of the blocks in which a new volume stores its data, rounded up to a power of two. At most 1MiB, for \
-         disks 128KiB.", since(LEVEL_9);
+        "On ZFS: block size of a new volume, rounded up to a power of two. At most 1MiB, or 128KiB for disks.", since(LEVEL_9);
     ZFS_REMOVE_SNAPSHOTS: Key<bool> = "zfs.remove_snapshots", BOOL, "false",
-        "No effect: a volume can go back to any snapshot, and keeps the newer ones.", live, since(LEVEL_9);
+        "No effect: a volume can be restored to any snapshot, and keeps the newer ones.", live, since(LEVEL_9);
     ZFS_RESERVE_SPACE: Key<bool> = "zfs.reserve_space", BOOL, "false",
-        "On ZFS: whether the pool reserves the whole size for the volume from the start.", live,
+        "On ZFS: whether the pool reserves the volume's full size up front.", live,
         since(LEVEL_9);
     ZFS_USE_REFQUOTA: Key<bool> = "zfs.use_refquota", BOOL, "true",
         "On ZFS: with false, snapshots count towards the size of a file system, and data shared with its origin does not.",

@@ -38,7 +38,7 @@ pub fn of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> 
     devices.into_iter().filter_map(|(name, p)| port(state, instance, &name, &device::parse(&p).ok()?)).collect()
 }
 
-/// Returns the ports of all instances that have a home and are not being deleted, in instance order. Most instances
+/// Returns the ports of all instances that have an owner and are not being deleted, in instance order. Most instances
 /// take their interfaces from the same few profiles, so each combination of profiles is parsed only once.
 pub fn all(state: &ClusterState) -> Vec<Port<'_>> {
     let mut known: BTreeMap<(&ProjectName, &[ProfileName]), BTreeMap<String, Device>> = BTreeMap::new();

@@ -51,13 +51,13 @@ const OF_ALL: [&Family; 4] =
 
 type Config = BTreeMap<String, String>;
 
-/// Returns the tunnels of a bridge by the names of their interfaces, without those that still lack a key.
+/// Returns the tunnels of a bridge by interface name, except those that are still missing a key.
 pub fn of(network: &Network) -> BTreeMap<String, Tunnel> {
     let complete = |keys: Keys<'_>| Some((interface(network, keys.name), keys.read().ok()?));
     all(&network.config).filter_map(complete).collect()
 }
 
-/// Returns a warning about each tunnel that still lacks a key.
+/// Returns a warning for each tunnel that is still missing a key.
 pub fn incomplete(config: &Config) -> Vec<String> {
     let warning = |keys: Keys<'_>| Some(format!("there is no tunnel {} yet: set {}", keys.name, keys.read().err()?));
     all(config).filter_map(warning).collect()
@@ -103,7 +103,7 @@ impl Keys<'_> {
         self.text(key)?.parse().ok()
     }
 
-    /// Reads the tunnel. The error is the key that it lacks.
+    /// Reads the tunnel. The error is the missing key.
     fn read(&self) -> Result<Tunnel, String> {
         let local = self.get::<IpAddr>(&bridge::TUNNEL_LOCAL);
         let protocol = match self.text(&bridge::TUNNEL_PROTOCOL) {

@@ -11,7 +11,7 @@ use crate::rejected::{Rejected, invalid};
 /// Whether the project allows `raw.idmap` in `config` although it blocks low-level keys: it lists IDs for that.
 ///
 /// # Errors
-/// Names the list that lacks an ID, and the owner of the configuration.
+/// Names the list that is missing an ID, and the owner of the configuration.
 pub(super) fn allowed(project: &Project, owner: &str, config: &Config) -> Result<bool, Rejected> {
     let users = project::RESTRICTED_IDMAP_UID.of(&project.config);
     let groups = project::RESTRICTED_IDMAP_GID.of(&project.config);

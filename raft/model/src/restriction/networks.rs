@@ -42,7 +42,7 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
 }
 
-/// Returns the zones that tell of a network.
+/// Returns the zones that contain a network's records.
 fn zones(network: &Network) -> impl Iterator<Item = ZoneName> + use<> {
     let reverse = [network.reverse_zone(true), network.reverse_zone(false)];
     network.forward_zones().into_iter().chain(reverse.into_iter().flatten())

@@ -1,6 +1,6 @@
-//! Storage volumes that an instance carries to another member.
+//! Storage volumes that move along with an instance to another member.
 //!
-//! They are chosen when its move begins, keep their ids, and get their new home and the epoch of the move with its commit.
+//! They are chosen when its move begins, keep their ids, and get their new owner and the epoch of the move with its commit.
 //! Until then they stay as they are, except for what the guest writes.
 
 use super::{Content, Volume};
@@ -10,8 +10,8 @@ use crate::level::LEVEL_9;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
 impl ClusterState {
-    /// Returns the volumes that an instance would take to another member, where it is to have this project and spec: those
-    /// that it has now, and keeps.
+    /// Returns the volumes that would move along with an instance to another member, given its project and spec there:
+    /// those that are attached now and stay attached.
     pub fn volumes_to_carry(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
         let Some((home, _)) = instance.placement.home() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
@@ -45,7 +45,7 @@ impl ClusterState {
         })
     }
 
-    /// Whether another volume has the name of this one on a member, or is on its way there.
+    /// Whether another volume with the same name is on a member, or in transit to it.
     pub fn has_namesake(&self, node: NodeId, volume: &Volume) -> bool {
         let Volume { pool, project, name, .. } = volume;
         let there = self.volume_names.get(&(pool.clone(), project.clone(), name.clone(), node)).copied();
@@ -67,12 +67,12 @@ impl ClusterState {
         self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
     }
 
-    /// Whether a volume is at home on a member, or on its way there.
+    /// Whether a volume is placed on a member, or in transit to it.
     pub fn volume_concerns(&self, node: NodeId, id: VolumeId) -> bool {
         self.volumes.get(&id).is_some_and(|volume| volume.home == node) || self.is_arriving(node, id)
     }
 
-    /// Like [`ClusterState::volume_on`], but also finds a volume that is on its way to the member.
+    /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
     pub fn volume_for(&self, node: NodeId, project: &ProjectName, disk: &VolumeDisk) -> Option<&Volume> {
         let arriving = || self.arriving(node, (&disk.pool, &self.volume_project(project), &disk.volume));
         self.volume_on(node, project, disk).or_else(arriving)

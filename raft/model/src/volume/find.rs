@@ -67,10 +67,10 @@ impl ClusterState {
         }
     }
 
-    /// Whether a member may remove what it has of a volume that does not belong there: it has another home, or was
-    /// deleted. Any other is of another cluster, or went with a member that was removed by force, and can be recovered.
-    /// One with a higher `epoch` than the cluster has ever given stays, too: it is newer than the copy that a recovery has
-    /// found. The root volume of an instance has the instance's id.
+    /// Whether a member may remove its data of a volume that does not belong there: the volume has another owner, or
+    /// was deleted. Any other volume is from another cluster or from a forcibly removed member, and can be recovered. A
+    /// volume with a higher `epoch` than the cluster has ever issued is also kept: it is newer than the copy that a
+    /// recovery found. An instance's root volume has the instance's id.
     pub fn may_remove(&self, id: VolumeId, epoch: Epoch) -> bool {
         let instance = InstanceId(id.0);
         let latest = self.instances.get(&instance).map(Instance::latest_epoch);

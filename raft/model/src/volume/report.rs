@@ -1,11 +1,11 @@
-//! What the home of a storage volume tells the cluster.
+//! What the owner of a storage volume reports to the cluster.
 
 use serde::{Deserialize, Serialize};
 
 use crate::SnapshotId;
 
-/// What the home of a volume has done. Only its agent says so, except that a request which waits for the volume gives it up
-/// with [`Report::Failed`].
+/// What the owner of a volume has done. Only its agent reports this, except that a request waiting for the volume
+/// abandons it with [`Report::Failed`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
     /// The volume is there, with the snapshots that came along.

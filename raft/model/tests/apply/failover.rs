@@ -34,7 +34,7 @@ pub(crate) fn any_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, now: 
     }
 }
 
-/// Mostly about an instance that others have a copy of, and as the leader or the new home would say it now.
+/// Mostly about an instance with standby copies, and as the leader or the new owner would currently propose it.
 fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) -> FailoverCommand {
     let kept = state.instances.values().filter(|i| state.standbys.contains_key(&i.id)).nth(usize::from(a % 2));
     let id = kept.map_or(instance_id(state, a), |i| i.id);

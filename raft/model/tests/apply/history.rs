@@ -6,7 +6,7 @@ use basalt_model::instance::Intent;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp, VolumeId};
 use proptest::prelude::*;
 
-/// What no command may turn back.
+/// What no command may revert.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// Every member id there ever was, with the certificate it came with.

@@ -143,7 +143,7 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
     }
 }
 
-/// A home reports that a rebuild has failed: mostly one in progress, and under its epoch.
+/// An owner reports that a rebuild has failed: mostly one in progress, and under its epoch.
 fn abort_rebuild(state: &ClusterState, id: InstanceId, [c, e]: [u8; 2], at: Timestamp) -> InstanceCommand {
     let found = state.instances.values().find(|i| i.pending.former_root.is_some()).or(state.instances.get(&id));
     let (id, request) = found.map_or((id, 0), |i| (i.id, i.run.request));

@@ -66,7 +66,7 @@ pub(crate) fn owned<N>(state: &ClusterState, name: N, by: u8) -> InProject<N> {
     InProject { project: owner(state, "features.networks", by % 8 >= 5), name }
 }
 
-/// A project that has things of its own, if one is to be chosen and there is one; else the default project.
+/// A project with its own resources, if one is requested and exists; otherwise the default project.
 pub(crate) fn owner(state: &ClusterState, feature: &str, own: bool) -> ProjectName {
     let has = |p: &&Project| p.config.contains_key(feature);
     let own = state.projects.values().find(has).filter(|_| own);

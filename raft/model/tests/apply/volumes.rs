@@ -42,7 +42,7 @@ fn name(by: u8) -> VolumeName {
     VolumeName::new(*pick(&["data", "data", "old data", "disk"], by)).unwrap()
 }
 
-/// An id of a snapshot that was never used before; `number` tells those of one command apart.
+/// A snapshot id that was never used before; `number` distinguishes the ids within one command.
 fn fresh(at: Timestamp, number: usize) -> SnapshotId {
     SnapshotId(Uuid::from_u128((u128::from(at.0) << 8) + 0x40 + number as u128))
 }
@@ -157,7 +157,7 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
     }
 }
 
-/// What the home would say now, three times of four.
+/// What the owner would currently report, three times out of four.
 fn report(state: &ClusterState, held: Option<&Volume>, taken: SnapshotId, [b, c]: [u8; 2]) -> Report {
     let reason = || "full".to_owned();
     let job = held.map_or(1, |volume| volume.job.number);

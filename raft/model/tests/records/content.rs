@@ -46,7 +46,7 @@ fn a_root_that_is_made_anew_has_an_epoch_of_its_own() {
     let stages: Vec<_> = world.0.snapshots_of(id("a")).map(|s| (s.id, s.stage.clone())).collect();
     assert_eq!(stages, [(shot(51), Stage::Receiving)]);
     assert!(matches!(world.refused(take(1)), Rejected::Stale(_)));
-    // Nobody takes the source away, and the old home's word counts no more.
+    // The source cannot be deleted, and the previous owner's reports no longer count.
     let gone = SnapshotCommand::Delete { instance: id("b"), id: shot(50) };
     world.busy(Command::Snapshot(gone), "copied to instance a");
     let old = Report {
@@ -73,7 +73,7 @@ fn a_root_that_is_made_anew_has_an_epoch_of_its_own() {
     assert_eq!(world.get("a").placement, Placement::On { node: A, epoch: Epoch(3) });
 }
 
-/// The home's report on request 1 of the rebuild under `epoch`.
+/// The owner's report on request 1 of the rebuild under `epoch`.
 fn rebuild_failed(epoch: u64) -> Report {
     Report {
         epoch: Epoch(epoch),
@@ -168,7 +168,7 @@ fn a_refresh_replaces_what_the_source_has_no_more() {
             Command::Snapshot(SnapshotCommand::Delete { instance: id("b"), id: shot(50) }),
             "copied to instance a",
         );
-        // What the home says of an earlier request ends nothing.
+        // The owner's report on an earlier request ends nothing.
         world.report(id("a"), 1, 0);
         assert!(world.get("a").made() && !world.get("a").settled() && !world.0.copies.is_empty());
         let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(9));

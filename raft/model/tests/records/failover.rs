@@ -86,7 +86,7 @@ fn a_guarded_instance_goes_on_with_its_copy() {
     let moved = world.get("a");
     assert_eq!((moved.placement.home(), &moved.target), (Some((B, Epoch(2))), &only(&world, B)));
     assert_eq!((moved.run.intent, moved.run.start, moved.settled()), (Intent::Running, 2, false), "it has to start");
-    assert!(!moved.is_guarded(), "its new home has not said so");
+    assert!(!moved.is_guarded(), "its target has not said so");
     assert!(moved.pending.abandoned.contains(&Epoch(1)), "the first member may still have its disk");
     assert_eq!(world.0.standbys_of(id("a")).count(), 0);
 }
@@ -111,7 +111,7 @@ fn snapshots_that_the_copy_lacks_are_lost() {
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[1]));
     let kept: Vec<_> = world.0.snapshots_of(id("a")).map(|snapshot| snapshot.id).collect();
-    assert_eq!(kept, [shot(1), shot(3)], "the new home takes the third one");
+    assert_eq!(kept, [shot(1), shot(3)], "the target takes the third one");
     assert!(world.0.snapshot_tombstones.contains_key(&shot(2)));
 }
 

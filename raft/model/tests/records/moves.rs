@@ -35,7 +35,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     let moved = world.get("a");
     assert_eq!((moved.placement.home(), moved.made(), moved.settled()), (Some((B, Epoch(3))), true, true));
     assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
-    // What the old home still says is old.
+    // Further reports from the source are stale.
     assert!(matches!(world.refused(taken(1)), Rejected::Stale(_)));
     world.ok(run(Intent::Running));
     let again = world.relocate(A, world.plan());
@@ -283,7 +283,7 @@ fn the_members_with_copies_are_others_than_the_home() {
     let (copy, pool) = (VolumeId::standby(id("a"), B), PoolName::new("p").unwrap());
     assert!(world.0.keeps_standby(B, copy, &pool));
     assert!(!world.0.keeps_standby(A, copy, &pool) && !world.0.keeps_standby(B, id("a").into(), &pool));
-    // Once it is at home there, a pass over the pools finds that the copy belongs to nobody.
+    // Once it is placed there, a scan of the pools finds that the copy is orphaned.
     world.ok(world.relocate(B, world.plan()));
     world.ok(landed(2));
     assert!(!world.0.keeps_standby(B, copy, &pool) && world.0.may_remove(copy, Epoch(1)));

@@ -1,4 +1,4 @@
-//! Two members with an instance, and the commands of its user and its home.
+//! Two members with an instance, and the commands of its user and its owner.
 
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::instance::{CopyOf, Instance, Intent, MovePlan, Origin, Phase, Report, StopMode};
@@ -64,7 +64,7 @@ impl World {
         self.tell(id, epoch, (Phase::Stopped, request));
     }
 
-    /// The first home reports the phase of `a` after a request.
+    /// The first owner reports the phase of `a` after a request.
     pub(crate) fn phase(&mut self, phase: Phase, request: u64) {
         self.tell(id("a"), 1, (phase, request));
     }

@@ -20,7 +20,7 @@ fn remove(volume: VolumeId, number: u128) -> Command {
     Command::Backup(BackupCommand::Delete { volume, id: shot(number) })
 }
 
-/// What the home of instance `a` reports on a backup.
+/// What the owner of instance `a` reports on a backup.
 fn told(world: &World, number: u128, tell: impl FnOnce(Epoch, SnapshotId) -> SnapshotCommand) -> Command {
     let (_, epoch) = world.get("a").placement.home().unwrap();
     Command::Snapshot(tell(epoch, shot(number)))

@@ -55,7 +55,7 @@ fn an_instance_and_its_volumes_get_their_home_at_once() {
     assert_eq!(world.get("a").placement.home(), Some((B, Epoch(2))));
     assert!(!world.0.volume_concerns(A, id(1)) && world.0.volume_moves.is_empty());
     assert!(world.0.snapshots_of_volume(id(1)).all(|snapshot| snapshot.is_ready()));
-    assert!(matches!(world.refused(report(1, Report::Removed(shot(1)))), Rejected::Stale(_)), "the old home is late");
+    assert!(matches!(world.refused(report(1, Report::Removed(shot(1)))), Rejected::Stale(_)), "the source is late");
     world.made(volume(3, "data"));
 }
 

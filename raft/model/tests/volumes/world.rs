@@ -59,7 +59,7 @@ impl World {
         self.settle(name);
     }
 
-    /// The home has done what the user wants of the instance.
+    /// The owner has brought the instance to its desired state.
     pub(crate) fn settle(&mut self, name: &str) {
         let found = self.get(name);
         let report = instance::Report {

@@ -42,7 +42,7 @@ async fn a_snapshot_that_waits_for_an_installation_does_not_undo_it() {
         });
         // Both wait for the lock, in this order.
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        // In a runtime of its own: a task of this one would only go on once the installation pauses.
+        // In a separate runtime: a task on this one would only resume once the installation yields.
         let writing = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(snapshots.write()).unwrap();

@@ -73,10 +73,10 @@ impl<'a> Player<'a> {
         match parent {
             None => self.clear()?,
             Some(_) if parent == before => self.is_increment = true,
-            Some(_) => return Err(bad("is an increment to another state than the one before it")),
+            Some(_) => return Err(bad("is not incremental to the preceding state")),
         }
         loop {
-            let command = stream.next()?;
+            let command = stream.next_command()?;
             if command.kind == K::End {
                 return Ok(state);
             }
@@ -99,7 +99,7 @@ impl<'a> Player<'a> {
         {
             match self.tree.exists(name)? {
                 true if self.tree.stat(name)?.kind != kind => {
-                    return Err(bad(&format!("has something else as {name}")));
+                    return Err(bad(&format!("has the wrong file type for {name}")));
                 }
                 false if is_required => return Err(bad(&format!("has no {name}"))),
                 true | false => {}
@@ -110,7 +110,7 @@ impl<'a> Player<'a> {
         }
         self.tree.subtree(templates)?.walk(&mut |_, node, _: Visit| match node.attributes().kind {
             NodeKind::Dir | NodeKind::File => Ok(()),
-            _ => Err(bad("has a template that is no file")),
+            _ => Err(bad("has a template that is not a file")),
         })
     }
 
@@ -189,7 +189,7 @@ impl<'a> Player<'a> {
                 Some(place) => self.dress(&place, command),
                 None => Ok(()),
             },
-            K::Subvolume | K::Snapshot | K::End => Err(bad("is not a whole volume")),
+            K::Subvolume | K::Snapshot | K::End => Err(bad("is not a complete volume")),
         }
     }
 
@@ -242,7 +242,7 @@ impl<'a> Player<'a> {
             let want = PIECE.min(usize::try_from(left).unwrap_or(PIECE));
             let got = from.read_at(&mut piece[..want], at)?;
             if got == 0 {
-                return Err(bad("copies more than there is"));
+                return Err(bad("copies more than the source contains"));
             }
             file.write_all_at(&piece[..got], to)?;
             (at, to, left) = (at + got as u64, to + got as u64, left - got as u64);

@@ -94,7 +94,7 @@ impl Layout {
         let [name, rest @ ..] = rest else { return Ok(Place::Other) };
         let number = |name: &[u8]| self.snapshots.iter().position(|known| known.as_bytes() == name);
         match self.state(name, rest, |name| number(name).map(State::Snapshot))? {
-            Place::Other => Err("is of a snapshot that the index does not name"),
+            Place::Other => Err("belongs to a snapshot that the index does not list"),
             found => Ok(found),
         }
     }
@@ -118,8 +118,8 @@ impl Layout {
         }
         let is_nested = (1..stream.len()).any(|at| matches!(stream[at], b'_' | b'-') && known(&stream[..at]).is_some());
         if is_nested {
-            Err("is a part of a volume that only its own file system can put together: export it again without \
-                         --optimized-storage")
+            Err("is part of a volume that only its own file system can reassemble: export it again without \
+                 --optimized-storage")
         } else {
             Ok(Place::Other)
         }
@@ -147,7 +147,7 @@ impl Layout {
             }
             MemberKind::Symlink => Action::Symlink(path),
             MemberKind::HardLink => {
-                let outside = "is a hard link to something else than a file of the same volume";
+                let outside = "is a hard link to something other than a file in the same volume";
                 let existing = match self.locate(&member.link).map_err(|_| outside)? {
                     Place::Tree(of, inner) if of == state => self.path(&inner),
                     Place::Tree(..) | Place::Disk(_) | Place::Stream(_) | Place::Other => None,
@@ -184,7 +184,7 @@ impl Layout {
     }
 }
 
-/// Whether a directory has what the machine's TPM remembers. LXD and Incus add the name of the device.
+/// Whether a directory holds the VM's TPM state. LXD and Incus append the device name.
 fn is_tpm(directory: &[u8]) -> bool {
     directory.strip_prefix(VM_TPM.as_bytes()).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"."))
 }

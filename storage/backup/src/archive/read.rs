@@ -29,7 +29,7 @@ const MAX_SMALL_BYTES: u64 = 16 << 20;
 const ROOM: u64 = 1 << 40;
 const RATIO: u64 = 1000;
 
-/// A backup file that is being received. Its index has been read, the rest is still on its way.
+/// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub struct BackupFile {
     pub(super) input: Box<dyn AsyncRead + Send + Unpin>,
     pub(super) chunks: mpsc::Sender<Chunk>,
@@ -104,7 +104,7 @@ pub(super) struct Reader {
     pub(super) next: Option<Member>,
     /// Files next to the disk that follows.
     pub(super) small: Vec<Small>,
-    /// The last stream of a file system, which the next one goes on from.
+    /// The last file system stream, which is the base of the next one.
     pub(super) played: Option<Uuid>,
 }
 
@@ -116,7 +116,7 @@ impl Reader {
         let compression = match codec::classify(&head) {
             Ok(Format::Tar(compression)) => compression,
             Ok(Format::Squashfs) => {
-                let why = "is a squashfs, which cannot be read as it arrives: make a tarball of it with `sqfs2tar`";
+                let why = "is a squashfs, which cannot be streamed: convert it to a tarball with `sqfs2tar`";
                 return Err(Error::invalid(WHAT, why));
             }
             Ok(Format::Qcow2) => return Err(Error::invalid(WHAT, "is a disk: import it as an image")),
@@ -131,7 +131,7 @@ impl Reader {
     pub(super) fn member(&mut self) -> Result<Option<Member>, Error> {
         match self.next.take() {
             Some(member) => Ok(Some(member)),
-            None => self.tar.next().map_err(|error| broken(WHAT, &error)),
+            None => self.tar.next_member().map_err(|error| broken(WHAT, &error)),
         }
     }
 
@@ -158,8 +158,8 @@ impl Reader {
                 break;
             }
         }
-        let why = "Backup file is missing required information: neither its index nor its first files say what the \
-                   instance is like";
+        let why = "Backup file is missing required information: neither its index nor its first files describe the \
+             instance";
         Err(Error::invalid(WHAT, why))
     }
 
@@ -197,7 +197,10 @@ impl Reader {
                     if let Action::File(path) = action {
                         bytes += member.size;
                         if self.small.len() >= MAX_SMALL || bytes > MAX_SMALL_BYTES {
-                            return Err(refused(&member, "is one file too many, or too large, beside a disk"));
+                            return Err(refused(
+                                &member,
+                                "is too large, or one of too many files, to accompany a disk",
+                            ));
                         }
                         let content = self.content(&member, MAX_SMALL_BYTES)?;
                         self.small.push((path, content));
@@ -244,7 +247,7 @@ impl Read for Bounded {
         if self.unpacked <= most {
             Ok(got)
         } else {
-            let why = "it unpacks to far more bytes than a file of its size should";
+            let why = "it unpacks to far more bytes than expected for a file of its size";
             Err(io::Error::new(io::ErrorKind::InvalidData, why))
         }
     }

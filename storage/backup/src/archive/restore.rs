@@ -99,7 +99,7 @@ async fn states(
         if let (Form::Disk(found), Some(most)) = (form, contents.largest_disk)
             && found > most.saturating_add(ROUNDED)
         {
-            return Err(Error::invalid("size", format!("must be at least {found} bytes, which the disk has")));
+            return Err(Error::invalid("size", format!("must be at least {found} bytes, the size of the disk")));
         }
         let length = if let Form::Disk(length) = form { Some(length) } else { None };
         // Each stream holds only the changes since the one before.
@@ -119,10 +119,10 @@ async fn states(
         }
     }
     if let Some(name) = missing.first() {
-        return Err(Error::invalid(WHAT, format!("lacks snapshot {name}, or has it after the volume itself")));
+        return Err(Error::invalid(WHAT, format!("is missing snapshot {name}, or has it after the volume itself")));
     }
     step(&job, move |job| match reader.advance(&job.layout)? {
-        Some(_) => Err(Error::invalid(WHAT, "goes on after the volume itself")),
+        Some(_) => Err(Error::invalid(WHAT, "continues after the volume itself")),
         None => reader.finish(),
     })
     .await
@@ -166,7 +166,7 @@ impl Job {
             }
             (Form::Stream, _) => self.stream(state, (&tree, attached), &mut reader)?,
             (Form::Files, Attached::Device { .. }) | (Form::Disk(_), Attached::Directory(_)) => {
-                return Err(Error::invalid(WHAT, "has another kind of content than its index says"));
+                return Err(Error::invalid(WHAT, "has a content type that does not match its index"));
             }
         }
         Ok(reader)
@@ -239,14 +239,14 @@ impl Job {
     fn stream(&self, state: State, (tree, attached): (&Tree, &Attached), reader: &mut Reader) -> Result<(), Error> {
         let backend = &self.contents.backend;
         if backend != BTRFS {
-            let why = format!("was made with --optimized-storage on {backend}: export it again without that");
+            let why = format!("was made with --optimized-storage on {backend}: export it again without that option");
             return Err(Error::unsupported(WHAT, why));
         }
         if let Attached::Device { disk, .. } = attached
             && disk.parent() != Some(attached.volume())
         {
-            let why = "was made with --optimized-storage, and disks are no files in this pool: import it into another one, \
-                       or export it again without that";
+            let why = "was made with --optimized-storage, and this pool does not store disks as files: import it into \
+                 another one, or export it again without that option";
             return Err(Error::unsupported(WHAT, why));
         }
         let Some(member) = reader.member()? else { return Err(Error::invalid(WHAT, "ends too early")) };

@@ -29,7 +29,7 @@ pub struct Streams {
     lengths: Vec<u64>,
 }
 
-/// A state, with the one that it is told by if there is one.
+/// A state, with its incremental base if there is one.
 type State = (VolumeId, Option<SnapshotId>, SnapshotId);
 
 impl Streams {
@@ -59,7 +59,7 @@ impl Streams {
             Some(Point::Now) | None => None,
         };
         let (Some(native), Some(state), Some(length)) = (native(store), point(number), self.lengths.get(number)) else {
-            return Err(Error::unsupported("backup", "its streams are gone"));
+            return Err(Error::unsupported("backup", "its streams are no longer available"));
         };
         let base = number.checked_sub(1).and_then(point);
         let config = parts[number].config.as_deref().map(config_commands).unwrap_or_default();
@@ -90,7 +90,7 @@ fn native(store: &Store) -> Option<&dyn Native> {
 fn measured(mut feed: Feed) -> io::Result<Option<u64>> {
     let mut stream = Stream::new(&mut feed);
     stream.begin()?;
-    while stream.next()?.kind != Kind::End {}
+    while stream.next_command()?.kind != Kind::End {}
     let is_alone = io::copy(&mut feed, &mut io::sink())? == 0;
     Ok(is_alone.then(|| feed.received.load(Ordering::Relaxed)))
 }

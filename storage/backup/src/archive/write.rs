@@ -106,7 +106,7 @@ async fn pass(mut made: mpsc::Receiver<Vec<u8>>, out: mpsc::Sender<Vec<u8>>) -> 
         match tokio::time::timeout(TIMEOUT, out.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
-            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver takes nothing any more")),
+            Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver no longer accepts data")),
         }
     }
     Ok(())

@@ -76,7 +76,7 @@ pub(super) fn chain(all: &[Saved], guid: Guid) -> Result<Vec<Saved>, Error> {
     Ok(chain)
 }
 
-/// The backups that can go, in an order in which none ever lacks what it builds on. `all` are ordered by age.
+/// The backups that can be removed, in an order that never leaves a backup without its base. `all` are ordered by age.
 pub(super) fn expired(all: &[Saved], keep: Keep) -> Vec<&Saved> {
     let mut kept: BTreeSet<Guid> = all.last().map(|newest| newest.guid).into_iter().collect();
     let rules: [(Period, usize); 4] =

@@ -46,7 +46,7 @@ impl Key {
     pub fn parse(text: &str) -> Result<Self, Error> {
         let text = text.trim();
         let mut key = [0; 32];
-        let wrong = || Error::invalid("key", "is not 64 hexadecimal digits, as `basalt backup key` writes them");
+        let wrong = || Error::invalid("key", "is not 64 hexadecimal digits, as written by `basalt backup key`");
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(wrong());
         }
@@ -59,7 +59,7 @@ impl Key {
     /// Compresses and encrypts the content of an object.
     pub(super) async fn seal(&self, name: &str, content: Vec<u8>) -> Result<Bytes, Error> {
         if content.len() > PART {
-            return Err(Error::invalid(WHAT, format!("{name} would be too large to be opened again")));
+            return Err(Error::invalid(WHAT, format!("{name} would be too large to read back")));
         }
         let (key, name) = (self.clone(), name.to_owned());
         let sealed = spawn_blocking("encrypt backup", move || key.seal_now(&name, &content)).await?;
@@ -92,7 +92,7 @@ impl Key {
         let (magic, rest) = head.split_at(MAGIC.len());
         let (version, salt) = rest.split_at(2);
         if magic != MAGIC {
-            return Err(wrong("is not an object of Basalt"));
+            return Err(wrong("is not a Basalt object"));
         }
         if version != VERSION.to_le_bytes() {
             return Err(wrong("was written by a newer release"));

@@ -27,7 +27,7 @@ fn name(stream: &str, number: u32) -> String {
 }
 
 impl Repository {
-    /// Stores a stream up to its end. While one part is on its way, the next one is made.
+    /// Stores a stream up to its end. While one part is uploaded, the next one is prepared.
     pub(super) async fn store(
         &self,
         stream: &str,
@@ -82,7 +82,7 @@ impl Repository {
         if bytes == parts.bytes {
             Ok(())
         } else {
-            Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes in place of {}", parts.bytes)))
+            Err(Error::invalid(WHAT, format!("{stream} has {bytes} bytes instead of {}", parts.bytes)))
         }
     }
 }

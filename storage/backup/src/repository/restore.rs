@@ -79,6 +79,6 @@ impl Repository {
 async fn is_over(input: &mut (impl AsyncRead + Unpin)) -> Result<(), Error> {
     match input.read(&mut [0]).await {
         Ok(0) => Ok(()),
-        Ok(_) | Err(_) => Err(Error::invalid(WHAT, "a backup goes on after its end")),
+        Ok(_) | Err(_) => Err(Error::invalid(WHAT, "a backup has trailing data")),
     }
 }

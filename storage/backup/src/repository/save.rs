@@ -18,7 +18,7 @@ const LONGEST_RUN: u64 = 14 * 86_400;
 pub(super) const CHANGES: char = 'c';
 pub(super) const DESCRIPTION: char = 'd';
 
-/// A state of a volume that is to be kept.
+/// A volume state to back up.
 #[derive(Debug, Clone)]
 pub struct Source {
     /// The series that it belongs to.
@@ -74,7 +74,7 @@ impl Repository {
             is_whole &= self.count(series, &manifest, kind).await? == parts.count as usize;
         }
         if !is_whole {
-            let why = "the new backup, or one that it builds on, was removed by somebody else: make it again";
+            let why = "the new backup, or one that it depends on, was removed by somebody else: create it again";
             return Err(Error::invalid(WHAT, why));
         }
         let name = saved.object(series);
@@ -122,7 +122,7 @@ impl Repository {
                 Err(error) => return Err(error),
             };
             let error = basalt_runtime::chain(&failed);
-            tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can build on this one");
+            tracing::warn!(series = %source.series, base = %base.guid, error, "no new backup can be based on this one");
             self.store.clear(directory).await?;
         }
         Ok((None, self.compare(source, None, directory, progress).await??))
@@ -141,7 +141,7 @@ impl Repository {
         }
         match last {
             Some(base) if self.is_described(series, &base).await? => Ok(base),
-            Some(_) | None => Err(Error::invalid(WHAT, format!("backup {guid} is not described any more"))),
+            Some(_) | None => Err(Error::invalid(WHAT, format!("backup {guid} no longer has a description"))),
         }
     }
 

@@ -294,7 +294,7 @@ async fn backups_of_the_first_release_can_be_restored() {
     assert_eq!(repository.manifest(SERIES, &saved[1]).await.unwrap().subject, json!({"day": 1}));
 }
 
-/// A place that cannot be reached any more after so many calls. The last one may have been carried out all the same.
+/// A store that becomes unreachable after this many calls. The last call may still have been executed.
 #[derive(Debug)]
 struct Cut {
     inner: Directory,
@@ -374,7 +374,7 @@ async fn only_whole_backups_are_ever_visible() {
     }
 }
 
-/// Another member, which had lost its connection to the cluster, goes on with a backup that nobody waits for.
+/// Another member, which had lost its connection to the cluster, continues a backup that is no longer awaited.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_manifest_makes_no_backup() {
     let bed = Bed::new(2, 50_000);

@@ -27,7 +27,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
         Ok(tree) => Arc::new(tree),
         // It may just have been deleted.
         Err(error) => {
-            tracing::debug!(%volume, error = chain(&error), "cannot look at a volume");
+            tracing::debug!(%volume, error = chain(&error), "cannot inspect a volume");
             return;
         }
     };
@@ -40,7 +40,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
     tokio::select! {
         kept = delta::remember(State { view: tree, live: true }) => {
             if let Err(error) = kept {
-                tracing::info!(%volume, error = chain(&error), "the next backup reads everything: cannot keep checksums");
+                tracing::info!(%volume, error = chain(&error), "cannot store checksums; the next backup will read all data");
             }
         }
         () = awaited => {}

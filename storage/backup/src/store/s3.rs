@@ -165,7 +165,7 @@ impl BucketStore {
         let code = part("Code").unwrap_or_default();
         let said = [code.clone(), part("Message").unwrap_or_default()].join(" ");
         let what = format!("bucket {}", self.bucket.name());
-        let why = format!("the store answered {status}: {said}");
+        let why = format!("the object store returned {status}: {said}");
         let error = match status {
             StatusCode::NOT_FOUND if code != "NoSuchBucket" => StorageError::NotFound { what },
             StatusCode::INSUFFICIENT_STORAGE => {
@@ -196,7 +196,8 @@ impl BucketStore {
             };
             let page = self.call(Method::GET, url, Bytes::new()).await?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
-            let page = page.map_err(|error| self.lost(format!("it sent a list that cannot be read: {error}")))?;
+            let page =
+                page.map_err(|error| self.lost(format!("it returned a listing that cannot be parsed: {error}")))?;
             names.extend(page.contents.into_iter().map(|object| object.key));
             names.extend(page.common_prefixes.into_iter().map(|directory| directory.prefix));
             token = page.next_continuation_token;
@@ -233,7 +234,7 @@ fn bucket(config: &Config) -> Result<Bucket, StorageError> {
     let parsed = endpoint.parse().map_err(|_| invalid(format!("{endpoint:?} is not a URL")))?;
     Bucket::new(parsed, style, name, keys::S3_REGION.of(config)).map_err(|_| {
         let key = keys::S3_PATH_STYLE.name();
-        invalid(format!("does not go together with the name of the bucket: set {key}=true"))
+        invalid(format!("is incompatible with the bucket name: set {key}=true"))
     })
 }
 
@@ -248,7 +249,7 @@ async fn read(mut answer: Answer) -> Result<Bytes, Error> {
     let mut all = Vec::new();
     while let Some(bytes) = answer.chunk().await? {
         if all.len() + bytes.len() > LARGEST {
-            return Err(Error::broken(&answer.url, "sends more than was stored"));
+            return Err(Error::broken(&answer.url, "returns more than was stored"));
         }
         all.extend_from_slice(&bytes);
     }

@@ -18,13 +18,13 @@ const LARGEST: u64 = 64 << 10;
 pub(super) async fn key(directory: &Path, name: &BackupTargetName) -> Result<Key, Error> {
     let how = "create it with `basalt backup key`, and copy it to all members";
     let (what, text) = read(directory, format!("{name}.key"), how).await?;
-    let why = "is not a key: one has 64 hexadecimal digits, as `basalt backup key` writes them";
+    let why = "is not a key: expected 64 hexadecimal digits, as written by `basalt backup key`";
     Key::parse(&text).map_err(|_| Error::Invalid { what, why: why.into() })
 }
 
 /// Reads the login for the store of a target.
 pub(super) async fn login(directory: &Path, name: &BackupTargetName) -> Result<Login, Error> {
-    let how = "it has the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
+    let how = "it must contain the lines aws_access_key_id = ... and aws_secret_access_key = ..., on all members";
     let (what, text) = read(directory, format!("{name}.s3"), how).await?;
     Login::parse(&text).map_err(|why| Error::Invalid { what, why })
 }
@@ -42,7 +42,7 @@ async fn read(directory: &Path, name: String, how: &str) -> Result<(String, Stri
     });
     let invalid = |why: String| Error::Invalid { what: what.clone(), why };
     match read.await? {
-        Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid("may be read by other users: `chmod 600` it".into())),
+        Ok((mode, _)) if mode & 0o077 != 0 => Err(invalid("is readable by other users: `chmod 600` it".into())),
         Ok((_, text)) => Ok((what, text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(invalid(format!("is missing on this member: {how}"))),
         Err(error) => Err(invalid(format!("cannot be read: {error}"))),

@@ -219,7 +219,7 @@ fn main(archive: Archive) -> Archive {
         .file("backup/container/rootfs/f", b"content")
 }
 
-/// An honest file that was cut off or altered on its way.
+/// A valid file that was truncated or altered in transit.
 fn damaged() -> Vec<Case> {
     let whole = main(snapshot(begun())).end();
     let used = whole.len() - 1024;

@@ -1,6 +1,6 @@
 //! System calls for the projects of files and their quotas: neither nix nor rustix has them.
 
-#![expect(unsafe_code, reason = "there are no safe functions for them")]
+#![expect(unsafe_code, reason = "no safe wrappers exist for them")]
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};

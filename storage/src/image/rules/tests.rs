@@ -16,7 +16,7 @@ fn member(path: &[u8], kind: u8, link: &[u8], size: u64) -> Member {
     header.set_gid(0);
     header.set_mtime(0);
     header.set_cksum();
-    TarReader::new(&header.as_bytes()[..]).next().unwrap().unwrap()
+    TarReader::new(&header.as_bytes()[..]).next_member().unwrap().unwrap()
 }
 
 fn admit(rules: &mut Rules, path: &str, kind: u8, link: &str) -> Result<Action, Refusal> {

@@ -12,7 +12,7 @@ pub(super) struct Records(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Records {
     pub(super) fn parse(mut bytes: &[u8]) -> io::Result<Self> {
-        let broken = || bad("a pax record is broken");
+        let broken = || bad("a pax record is malformed");
         let mut records = Vec::new();
         while !bytes.is_empty() {
             let space = bytes.iter().position(|byte| *byte == b' ').ok_or_else(broken)?;
@@ -50,7 +50,7 @@ impl Records {
     /// Seconds with an optional sign and fraction.
     pub(super) fn time(&self, key: &str) -> io::Result<Option<(i64, u32)>> {
         let Some(value) = self.get(key) else { return Ok(None) };
-        let broken = || bad(&format!("the pax record {key} is not a time"));
+        let broken = || bad(&format!("the pax record {key} is not a timestamp"));
         let text = std::str::from_utf8(value).map_err(|_| broken())?;
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
         let seconds: i64 = whole.parse().map_err(|_| broken())?;

@@ -37,7 +37,7 @@ pub(super) fn gnu(header: &GnuHeader, stream: &mut dyn Read) -> io::Result<Map> 
 fn collect(entries: &[GnuSparseHeader], segments: &mut Vec<Segment>) -> io::Result<()> {
     for entry in entries.iter().filter(|entry| !entry.is_empty()) {
         if segments.len() >= MAX_SEGMENTS {
-            return Err(bad("a sparse file has too many pieces"));
+            return Err(bad("a sparse file has too many extents"));
         }
         segments.push(Segment { offset: entry.offset()?, length: entry.length()? });
     }
@@ -55,13 +55,13 @@ pub(super) fn pax(records: &Records, stream: &mut dyn Read, stored: u64) -> io::
     let mut map = Reader { stream, line: Vec::new(), block: [0; BLOCK], at: BLOCK, taken: 0 };
     let count = map.number()?;
     let count = usize::try_from(count).ok().filter(|count| *count <= MAX_SEGMENTS);
-    let count = count.ok_or_else(|| bad("a sparse file has too many pieces"))?;
+    let count = count.ok_or_else(|| bad("a sparse file has too many extents"))?;
     let mut segments = Vec::new();
     for _ in 0..count {
         segments.push(Segment { offset: map.number()?, length: map.number()? });
     }
     if map.taken > stored {
-        return Err(bad("a sparse map is longer than its member"));
+        return Err(bad("a sparse map is longer than its entry"));
     }
     Ok(((segments, size), map.taken))
 }
@@ -78,7 +78,7 @@ fn in_records(records: &Records) -> io::Result<Map> {
         _ => None,
     };
     let segments: Option<Vec<Segment>> = numbers.chunks(2).map(piece).collect();
-    Ok((segments.ok_or_else(|| bad("a sparse map is broken"))?, size))
+    Ok((segments.ok_or_else(|| bad("a sparse map is malformed"))?, size))
 }
 
 /// Reads decimal numbers, one per line, from whole blocks.
@@ -105,10 +105,10 @@ impl Reader<'_> {
             let byte = self.block[self.at];
             self.at += 1;
             if byte == b'\n' {
-                return number(&self.line).ok_or_else(|| bad("a sparse map is broken"));
+                return number(&self.line).ok_or_else(|| bad("a sparse map is malformed"));
             }
             if self.line.len() >= 20 {
-                return Err(bad("a sparse map is broken"));
+                return Err(bad("a sparse map is malformed"));
             }
             self.line.push(byte);
         }
@@ -123,13 +123,13 @@ pub(super) fn validate(map: Option<Map>, stored: u64) -> io::Result<Map> {
     let (mut end, mut sum) = (0u64, 0u64);
     for segment in &segments {
         if segment.offset < end {
-            return Err(bad("pieces of a sparse file overlap"));
+            return Err(bad("extents of a sparse file overlap"));
         }
         end = segment.offset.checked_add(segment.length).ok_or_else(|| bad("a sparse file is too large"))?;
         sum += segment.length;
     }
     if end > size || sum != stored {
-        return Err(bad("a sparse map does not fit its member"));
+        return Err(bad("a sparse map does not match its entry"));
     }
     Ok((segments, size))
 }

@@ -15,13 +15,13 @@ fn archive() -> Vec<u8> {
 fn members_and_their_bytes() {
     let bytes = archive();
     let mut reader = TarReader::new(bytes.as_slice());
-    let first = reader.next().unwrap().unwrap();
+    let first = reader.next_member().unwrap().unwrap();
     assert_eq!(
         (first.path.as_slice(), first.kind, first.mode, first.size),
         (&b"first"[..], MemberKind::File, 0o4755, 600)
     );
     // The data of the first member is skipped, that of the second one is read.
-    let second = reader.next().unwrap().unwrap();
+    let second = reader.next_member().unwrap().unwrap();
     let mut sum = 0;
     reader
         .data(&second, &mut |offset, run| {
@@ -31,8 +31,8 @@ fn members_and_their_bytes() {
         })
         .unwrap();
     assert_eq!(sum, 600);
-    assert_eq!(reader.next().unwrap(), None);
-    assert_eq!(reader.next().unwrap(), None, "it has ended, not been cut off");
+    assert_eq!(reader.next_member().unwrap(), None);
+    assert_eq!(reader.next_member().unwrap(), None, "it has ended, not been cut off");
     reader.finish().unwrap();
 }
 
@@ -43,7 +43,7 @@ fn truncation_is_detected() {
     for length in 0..bytes.len() - 512 {
         let mut reader = TarReader::new(&bytes[..length]);
         let end = loop {
-            match reader.next() {
+            match reader.next_member() {
                 Ok(Some(_)) => {}
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
@@ -57,5 +57,5 @@ fn truncation_is_detected() {
 fn checksums_are_verified() {
     let mut bytes = archive();
     bytes[3] ^= 1;
-    assert!(TarReader::new(bytes.as_slice()).next().is_err());
+    assert!(TarReader::new(bytes.as_slice()).next_member().is_err());
 }

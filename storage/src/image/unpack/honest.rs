@@ -37,13 +37,13 @@ const ARCHIVES: &[(&str, &str)] = &[
     ("xz", "tar -cJf $OUT $ALL"),
     ("xz", "tar --lzma -cf $OUT $ALL"),
     ("zstd", "tar --zstd -cf $OUT $ALL"),
-    // Formats. The oldest ones have no room for some names and types.
+    // Formats. The oldest ones cannot represent some names and types.
     ("tar", "tar --format=gnu -cf $OUT $ALL"),
     ("tar", "tar --format=oldgnu -cf $OUT $ALL"),
     ("tar", "tar --format=posix -cf $OUT $ALL"),
     ("tar", "rm rootfs/etc/long*; tar --format=ustar -cf $OUT $ALL"),
     ("tar", "rm -r rootfs/etc/long* rootfs/run/pipe rootfs/dev/* rootfs/lib; tar --format=v7 -cf $OUT $ALL"),
-    // Sparse files: a hole of 100 GB, as in the lastlog of a machine with directory users.
+    // Sparse files: a hole of 100 GB, as in the lastlog of a system with directory service users.
     ("tar", "truncate -s 100G rootfs/var/log/lastlog; tar -S -cf $OUT $ALL"),
     ("tar", "truncate -s 100G rootfs/var/log/lastlog; tar -S --format=posix -czf $OUT $ALL"),
     ("tar", "truncate -s 100G rootfs/hole; tar --sparse-version=0.0 --format=posix -S -cf $OUT $ALL"),

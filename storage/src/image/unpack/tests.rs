@@ -372,7 +372,7 @@ proptest! {
     #[test]
     fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..3000)) {
         let mut reader = super::super::tarball::TarReader::new(bytes.as_slice());
-        while let Ok(Some(member)) = reader.next() {
+        while let Ok(Some(member)) = reader.next_member() {
             let _ = reader.data(&member, &mut |_, _| Ok(()));
         }
     }

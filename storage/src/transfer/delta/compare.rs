@@ -21,7 +21,7 @@ use crate::transfer::pack::{Packer, describe};
 use crate::transfer::record::{Meta, Record};
 use crate::{TreeView, disk};
 
-/// Number of bytes in unchanged files after which the receiver is told about the progress.
+/// Number of bytes in unchanged files after which progress is reported to the receiver.
 const STRIDE: u64 = 16 << 20;
 
 /// Writes how a state differs from what the receiver has; nothing if it does not.
@@ -52,7 +52,7 @@ struct Comparison<'a> {
     known: Known,
     /// Checksums of the files that are compared with a description.
     kept: Kept,
-    /// Bytes in unchanged files that the receiver has not been told about.
+    /// Bytes in unchanged files not yet reported to the receiver.
     same: u64,
     /// Number of entries in each directory from the root to the current one.
     directories: Vec<usize>,

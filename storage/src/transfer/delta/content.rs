@@ -13,7 +13,7 @@ use crate::transfer::record::Run;
 
 /// Files are compared, sent and described in pieces of this size.
 pub(super) const PIECE: usize = 256 << 10;
-/// Number of equal bytes after which the receiver is told about the progress.
+/// Number of equal bytes after which progress is reported to the receiver.
 const STRIDE: u64 = 16 << 20;
 
 /// Checksum of a piece.

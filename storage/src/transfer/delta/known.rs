@@ -57,8 +57,8 @@ impl KnownTree {
         Ok(KnownTree { tree, ids, disk, settled, _state: state.clone() })
     }
 
-    /// Whether a file of this state is certainly the same as one of the other state. File systems share files with their
-    /// snapshots, and each change has its own time. In other pools only the content tells.
+    /// Whether a file in this state is known to be identical to one in the other state. File systems share files with
+    /// their snapshots, and each change has its own timestamp. In other pools the content must be compared.
     pub(super) fn shares(&self, old: &Attributes, new: &Attributes) -> bool {
         Version::of(old) == Version::of(new) && old.changed.0.saturating_add(1) < self.settled
     }
@@ -187,7 +187,7 @@ impl Description {
                 }
             };
             if path.as_os_str().len() > LONGEST {
-                return Err(bad("holds a path that is too long"));
+                return Err(bad("contains a path that is too long"));
             }
             if let Record::Dir(_) = &record {
                 self.directory.clone_from(&path);

@@ -46,7 +46,7 @@ impl Unpacker<'_> {
     /// Writes the parts of the disk or ISO image that have changed.
     pub(super) fn write_disk(&self, size: u64, input: &mut Reader) -> Result<(), Error> {
         let Some((path, held)) = self.disk.filter(|(_, held)| size <= *held) else {
-            return self.stream_context(Err(bad("holds a disk for which there is no place")));
+            return self.stream_context(Err(bad("contains a disk for which there is no destination")));
         };
         let name = path.file_name().unwrap_or_default().as_bytes();
         let file = self.entry_context(name, File::options().write(true).open(path))?;

@@ -42,7 +42,7 @@ impl Unpacker<'_> {
     pub(super) fn change(&mut self, name: &[u8]) -> Result<File, Error> {
         let node = self.former(name)?;
         if node.attributes().kind != NodeKind::File {
-            return self.stream_context(Err(bad("changes an entry that is no file")));
+            return self.stream_context(Err(bad("changes an entry that is not a file")));
         }
         let opened = if node.attributes().links > 1 {
             self.replace_by_copy(name, &node)

@@ -1,7 +1,7 @@
 //! Finds the device of a zvol. The links in `/dev/zvol` are made by udev some time after ZFS has created or renamed the
 //! volume; until then, a link may lead to another one.
 
-#![expect(unsafe_code, reason = "there is no safe function that tells the name of a zvol")]
+#![expect(unsafe_code, reason = "there is no safe function that returns the name of a zvol")]
 
 use std::fs::File;
 use std::io;

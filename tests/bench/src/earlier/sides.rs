@@ -1,4 +1,4 @@
-//! Two clusters that run different programs, and turns of the same work on both.
+//! Two clusters that run different programs, and alternating runs of the same work on both.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(super) struct Side {
     programs: TempDir,
 }
 
-/// What one turn took, in milliseconds.
+/// The duration of one run, in milliseconds.
 pub(super) struct Cost {
     pub(super) time: f64,
     /// Of the agents.
@@ -49,7 +49,7 @@ impl Sides {
         self.0.each_ref()
     }
 
-    /// Gives each side `turns` turns, and adds a row for their time and one for the CPU time of the agents.
+    /// Runs each side `turns` times, and adds a row for their time and one for the agents' CPU time.
     pub(super) fn compare(
         &self,
         report: &mut Report,

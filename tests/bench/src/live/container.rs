@@ -12,7 +12,7 @@ use basalt_tests::travel;
 
 const MOVES: usize = repeats(5);
 const IDLE_MOVES: usize = 2;
-/// What a container writes when it is to end: nothing of that can be copied before.
+/// What a container writes on shutdown: none of it can be copied in advance.
 const CHANGES: &str = "dd if=/dev/urandom of=/root/changes bs=1M count=16 2> /dev/null";
 
 pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {

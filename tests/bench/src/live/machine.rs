@@ -2,9 +2,9 @@
 //! own trace says when that was.
 //!
 //! ```text
-//!   old home   finish-migrate .. pre-switchover      created .. concluded      device .. completed
+//!   source     finish-migrate .. pre-switchover      created .. concluded      device .. completed
 //!              QEMU stops the VM                copies its disk           copies its memory
-//!   new home                                                                                         running
+//!   target                                                                                           running
 //! ```
 //! The rest of the time is ours.
 
@@ -46,12 +46,12 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Resul
     for (from, to) in route.clone().zip(route.skip(1)).take(MOVES) {
         // A VM that boots, or has just moved, cannot release its vsock device.
         travel::wait_for_agent(from, NAME)?;
-        // The old home removes its log.
+        // The source removes its log.
         let mut old = File::open(log(from)?).context("QEMU's log")?;
         travel::relocate(&api, NAME, &to.name, None)?;
         let mut sent = String::new();
-        old.read_to_string(&mut sent).context("QEMU's log at the old home")?;
-        let received = std::fs::read_to_string(log(to)?).context("QEMU's log at the new home")?;
+        old.read_to_string(&mut sent).context("QEMU's log at the source")?;
+        let received = std::fs::read_to_string(log(to)?).context("QEMU's log at the target")?;
         let (pause, own) = pause(&sent, &received)?;
         pauses.push_time(pause);
         ours.push_time(pause.saturating_sub(own));

@@ -15,8 +15,8 @@ pub(super) const TICKS: &str = "root/ticks";
 const TICK: &str = "echo $EPOCHREALTIME >> /root/ticks";
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The init. `meanwhile` runs beside it, and `last` once it is to end. Its shell needs no other process to tick: it
-/// waits in vain for a line from a pipe.
+/// The init process. `meanwhile` runs alongside it, and `last` on shutdown. Its shell needs no other process to tick:
+/// it times out reading a line from a pipe.
 pub(super) fn program(meanwhile: &str, last: &str) -> String {
     format!(
         "mknod /run/never p\nexec 3<> /run/never\nrm /run/never\ntrap '{last}\n{TICK}\nexit' USR2\n{meanwhile}\n\

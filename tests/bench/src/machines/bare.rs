@@ -98,7 +98,7 @@ impl Line {
         Ok(Bare { qemu, _vsock: vsock })
     }
 
-    /// Starts the program that carries vsock, if the VM needs one.
+    /// Starts the program that provides vsock, if the VM needs one.
     fn vsock(&self, node: &Node) -> Result<Option<Running>> {
         let control = self.directory.join("vsock/control");
         if !self.arguments.iter().any(|argument| argument.contains(&*control.to_string_lossy())) {

@@ -1,4 +1,4 @@
-//! Writes of a guest to a disk in a file. Our VM and a copy of it in bare QEMU have the same file, and take turns.
+//! Guest writes to a file-backed disk. Our VM and a copy of it in bare QEMU use the same file, and run alternately.
 
 use std::fs::File;
 use std::io::{Read, Write};

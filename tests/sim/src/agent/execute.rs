@@ -1,4 +1,4 @@
-//! Carries out the steps of a plan on the simulated host, and reports their results.
+//! Executes the steps of a plan on the simulated host, and reports their results.
 
 use basalt_agent::instance::plan::{Desired, HostStep, Leftover, Message};
 use basalt_driver::State;
@@ -35,7 +35,7 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failu
         _ if target.run.intent == Intent::Deleted => {
             world.node(at).tasks.remove(&id);
         }
-        // The instance is as it was, and what was requested since goes on.
+        // The instance is unchanged, and later requests proceed.
         HostStep::RestoreSnapshot(_) => {
             end(world);
             let request = target.restore.map_or(target.run.request, |restore| restore.request);
@@ -65,7 +65,7 @@ pub(super) fn tell(world: &mut World, at: NodeId, target: &Desired, message: Mes
             world.client.may_vanish(id);
             let instance = world.nodes[&at].replica.state.instances.get(&id);
             if let Some(target_epoch) = instance.and_then(|i| Some(i.placement.moving()?.target_epoch)) {
-                let reason = "it has ended, and is ephemeral".into();
+                let reason = "it is ephemeral and has stopped".into();
                 let abort = Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason });
                 world.propose(Proposer::Background(at), at, abort);
             }
@@ -85,7 +85,7 @@ pub(super) fn tell(world: &mut World, at: NodeId, target: &Desired, message: Mes
     propose(world, at, id, command);
 }
 
-/// Carries out a step on the host: `Ok(true)` if it is done, `Ok(false)` if there is more to do.
+/// Executes a step on the host: `Ok(true)` if it is done, `Ok(false)` if there is more to do.
 pub(super) fn carry_out(
     world: &mut World,
     at: NodeId,

@@ -97,7 +97,7 @@ fn has_returned(before: &ClusterState, instance: &Instance) -> bool {
         && trip.is_some_and(|trip| Some(trip.origin) == home && trip.stage == evacuation::Stage::Arrived)
 }
 
-/// The instance that a command starts, and whether a running guest is to be replaced.
+/// The instance that a command starts, and whether a running guest will be replaced.
 fn asked_to_run(command: &Command) -> Option<(InstanceId, bool)> {
     match command {
         Command::Instance(InstanceCommand::SetRun { id, intent: Intent::Running, restart, .. }) => {
@@ -135,7 +135,7 @@ fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), 
     Ok(())
 }
 
-/// At the commit of a move: the new home has the same data as the old one, where the guest is stopped.
+/// At the commit of a move: the target has the same data as the source, where the guest is stopped.
 fn check_move(
     world: &World,
     before: &ClusterState,
@@ -161,7 +161,7 @@ fn check_move(
     if running { Err(format!("{id} was moved while its guest was running")) } else { Ok(()) }
 }
 
-/// Whether the instance should exist, on a machine that is not lost: late reports about others prove nothing.
+/// Whether the instance should exist, on a host that is not lost: late reports about others prove nothing.
 fn should_exist(world: &World, state: &ClusterState, id: InstanceId) -> bool {
     let Some(instance) = state.instances.get(&id).filter(|i| i.run.intent != Intent::Deleted) else { return false };
     let home = instance.placement.home().and_then(|(home, _)| world.nodes.get(&home));
@@ -221,7 +221,7 @@ fn check_kept(old: &Instance, new: &Instance) -> Result<(), String> {
     Ok(())
 }
 
-/// An instance that an entry has removed: nothing may be left of it on its home.
+/// An instance that an entry has removed: nothing of it may remain on its owner.
 fn check_removed(world: &World, old: &Instance, command: &Command) -> Result<(), String> {
     let Some((home, _)) = old.placement.home() else { return Ok(()) };
     match command {
@@ -238,7 +238,7 @@ fn check_removed(world: &World, old: &Instance, command: &Command) -> Result<(),
 fn check_acknowledged(world: &World, state: &ClusterState) -> Result<(), String> {
     for (id, known) in world.client.known.iter().filter(|(_, k)| k.created && !k.may_be_gone) {
         let Some(instance) = state.instances.get(id) else {
-            // The operator has removed the machine that held it, with everything on it.
+            // The operator has removed the host that held it, with everything on it.
             let lost = |(i, node, _): &&(InstanceId, NodeId, Epoch)| i == id && !state.members.contains_key(node);
             if world.homes.iter().any(|home| lost(&home)) {
                 continue;

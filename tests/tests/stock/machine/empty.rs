@@ -10,7 +10,7 @@ fn create(bed: &Bed) {
     bed.run(&[&line[..], &["-c", "limits.memory=256MiB", "--target", &bed.home]].concat());
 }
 
-/// Only QEMU tells what the VM has.
+/// Only QEMU reports what the VM has.
 pub(super) fn info(bed: &Bed) {
     create(bed);
     bed.run(&["start", "v2"]);
@@ -64,7 +64,7 @@ pub(super) fn publish(bed: &Bed) {
     bed.run(&["delete", "--force", "v2"]);
 }
 
-/// Machines that are to be installed get their CDs, and are placed where those are.
+/// VMs awaiting installation get their CDs, and are placed where those are.
 pub(super) fn installation(bed: &Bed) {
     let small = ["-d", "root,size=64MiB", "-c", "limits.memory=256MiB"];
     let create = |line: &[&str]| bed.output(&[line, &small].concat());
@@ -90,7 +90,7 @@ pub(super) fn installation(bed: &Bed) {
     assert_eq!(found["devices"], wanted);
     bed.run(&["delete", "--force", "w2"]);
 
-    // An image tells by itself that it is of Windows.
+    // An image identifies itself as Windows.
     bed.run(&["publish", "w1", "--alias", "windows", "os=Windows 11"]);
     assert!(create(&["create", "windows", "w2", "--vm"]).status.success());
     let found = show("w2");

@@ -98,7 +98,7 @@ fn choose<'a>(named: impl Iterator<Item = &'a StoredBackup>, name: &str, project
     let volumes: BTreeSet<String> = named.iter().map(|backup| qualified(backup)).collect();
     if volumes.len() > 1 {
         let volumes = Vec::from_iter(volumes).join(", ");
-        bail!("{name} means several volumes: name one of {volumes}, or a backup as `basalt backup list` prints it");
+        bail!("{name} matches several volumes: specify one of {volumes}, or a backup as shown by `basalt backup list`");
     }
     Ok(newest)
 }

@@ -21,9 +21,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Print a target as YAML, and how the last backups went
+    /// Print a target as YAML, with the latest backup results
     Show { name: String },
-    /// Create a target, or use one again that still has its backups
+    /// Create a target, or reuse one with existing backups
     ///
     /// Its key is in /etc/basalt/backup/NAME.key on each member: see `basalt backup key`. For an
     /// S3 store, NAME.s3 beside it has the lines aws_access_key_id = ... and
@@ -45,7 +45,7 @@ pub(crate) enum Command {
         driver: String,
         #[arg(value_name = "KEY=VALUE")]
         pairs: Vec<String>,
-        /// The member that has the directory [default: the one that answers]
+        /// Member that has the directory [default: the member handling the request]
         #[arg(long, value_name = "MEMBER")]
         target: Option<String>,
         #[arg(long, default_value = "")]
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         key: Key,
     },
-    /// Forget a target that nothing names any more; its backups stay where they are
+    /// Remove an unused target; its backups are kept
     #[command(visible_alias = "rm")]
     Delete { name: String },
 }

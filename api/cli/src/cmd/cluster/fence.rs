@@ -12,7 +12,7 @@ use crate::table::Table;
 #[derive(Debug, Args)]
 pub(crate) struct Fence {
     name: String,
-    /// Confirm that the machine is off. Without this, the command only lists what would happen to each instance
+    /// Confirm that the host is powered off. Otherwise, only list the planned action for each instance
     #[arg(long)]
     confirm: bool,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub(super) async fn run(context: &Context, Fence { name, confirm, output }: Fenc
     }
     let instances = ended.metadata.and_then(|mut metadata| metadata.remove("instances"));
     let instances = instances.map(serde_json::from_value).transpose();
-    list(instances.context("cannot read what has become of its instances")?.unwrap_or_default(), output)
+    list(instances.context("cannot read the resulting state of its instances")?.unwrap_or_default(), output)
 }
 
 fn list(mut plans: Vec<Plan>, output: Output) -> Result<()> {

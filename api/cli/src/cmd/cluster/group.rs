@@ -44,7 +44,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "apply")]
     Assign {
         member: String,
-        /// Names separated by commas; empty for no groups
+        /// Comma-separated group names; empty for none
         groups: String,
     },
 }

@@ -84,7 +84,7 @@ pub(super) async fn show(screen: Screen, protocol: ScreenProtocol) -> Result<()>
 }
 
 /// Starts the first viewer that is installed. It ends when it is dropped.
-#[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is no host command")]
+#[allow(clippy::disallowed_methods, reason = "a viewer runs on the user's desktop and is not a host command")]
 fn start(programs: &[(&'static str, &str)], address: &str) -> Result<Option<(&'static str, Child)>> {
     for &(program, option) in programs {
         let mut command = Command::new(program);

@@ -1,4 +1,4 @@
-//! The CDs of a new virtual machine: ISO volumes, which must all be on a member that may have the machine.
+//! The CDs of a new VM: ISO volumes, which must all be on a member that can host the VM.
 
 use std::path::Path as FilePath;
 
@@ -34,17 +34,17 @@ impl Cd {
     }
 }
 
-/// The ISO volumes of the project, and the members among which the new machine can be placed.
+/// The ISO volumes of the project, and the members on which the new VM can be placed.
 #[derive(Debug)]
 pub(super) struct IsoVolumes {
-    /// Those in the machine's pool first.
+    /// Volumes in the VM's pool come first.
     all: Vec<Cd>,
     /// `None` is any member.
     members: Option<Vec<String>>,
 }
 
 impl IsoVolumes {
-    /// `pool` is that of the machine's root disk, and `target` a member or @GROUP.
+    /// `pool` is the pool of the VM's root disk, and `target` a member or @GROUP.
     pub(super) async fn read(client: &Client, pool: &str, target: Option<&str>) -> Result<Self> {
         let mut all = Vec::new();
         for Pool { name: pool, .. } in client.list::<Pool>().await? {
@@ -80,14 +80,14 @@ impl IsoVolumes {
         self.usable(DRIVERS).find(is_beside)
     }
 
-    /// Says how a machine in this pool gets the drivers, if [`Self::drivers`] has none.
+    /// Explains how a VM in this pool gets the drivers, if [`Self::drivers`] has none.
     pub(super) fn advice(&self, pool: &str, setup: Option<&Cd>) -> String {
         let member = setup.and_then(|setup| setup.member.as_ref()).or_else(|| self.members.as_ref()?.first());
         let target = member.map(|member| format!(" --target {member}")).unwrap_or_default();
         format!(
-            "Windows is faster with the virtio drivers, and the machine's member has no ISO volume {DRIVERS}. Import \
-             it with `basalt storage volume import {pool} {DRIVERS}.iso{target}`, then attach it with `basalt config device \
-             add NAME drivers disk pool={pool} source={DRIVERS} io.bus=usb`"
+            "Windows is faster with the virtio drivers, but the VM's member has no ISO volume {DRIVERS}. Import \
+             it with `basalt storage volume import {pool} {DRIVERS}.iso{target}`, then attach it with `basalt \
+             config device add NAME drivers disk pool={pool} source={DRIVERS} io.bus=usb`"
         )
     }
 
@@ -98,7 +98,7 @@ impl IsoVolumes {
             return Ok(found.clone());
         }
         match self.all.iter().find(|cd| cd.name == name).and_then(|cd| cd.member.as_ref()) {
-            Some(member) => bail!("the ISO volume {name} is on member {member}: choose that with --target"),
+            Some(member) => bail!("the ISO volume {name} is on member {member}: select that member with --target"),
             None => {
                 let file = std::path::absolute(name).unwrap_or_else(|_| name.into());
                 bail!(
@@ -110,14 +110,14 @@ impl IsoVolumes {
         }
     }
 
-    /// The volume that a file is to become: beside the drivers if `wants_drivers`. Without a member, the one that answers
-    /// gets it.
+    /// The volume to create from a file: next to the drivers if `wants_drivers`. Without a member, it goes to the one
+    /// that handles the request.
     fn place(&self, file: &FilePath, pool: &str, wants_drivers: bool) -> Result<Cd> {
         let name = file.file_stem().and_then(|name| name.to_str());
-        let name = name.context("the file has no name that a volume could take")?;
+        let name = name.context("cannot derive a volume name from the file name")?;
         // Only its name is known, so it is not taken for the file.
         if self.usable(name).next().is_some() {
-            bail!("there is an ISO volume {name} already: use it with --iso {name}, or delete it first");
+            bail!("ISO volume {name} already exists: use it with --iso {name}, or delete it first");
         }
         let beside = self.drivers(None).filter(|_| wants_drivers).and_then(|drivers| drivers.member.as_ref());
         let member = beside.or_else(|| self.members.as_ref()?.first()).cloned();

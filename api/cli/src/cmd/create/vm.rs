@@ -33,7 +33,7 @@ pub(super) struct Extras {
 pub(super) struct Notes {
     /// The volume that was made of a file.
     uploaded: Option<String>,
-    /// How the VM NAME gets the drivers that it lacks.
+    /// How the VM NAME gets its missing drivers.
     advice: Option<String>,
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn equip(context: &Context, wanted: &mut Post, extras: &Extras)
         None => None,
     };
     if let Some(setup) = &setup {
-        // The root disk comes first among equals: while it is empty, the firmware goes on to the CD.
+        // At equal priority the root disk comes first: while it is empty, the firmware falls back to the CD.
         insert(wanted, "setup", setup, is_windows).entry("boot.priority".to_owned()).or_insert_with(|| "0".to_owned());
     }
     if let Some(system) = windows {

@@ -1,4 +1,4 @@
-//! `basalt file pull`: copies files from guests and volumes to this machine.
+//! `basalt file pull`: copies files from guests and volumes to this host.
 
 use std::collections::BTreeSet;
 use std::fs;

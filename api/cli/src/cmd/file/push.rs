@@ -1,4 +1,4 @@
-//! `basalt file push`: copies files from this machine into a guest or volume.
+//! `basalt file push`: copies files from this host into a guest or volume.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

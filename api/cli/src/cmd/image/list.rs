@@ -11,13 +11,13 @@ use crate::table::{Column, Table, chosen};
 
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// Filter by the beginning of an alias or fingerprint, or by a property (KEY=VALUE)
+    /// Filter by alias or fingerprint prefix, or by property (KEY=VALUE)
     filters: Vec<String>,
-    /// Columns: l shortest alias, L all aliases, f fingerprint, F whole fingerprint, p public, d description,
-    /// a architecture, t type, s size, u upload time, e project
+    /// Columns: l shortest alias, L all aliases, f fingerprint, F full fingerprint, p public, d description, a
+    /// architecture, t type, s size, u upload time, e project
     #[arg(short, long)]
     columns: Option<String>,
-    /// List images of all projects
+    /// List images in all projects
     #[arg(long)]
     all_projects: bool,
     #[command(flatten)]

@@ -12,7 +12,7 @@ use crate::context::Context;
 
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
-    /// Image by alias or fingerprint, of this cluster or of a remote
+    /// Image alias or fingerprint, in this cluster or on a remote
     #[arg(value_name = "[REMOTE:]IMAGE")]
     image: String,
     /// Target cluster
@@ -124,7 +124,7 @@ async fn secret(client: &Client, fingerprint: &str) -> Result<String> {
 }
 
 pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
-    let Some((to, "")) = split(&args.to) else { bail!("{:?} is not a remote: give it as NAME:", args.to) };
+    let Some((to, "")) = split(&args.to) else { bail!("{:?} is not a remote: specify it as NAME:", args.to) };
     let remotes = context.conf.remotes()?;
     let here = context.remote_name(&remotes);
     let named = split(&args.image).filter(|(remote, _)| remotes.know(remote));

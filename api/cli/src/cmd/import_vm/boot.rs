@@ -2,7 +2,7 @@
 
 use super::vm::Firmware;
 
-/// Bytes from the beginning of a disk that are enough to tell.
+/// Number of bytes at the start of a disk that suffice for detection.
 pub(super) const HEAD: usize = 64 << 10;
 
 /// Types of partitions in a GPT, in its order of bytes.

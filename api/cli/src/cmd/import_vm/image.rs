@@ -35,7 +35,7 @@ const PACKED: [&[u8]; 6] =
 /// Where a VMDK in one file says what it is based on, and how long that may be.
 const DESCRIPTOR: usize = 512;
 const DESCRIBED: usize = 20 * 512;
-const NOT_WHOLE: &str = "has only the changes of another disk: delete the snapshots of the machine, or export it";
+const NOT_WHOLE: &str = "is a differencing disk: delete the VM's snapshots, or export the VM";
 
 /// A disk that QEMU may read.
 #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ impl Image {
     /// The disk in the words of QEMU, as the name of a file.
     pub(super) fn for_qemu(&self) -> Result<String> {
         let path = self.path();
-        let name = path.to_str().with_context(|| format!("{} has a name that is no text", path.display()))?;
+        let name = path.to_str().with_context(|| format!("{} has a name that is not valid UTF-8", path.display()))?;
         let is_device = path.metadata().is_ok_and(|facts| facts.file_type().is_block_device());
         let mut file = json!({"driver": if is_device { "host_device" } else { "file" }, "filename": name});
         if let Some((offset, length)) = self.file.part {
@@ -101,7 +101,10 @@ fn format(head: &[u8], tail: &[u8]) -> Result<&'static str> {
         !PACKED.iter().any(|magic| head.starts_with(magic)),
         "is compressed: unpack it first, or use `basalt import` if it is the backup of an instance"
     );
-    ensure!(!head.starts_with(b"VMA\0"), "is a backup of Proxmox: unpack it there with `vma extract FILE FOLDER`");
+    ensure!(
+        !head.starts_with(b"VMA\0"),
+        "is a backup in Proxmox format: unpack it on Proxmox with `vma extract FILE DIRECTORY`"
+    );
     let known = KNOWN.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
     let format = match known {
         Some((_, _, format)) => *format,
@@ -135,7 +138,7 @@ fn is_whole(head: &[u8]) -> bool {
 
 /// Checks the files that the text of a VMDK names.
 fn pieces(file: &Stored, text: &str) -> Result<()> {
-    ensure!(file.part.is_none(), "is in several files: unpack the archive, and import the .ovf");
+    ensure!(file.part.is_none(), "spans several files: unpack the archive and import the .ovf");
     let directory = file.path.parent().context("is in no directory")?;
     for line in text.lines().map(str::trim) {
         if let Some(parent) = line.strip_prefix("parentCID=") {
@@ -146,10 +149,10 @@ fn pieces(file: &Stored, text: &str) -> Result<()> {
             continue;
         }
         let parts: Vec<&str> = line.split('"').collect();
-        let [_, name, _] = parts[..] else { bail!("has the unknown line {line:?}") };
+        let [_, name, _] = parts[..] else { bail!("contains the unrecognized line {line:?}") };
         // QEMU takes what is before a colon for a protocol.
         let piece = Stored::beside(directory, name).filter(|_| !name.contains(':'));
-        let piece = piece.with_context(|| format!("needs the file {name:?}, which is not beside it"))?;
+        let piece = piece.with_context(|| format!("needs the file {name:?}, which is not in the same directory"))?;
         let head = piece.head(HEAD)?;
         let is_sparse = head.starts_with(b"KDMV") || head.starts_with(b"COWD");
         ensure!(!is_sparse || is_whole(&head), NOT_WHOLE);

@@ -27,7 +27,8 @@ pub(super) struct Sum {
 pub(super) fn read(text: &str, find: impl Fn(&str) -> Option<Stored>) -> Result<Vec<Sum>> {
     let mut sums = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        let (algorithm, name, expected) = parse(line).with_context(|| format!("{line:?} is no known checksum"))?;
+        let (algorithm, name, expected) =
+            parse(line).with_context(|| format!("{line:?} is not a recognized checksum"))?;
         if let Some(file) = find(name) {
             sums.push(Sum { name: name.to_owned(), file, algorithm, expected: expected.to_owned() });
         }
@@ -71,7 +72,7 @@ pub(super) fn verify(sums: &[Sum], mut tell: Progress) -> Result<()> {
         let found: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         ensure!(
             found.concat().eq_ignore_ascii_case(&sum.expected),
-            "{} is damaged, or was changed later: it has another checksum than the manifest (.mf) says",
+            "{} is damaged or was modified: its checksum does not match the manifest (.mf)",
             sum.name
         );
     }
@@ -97,8 +98,8 @@ mod tests {
         for (text, why) in [
             (format!("SHA1(a (1).ovf)= {}", sha1.replace('a', "b")), "a (1).ovf is damaged"),
             (format!("SHA256 (a (1).ovf) = {sha1}"), "a (1).ovf is damaged"),
-            (format!("MD4(a (1).ovf)= {sha1}"), "no known checksum"),
-            ("hello".to_owned(), "no known checksum"),
+            (format!("MD4(a (1).ovf)= {sha1}"), "not a recognized checksum"),
+            ("hello".to_owned(), "not a recognized checksum"),
         ] {
             let said = check(&text).unwrap_err().to_string();
             assert!(said.contains(why), "{text}: {said}");

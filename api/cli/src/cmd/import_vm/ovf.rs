@@ -18,7 +18,7 @@ const MEMORY: &str = "4";
 const IDE: &str = "5";
 const NIC: &str = "10";
 const DISK: &str = "17";
-/// Those that machines have only here and there.
+/// Devices that only some VMs have.
 const OTHERS: &[(&str, &str)] = &[
     ("14", "a floppy drive"),
     ("21", "a serial port"),
@@ -37,7 +37,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     let inner = envelope.find("VirtualSystemCollection").unwrap_or(&envelope);
     let systems: Vec<&Element> = inner.all("VirtualSystem").collect();
     let [system] = systems[..] else {
-        bail!("describes {} machines: export them one by one", systems.len());
+        bail!("describes {} VMs: export them separately", systems.len());
     };
     let hardware = system.find("VirtualHardwareSection").context("describes no hardware")?;
     let extension = system.find("Machine");
@@ -88,7 +88,7 @@ fn items<'a>(envelope: &'a Element, hardware: &'a Element) -> Vec<&'a Element> {
     .collect()
 }
 
-/// What starts the machine, and whether only a signed system.
+/// The VM's firmware, and whether Secure Boot is enabled.
 fn firmware(hardware: &Element, extension: Option<&Element>) -> (Option<Firmware>, bool) {
     let setting = |name: &str| {
         let mut all = hardware.all("Config").chain(hardware.all("ExtraConfig"));
@@ -111,7 +111,7 @@ fn firmware(hardware: &Element, extension: Option<&Element>) -> (Option<Firmware
     }
 }
 
-/// Adds a disk to the machine. An empty one has no file.
+/// Adds a disk to the VM. An empty disk has no file.
 fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element) -> Result<()> {
     let resource = item.text_of("HostResource");
     let id = resource.rsplit('/').next().unwrap_or_default();
@@ -123,7 +123,7 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     });
     let file = match disk {
         Some(disk) if !disk.attribute("parentRef").is_empty() => {
-            bail!("has only the changes of disk {id}: export the machine without snapshots")
+            bail!("contains only the changes of disk {id}: export the VM without snapshots")
         }
         Some(disk) if disk.attribute("fileRef").is_empty() => {
             vm.leave_out(format!("an empty disk of {}", output::bytes(size.unwrap_or(0))));
@@ -134,11 +134,11 @@ fn add_disk(vm: &mut Vm, envelope: &Element, items: &[&Element], item: &Element)
     };
     let files = envelope.find("References");
     let known = files.and_then(|files| files.all("File").find(|known| known.attribute("id") == file));
-    let known = known.with_context(|| format!("does not say which file disk {id:?} is"))?;
+    let known = known.with_context(|| format!("does not say which file contains disk {id:?}"))?;
     let href = known.attribute("href");
     let is_plain = ["", "identity"].contains(&known.attribute("compression"));
     ensure!(is_plain, "has the compressed disk {href}: export it without compression");
-    ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} in pieces: export it in one");
+    ensure!(known.attribute("chunkSize").is_empty(), "has disk {href} split into chunks: export it as a single file");
     let (id, source) = (id.to_owned(), href.to_owned());
     vm.disks.push(Disk { id, source, size, bus: bus(items, item), ..Disk::default() });
     Ok(())

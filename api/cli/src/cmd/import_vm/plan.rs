@@ -1,4 +1,4 @@
-//! What an imported machine becomes in the cluster. Pure.
+//! Maps an imported VM to cluster objects. Pure.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use basalt_types::backup_file::{Config, Index};
@@ -13,7 +13,7 @@ const DISK: Objects = &["device-disk"];
 const NIC: Objects = &["device-nic"];
 const TPM: Objects = &["device-tpm"];
 const READONLY: &str = "readonly";
-const UNKNOWN: &str = "left out, as this server does not know it";
+const UNKNOWN: &str = "omitted: not supported by this server";
 const BUS: &str = "io.bus";
 const BIOS: &str = "security.csm";
 const SIGNED: &str = "security.secureboot";
@@ -21,7 +21,7 @@ const SIGNED: &str = "security.secureboot";
 const SYSTEM: &str = "image.os";
 /// The interface that Windows has a driver for.
 const INTEL: &str = "e1000e";
-/// How many disks a machine can have on SATA.
+/// Maximum number of SATA disks per VM.
 const SATA_PORTS: usize = 6;
 /// Longest name of an instance.
 const LONGEST: usize = 63;
@@ -34,7 +34,7 @@ pub(super) struct Wanted {
     pub(super) name: Option<String>,
     pub(super) profiles: Vec<String>,
     pub(super) pool: Option<String>,
-    /// Networks of the machine, and those in their place. An empty name stands for all others.
+    /// The VM's networks and their replacements. An empty name matches all others.
     pub(super) networks: Map,
     pub(super) bus: Option<Bus>,
 }
@@ -76,7 +76,7 @@ pub(super) struct Extra {
 }
 
 impl Plan {
-    /// Plans an instance for a machine whose disks have these sizes. Adds to `warnings` what it will lack.
+    /// Plans an instance for a VM whose disks have these sizes. Adds to `warnings` what will be missing.
     pub(super) fn new(
         (vm, firmware, sizes): (&Vm, Firmware, &[u64]),
         wanted: Wanted,
@@ -85,7 +85,7 @@ impl Plan {
     ) -> Result<Self> {
         let Wanted { name, profiles, pool, networks, bus } = wanted;
         let name = name.or_else(|| instance_name(&vm.name));
-        let name = name.context("the machine has no name: give one with --name")?;
+        let name = name.context("the VM has no name: specify one with --name")?;
         let mut config = config(vm, firmware, &cluster.keys)?;
         config.extend(known(vm.config.clone(), (&cluster.keys, INSTANCE), warnings));
         let buses = buses(vm, bus, &cluster.keys, warnings);
@@ -96,7 +96,7 @@ impl Plan {
             disks.push(Extra { volume: format!("{name}-{device}"), device, size: size(*bytes), bus, keys });
         }
         let mut disks = disks.into_iter();
-        let Extra { bus, size, keys, .. } = disks.next().context("the machine has no disk")?;
+        let Extra { bus, size, keys, .. } = disks.next().context("the VM has no disk")?;
         let has_virtio = bus.as_deref().is_none_or(|bus| bus == Bus::VirtioBlk.as_str());
         let root = [("type", Some("disk".to_owned())), ("path", Some("/".to_owned())), ("size", Some(size))];
         let root = root.into_iter().chain([("pool", pool), (BUS, bus)]);
@@ -178,7 +178,7 @@ fn disk_keys(disk: &Disk, is_root: bool, bus: Option<&str>, warnings: &mut Vec<S
     let mut keys = disk.keys.clone();
     if (is_root || bus == Some(Bus::Sata.as_str())) && keys.remove(READONLY).is_some() {
         let what = if is_root { "a root disk" } else { "a disk on sata" };
-        warnings.push(format!("disk {} is no longer read-only: {what} cannot be", disk.id));
+        warnings.push(format!("disk {} is no longer read-only: {what} cannot be read-only", disk.id));
     }
     keys
 }
@@ -205,8 +205,8 @@ fn config(vm: &Vm, firmware: Firmware, keys: &Configuration) -> Result<Map> {
     if firmware == Firmware::Bios {
         ensure!(
             reference::find(keys, INSTANCE, BIOS).is_some(),
-            "this machine starts with a BIOS, which this server does not support: if its disk can also start with UEFI, add \
-             --firmware uefi"
+            "this VM starts with a BIOS, which this server does not support: if its disk can also boot with \
+             UEFI, add --firmware uefi"
         );
         config.insert(BIOS.to_owned(), "true".to_owned());
     }
@@ -254,7 +254,7 @@ fn nics(vm: &Vm, networks: &Map, profiles: &Devices) -> Result<Devices> {
     let is_unknown = |source: &str| !source.is_empty() && vm.nics.iter().all(|nic| nic.network != source);
     if let Some(unknown) = networks.keys().find(|source| is_unknown(source.as_str())) {
         let known: Vec<&str> = vm.nics.iter().map(|nic| nic.network.as_str()).collect();
-        bail!("the machine has no network {unknown:?}: it has {known:?}");
+        bail!("the VM has no network {unknown:?}: it has {known:?}");
     }
     let usual = profiles.iter().find(|(_, device)| device.get("type").is_some_and(|kind| kind == "nic"));
     let first = usual.map_or("eth0", |(name, _)| name.as_str());

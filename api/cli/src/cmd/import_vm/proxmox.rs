@@ -35,7 +35,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
     let File { description, mut keys, left_out } = File::parse(text);
     ensure!(!keys.contains_key("rootfs"), "describes a container, not a virtual machine");
     let architecture = keys.remove("arch").unwrap_or("x86_64");
-    ensure!(architecture == "x86_64", "describes a machine for {architecture}, and only x86_64 is supported");
+    ensure!(architecture == "x86_64", "describes a VM for {architecture}, but only x86_64 is supported");
     let has_memory = keys.contains_key("memory");
     let mut vm = Vm { description, ..Vm::default() };
     let scsi = keys.remove("scsihw").is_some_and(|model| model.starts_with("virtio")).then_some(Bus::VirtioScsi);
@@ -44,7 +44,7 @@ pub(super) fn read(text: &str) -> Result<Vm> {
             devices::drive(&mut vm, (key, value), bus);
         }
     }
-    ensure!(has_memory || !vm.disks.is_empty(), "describes no virtual machine of Proxmox");
+    ensure!(has_memory || !vm.disks.is_empty(), "contains no virtual machine configuration for Proxmox");
     for (key, value) in file::take_numbered(&mut keys, "net") {
         devices::nic(&mut vm, (key, value));
     }
@@ -79,7 +79,7 @@ fn size(vm: &mut Vm, keys: &mut file::Keys<'_>) {
     options.leave_out(vm, "memory");
 }
 
-/// Puts the disk first that the machine starts from: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
+/// Puts the VM's boot disk first: `order=ide2;scsi0;net0`, or in old files `cdn` and `bootdisk`.
 fn boot_order(vm: &mut Vm, boot: Option<&str>, disk: Option<&str>) {
     let mut options = Options::parse(boot.unwrap_or_default(), "legacy");
     let (order, letters) = (options.take("order"), options.take("legacy"));

@@ -109,7 +109,7 @@ impl Reader {
         while let Some(line) = lines.next_line().await? {
             let line = line.trim_matches(['[', ']', ',', ' ']);
             if !line.is_empty() {
-                let part: Part = serde_json::from_str(line).context("unexpected output of qemu-img")?;
+                let part: Part = serde_json::from_str(line).context("unexpected output from qemu-img")?;
                 if part.data && !part.zero {
                     runs.add(part.start..part.start.saturating_add(part.length));
                 }
@@ -170,7 +170,7 @@ impl Reader {
     }
 }
 
-/// Refuses a disk whose tables are damaged. What a file that was cut off lacks would read as zeros.
+/// Refuses a disk whose tables are corrupt. The missing part of a truncated file would read as zeros.
 async fn check(image: &Image) -> Result<()> {
     let mut program = start("qemu-img", image, |command| {
         command.args(["check", "-q"]).stdout(Stdio::null());
@@ -182,14 +182,14 @@ async fn check(image: &Image) -> Result<()> {
         // Sound, only wasting space, or of a format without tables: see qemu-img(1).
         Some(0 | 3 | 63) => Ok(()),
         _ => {
-            bail!("{} is damaged or cut off: copy it again, or see what `qemu-img check` says", image.path().display())
+            bail!("{} is damaged or cut off: copy it again, or run `qemu-img check`", image.path().display())
         }
     }
 }
 
 /// Starts a program of QEMU with a disk as its last argument.
 fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Result<Child> {
-    #[allow(clippy::disallowed_methods, reason = "it reads a file of the user, and is no host command")]
+    #[allow(clippy::disallowed_methods, reason = "it reads a user's file and is not a host command")]
     let mut command = Command::new(name);
     prepare(&mut command);
     command.arg(image.for_qemu()?).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -197,7 +197,7 @@ fn start(name: &str, image: &Image, prepare: impl FnOnce(&mut Command)) -> Resul
     command.process_group(0);
     command.spawn().map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => anyhow!(
-            "{name} is missing on this machine: install the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora, RHEL)"
+            "{name} is missing on this host: install the package qemu-utils (Debian, Ubuntu) or qemu-img (Fedora, RHEL)"
         ),
         _ => anyhow!("cannot run {name}: {error}"),
     })

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// Finest parts that are told apart.
+/// Granularity of the parts.
 pub(super) const GRAIN: u64 = 64 << 10;
 /// Most parts. Members of the cluster refuse files with more than 65,536.
 const MOST: usize = 16 << 10;

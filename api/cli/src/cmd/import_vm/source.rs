@@ -25,7 +25,7 @@ const FOREIGN: &[&str] = &["vmx", "vbox", "vmcx"];
 /// By how many bytes storages and formats round the size of a disk: to extents of LVM, or to cylinders.
 const ROUNDING: u64 = 8 << 20;
 
-/// A machine that can be imported.
+/// A VM that can be imported.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) vm: Vm,
@@ -72,7 +72,7 @@ impl Source {
         } else if has_ending("conf") {
             Self::configured(&file, given, &directory())
         } else if FOREIGN.iter().any(|ending| has_ending(ending)) {
-            bail!("{shown} is no disk: import an export of the machine (.ova), or its disk");
+            bail!("{shown} is not a disk image: import an export of the VM (.ova), or its disk");
         } else {
             let disk = Disk { id: "disk".to_owned(), source: stem.clone(), ..Disk::default() };
             let vm = Vm { disks: vec![disk], ..Vm::default() };
@@ -82,7 +82,7 @@ impl Source {
         ensure!(!source.disks.is_empty(), "{shown} has no disk with content");
         if let Some(unknown) = given.keys().find(|id| source.vm.disks.iter().all(|disk| disk.id != **id)) {
             let known: Vec<&str> = source.vm.disks.iter().map(|disk| disk.id.as_str()).collect();
-            bail!("the machine has no disk {unknown:?}: it has {known:?}");
+            bail!("the VM has no disk {unknown:?}: it has {known:?}");
         }
         for (disk, file) in source.vm.disks.iter_mut().zip(&source.disks) {
             // There is no doubt about a file that the user has chosen, or that came in one archive with its description.
@@ -94,7 +94,7 @@ impl Source {
         Ok(source)
     }
 
-    /// A machine with an OVF description, whose manifest has the same name.
+    /// A VM with an OVF description, whose manifest has the same name.
     fn described(description: &Stored, given: &Map, around: &Around, stem: &str) -> Result<Self> {
         let vm = ovf::read(&description.text()?)?;
         let disks = locate(&vm, given, |disk| {
@@ -108,7 +108,7 @@ impl Source {
         Ok(Self { vm, disks, sums })
     }
 
-    /// A machine of Proxmox. Its file only has names of volumes.
+    /// A Proxmox VM. Its file contains only volume names.
     fn configured(description: &Stored, given: &Map, around: &Around) -> Result<Self> {
         let vm = proxmox::read(&description.text()?)?;
         let disks = locate(&vm, given, |disk| {
@@ -127,7 +127,7 @@ fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Resul
         Some(file) => Stored::chosen(Path::new(file)).context("needs a disk"),
         None => find(disk).with_context(|| {
             let Disk { id, source, .. } = disk;
-            format!("needs the disk {source:?}, which is not there: say where it is with --disk {id}=FILE")
+            format!("needs the disk {source:?}, which is not there: specify its location with --disk {id}=FILE")
         }),
     };
     let files = vm.disks.iter().map(one).collect::<Result<Vec<_>>>()?;
@@ -137,8 +137,8 @@ fn locate(vm: &Vm, given: &Map, find: impl Fn(&Disk) -> Option<Stored>) -> Resul
         if let Some((other, _)) = all().find(|(other, same)| other.source != disk.source && same.is(file)) {
             let Disk { id, source, .. } = disk;
             bail!(
-                "needs the disk {source:?}, but the file with its name is also that of {} ({:?}): say where it is with \
-                 --disk {id}=FILE",
+                "needs the disk {source:?}, but the file of that name also matches {} ({:?}): specify its \
+                 location with --disk {id}=FILE",
                 other.id,
                 other.source
             );
@@ -152,8 +152,8 @@ pub(super) fn check_size(disk: &Disk, file: &Path, size: u64) -> Result<()> {
     let Some(described) = disk.size.filter(|described| described.abs_diff(size) >= ROUNDING) else { return Ok(()) };
     let (id, file, [size, described]) = (&disk.id, file.display(), [size, described].map(output::bytes));
     bail!(
-        "{file} holds a disk of {size}, but {id} has {described}: name the right file, or this one, with \
-         --disk {id}=FILE"
+        "{file} contains a disk of {size}, but {id} is {described}: specify the correct file, or confirm this \
+         one, with --disk {id}=FILE"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Files of this machine, and those in archives. The latter stay there: they are read in place.
+//! Files on this host, and files in archives. The latter are not extracted: they are read in place.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! A virtual machine as its old home describes it, in the words that all descriptions share.
+//! A VM as its source describes it, in terms common to all formats.
 
 use basalt_types::Map;
 use clap::ValueEnum;
@@ -102,7 +102,7 @@ impl Vm {
     }
 }
 
-/// Reads the hardware address of one interface, with or without separators. Exports that are to hide it have only ones or
+/// Parses the MAC address of one interface, with or without separators. Exports that hide it have all ones or all
 /// zeros.
 pub(super) fn mac(text: &str) -> Option<String> {
     let digits: String = text.trim().chars().filter(|c| !matches!(c, ':' | '-' | '.')).collect();

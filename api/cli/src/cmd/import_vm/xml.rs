@@ -32,7 +32,7 @@ impl Element {
             match token.context("is not XML")? {
                 Token::ElementStart { local, .. } => {
                     count += 1;
-                    ensure!(open.len() < DEPTH && count <= ELEMENTS, "has too many elements, or too deep ones");
+                    ensure!(open.len() < DEPTH && count <= ELEMENTS, "has too many elements, or is nested too deeply");
                     open.push(Element { name: local.as_str().to_owned(), ..Element::default() });
                 }
                 Token::Attribute { local, value, .. } => {
@@ -43,7 +43,7 @@ impl Element {
                 Token::ElementEnd { end, .. } => {
                     let done = open.pop().context("is not XML")?;
                     if let ElementEnd::Close(_, name) = end {
-                        ensure!(name.as_str() == done.name, "ends {} where {} is open", name.as_str(), done.name);
+                        ensure!(name.as_str() == done.name, "closes {} while {} is open", name.as_str(), done.name);
                     }
                     match open.last_mut() {
                         Some(parent) => parent.children.push(done),
@@ -100,7 +100,7 @@ fn decoded(text: &str) -> Result<String> {
     let mut parts = text.split('&');
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let (name, rest) = part.split_once(';').context("has an & that begins no character")?;
+        let (name, rest) = part.split_once(';').context("has an & that does not start an entity")?;
         let number = match name.strip_prefix("#x") {
             Some(digits) => u32::from_str_radix(digits, 16).ok(),
             None => name.strip_prefix('#').and_then(|digits| digits.parse().ok()),
@@ -144,7 +144,7 @@ mod tests {
             (outside, "document type"),
             ("<a>&x;</a>", "unknown entity"),
             ("<a>&#xd800;</a>", "unknown entity"),
-            ("<a>a & b</a>", "begins no character"),
+            ("<a>a & b</a>", "does not start an entity"),
             (&deep, "too deep"),
             (&long, "too many"),
             ("<a><b></b>", "cut off"),

@@ -1,4 +1,4 @@
-//! Chooses the address at which other machines reach this one.
+//! Chooses the address at which other hosts reach this one.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 

@@ -22,7 +22,7 @@ pub(crate) const POOL: &str = "default";
 /// Storage drivers, the best first.
 pub(crate) const DRIVERS: [&str; 3] = ["zfs", "btrfs", "dir"];
 
-/// How this machine becomes part of a cluster.
+/// How this host becomes part of a cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Begin {
     Bootstrap { name: String, address: String },
@@ -118,7 +118,7 @@ impl Preseed {
             projects: self.projects,
         };
         if matches!(begin, Begin::Join { .. }) && resources != Resources::default() {
-            bail!("preseed: a joining machine is configured by the cluster; remove all sections except `cluster`");
+            bail!("preseed: a joining host is configured by the cluster; remove all sections except `cluster`");
         }
         Ok(Plan { begin, resources })
     }
@@ -127,7 +127,7 @@ impl Preseed {
 impl Cluster {
     async fn into_begin(self, client: &Client) -> Result<Begin> {
         if self.enabled == Some(false) {
-            bail!("preseed: cluster.enabled must not be false: a single machine is a cluster with one member");
+            bail!("preseed: cluster.enabled must not be false: a single host is a cluster with one member");
         }
         if let Some(token) = &self.cluster_token {
             let token = JoinToken::decode(token)?;
@@ -150,7 +150,7 @@ impl Cluster {
 pub(crate) fn host_name() -> Result<String> {
     let name = nix::unistd::gethostname().context("cannot read the host name")?;
     let name = name.into_string().ok().and_then(|name| name.split('.').next().map(str::to_owned));
-    name.filter(|name| !name.is_empty()).context("this machine has no valid host name: use --name")
+    name.filter(|name| !name.is_empty()).context("this host has no valid host name: use --name")
 }
 
 /// The best storage driver of the host. A server does not list ZFS if that is zfs-fuse.

@@ -206,7 +206,7 @@ fn remove(rules: &mut Vec<Rule>, wanted: &Map, force: bool) -> Result<()> {
         0 => bail!("no rule matches"),
         1 => {}
         _ if force => {}
-        many => bail!("{many} rules match: give more fields, or --force to remove all of them"),
+        many => bail!("{many} rules match: specify more fields, or use --force to remove all of them"),
     }
     rules.retain(|rule| !matches(rule));
     Ok(())

@@ -36,7 +36,7 @@ pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Res
     nic.extend(wanted.interface.map(|interface| ("name".to_owned(), interface)));
     device::change(client, owner, &wanted.owner, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: give another name for the new one", wanted.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", wanted.owner);
         }
         devices.insert(name, nic);
         Ok(())
@@ -62,7 +62,7 @@ fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
     match found[..] {
         [one] => Ok(one.clone()),
         [] => bail!("{owner} has no such device of its own on network {network}"),
-        _ => bail!("{owner} has several devices on network {network}: name one of them"),
+        _ => bail!("{owner} has several devices on network {network}: specify one"),
     }
 }
 

@@ -77,7 +77,7 @@ pub(crate) enum BackendCommand {
         listen_address: String,
         name: String,
         target_address: String,
-        /// Target ports: as many as the load balancer listens on, or one for all [default: the same ports]
+        /// Target ports: one per listen port, or one for all [default: the listen ports]
         #[arg(default_value = "")]
         target_ports: String,
         #[arg(long, default_value = "")]
@@ -95,9 +95,9 @@ pub(crate) enum PortCommand {
         listen_address: String,
         /// tcp or udp
         protocol: String,
-        /// Ports and ranges separated by commas
+        /// Comma-separated ports and ranges
         listen_ports: String,
-        /// Names of backends separated by commas
+        /// Comma-separated backend names
         backends: String,
         #[arg(long, default_value = "")]
         description: String,

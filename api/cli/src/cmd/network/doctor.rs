@@ -17,7 +17,7 @@ pub(crate) struct Question {
     instance: String,
     /// Destination of the packet
     address: String,
-    /// Interface that sends the packet [default: the first one on a logical network]
+    /// Source interface [default: the first one on a logical network]
     #[arg(short, long)]
     device: Option<String>,
     #[arg(long, value_enum, default_value_t)]

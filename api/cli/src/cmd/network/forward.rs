@@ -24,7 +24,7 @@ pub(crate) enum Command {
     },
     /// Print a forward as YAML
     Show { network: String, listen_address: String },
-    /// Create a forward of an external address; target_address=ADDRESS receives the traffic of all other ports
+    /// Create a forward for an external address; target_address=ADDRESS receives traffic for all other ports
     Create {
         network: String,
         listen_address: String,
@@ -72,10 +72,10 @@ pub(crate) enum PortCommand {
         listen_address: String,
         /// tcp or udp
         protocol: String,
-        /// Ports and ranges separated by commas
+        /// Comma-separated ports and ranges
         listen_ports: String,
         target_address: String,
-        /// Target ports: as many as the listen ports, or one for all [default: the same ports]
+        /// Target ports: one per listen port, or one for all [default: the listen ports]
         #[arg(default_value = "")]
         target_ports: String,
         #[arg(long, default_value = "")]

@@ -24,11 +24,11 @@ pub(crate) enum Command {
     },
     /// Print a peering as YAML
     Show { network: String, name: String },
-    /// Create one side of a peering; traffic flows when the other network has one back
+    /// Create one side of a peering; traffic flows once both sides exist
     Create {
         network: String,
         name: String,
-        /// The other network; without a project, it is in the same one
+        /// Peer network, in the same project unless one is given
         #[arg(value_name = "[PROJECT/]NETWORK")]
         target: String,
         #[arg(value_name = "KEY=VALUE")]

@@ -20,7 +20,7 @@ pub(crate) enum Command {
     /// List zones
     #[command(visible_alias = "ls")]
     List {
-        /// List zones of all projects
+        /// List zones in all projects
         #[arg(long)]
         all_projects: bool,
         #[command(flatten)]

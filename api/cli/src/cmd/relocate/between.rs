@@ -44,14 +44,14 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     let (from, source) = remote_copy::place(context, &args.name)?;
     let (to, name) = remote_copy::place(context, args.new_name.as_deref().unwrap_or_default())?;
     if source.contains('/') {
-        bail!("a snapshot stays with its instance: copy it");
+        bail!("a snapshot cannot be moved without its instance: copy it instead");
     }
     let found = from.instance(source).await.map_err(state::named(source))?.value;
     if found.status_code != Status::Stopped.code() {
-        bail!("{source} is running: stop it first, or what it writes until it is deleted would be lost");
+        bail!("{source} is running: stop it first, or data written before it is deleted would be lost");
     }
     if found.stateful {
-        bail!("the saved memory of {source} stays here: start it, and stop it without --stateful first");
+        bail!("the saved memory of {source} cannot be transferred: start it, then stop it without --stateful");
     }
     let name = if name.is_empty() { source } else { name };
     let how = Source { instance_only: args.instance_only, ..Source::default() };
@@ -59,7 +59,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     Box::pin(send(context, (&from, path), (&to, name), (&args.destination, found, how))).await?;
     let deleted = async { from.wait(&from.delete_instance(source, false).await?).await };
     let copy = remote_copy::shown(args.new_name.as_deref(), name);
-    deleted.await.with_context(|| format!("{copy} is complete, but {} still exists, too", args.name))?;
+    deleted.await.with_context(|| format!("{copy} is complete, but {} still exists", args.name))?;
     context.say(format!("Moved {} to {copy}", args.name))
 }
 

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     List(list::List),
     /// Print a volume or snapshot as YAML
     Show(Chosen),
-    /// Show the space, the users and the snapshots of a volume
+    /// Show the disk usage, users and snapshots of a volume
     Info(Chosen),
     /// Create an empty volume
     ///
@@ -46,11 +46,11 @@ pub(crate) enum Command {
     ///
     /// Reads YAML from standard input if that is not a terminal.
     Create(create::Create),
-    /// Create a volume from a backup file, or from an ISO image for virtual machines to boot from
+    /// Create a volume from a backup file, or from an ISO image for booting virtual machines
     Import(create::Import),
-    /// Save a volume with its snapshots as a backup file
+    /// Export a volume and its snapshots to a backup file
     Export(export::Export),
-    /// Attach a volume to an instance, also while it runs
+    /// Attach a volume to an instance, running or stopped
     ///
     /// For example, `basalt storage volume attach default data web /srv/data` shows the files of the volume data in
     /// /srv/data of the instance web. `basalt config device set web data readonly=true` then protects them from web.
@@ -58,7 +58,7 @@ pub(crate) enum Command {
     /// Attach a volume to the instances of a profile
     #[command(mut_args(device::of_profile))]
     AttachProfile(attach::Attach),
-    /// Detach a volume from an instance; its files stay
+    /// Detach a volume from an instance; its files are kept
     Detach(attach::Detach),
     /// Detach a volume from the instances of a profile
     #[command(mut_args(device::of_profile))]
@@ -98,13 +98,13 @@ pub(crate) enum Command {
     /// Move a volume to another pool, project, member or cluster
     #[command(visible_alias = "mv")]
     Move(copy::Move),
-    /// Delete an unused volume with its snapshots
+    /// Delete an unused volume and its snapshots
     #[command(visible_alias = "rm")]
     Delete(Chosen),
-    /// Manage snapshots of volumes
+    /// Manage volume snapshots
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Copy, edit and list files of volumes, whether they are attached or not
+    /// Copy, edit and list files in volumes, attached or not
     #[command(subcommand)]
     File(file::Command),
 }
@@ -113,8 +113,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct Chosen {
     pool: String,
-    /// A volume that a user has made; those of instances and images have their type before the name, such as
-    /// container/web
+    /// Custom volume; for volumes of instances and images, prefix the type, such as container/web
     #[arg(value_name = "[TYPE/]VOLUME[/SNAPSHOT]")]
     volume: Name,
     #[command(flatten)]
@@ -133,7 +132,7 @@ pub(crate) struct Custom {
 // The member of a volume.
 #[derive(Debug, Args)]
 pub(crate) struct Home {
-    /// Member that has the volume, if several have one of this name
+    /// Member that has the volume, if the name is ambiguous
     #[arg(long = "target", id = "member", value_name = "MEMBER")]
     target: Option<String>,
 }
@@ -247,7 +246,9 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
 /// The keys of a snapshot are those that its volume had.
 fn refuse_snapshot(chosen: &Chosen) -> Result<()> {
     match &chosen.volume.snapshot {
-        Some(_) => bail!("the keys of a snapshot cannot change; `set --property description=TEXT` describes it"),
+        Some(_) => bail!(
+            "the keys of a snapshot cannot be changed; use `set --property description=TEXT` to set its description"
+        ),
         None => Ok(()),
     }
 }

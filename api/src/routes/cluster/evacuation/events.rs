@@ -7,9 +7,9 @@ use basalt_model::{Epoch, InstanceId, NodeId, StateView};
 
 use crate::call::Call;
 
-/// A home with its epoch.
+/// An owner with its epoch.
 type Home = (NodeId, Epoch);
-/// The home of each instance, and whether its guest runs there or is about to.
+/// The owner of each instance, and whether its guest runs there or is about to.
 type Seen = BTreeMap<InstanceId, (Home, bool)>;
 
 /// Waits for `end`. Meanwhile, listeners hear what happens to the instances that are on `member` or belong there.
@@ -38,7 +38,7 @@ fn look(instance: &Instance) -> Option<(Home, bool)> {
     Some((instance.placement.home()?, instance.may_run()))
 }
 
-/// Whether the instance has been moved from one member to another. A failover is no move: the leader tells of that.
+/// Whether the instance has been moved from one member to another. A failover is not a move: the leader reports it.
 fn is_moved(instance: &Instance, (from, epoch): Home, (to, _): Home) -> bool {
     from != to && !instance.pending.abandoned.contains(&epoch)
 }

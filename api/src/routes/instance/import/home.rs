@@ -1,5 +1,5 @@
-//! Chooses the member that takes an instance from outside: it unpacks a backup, or copies from another server. It becomes the
-//! home of the instance.
+//! Chooses the member that imports an instance: it unpacks a backup, or copies from another server. It becomes the
+//! instance's owner.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ pub(in crate::routes) fn choose(call: &Call, project: &ProjectName, target: &Tar
     let able = view.members.values().filter(|member| view.online(member.id) && takes(member, target, groups.as_ref()));
     let able: Vec<NodeId> = able.map(|member| member.id).collect();
     let nobody =
-        || Error::Refused("no member that is online may have the instance: choose another with --target".into());
+        || Error::Refused("no member that is online may host the instance: choose another with --target".into());
     able.iter().find(|member| **member == call.me()).or(able.first()).copied().ok_or_else(nobody)
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Translated {
     pub(super) left_out: Vec<String>,
 }
 
-/// Where it is to be.
+/// Where it will be placed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place<'a> {
     pub(super) view: &'a StateView,

@@ -20,7 +20,7 @@ use crate::routes::instance::stopped;
 
 pub(in crate::routes::instance) fn routes() -> Vec<Route> {
     vec![
-        Route::post("/{name}/plan", Access::Projects, post, "What a move of an instance would do.")
+        Route::post("/{name}/plan", Access::Projects, post, "Previews the move of an instance.")
             .local()
             .at_member()
             .takes::<Rename>()

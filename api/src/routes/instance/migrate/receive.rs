@@ -21,7 +21,8 @@ use crate::routes::instance::import::home;
 use crate::routes::instance::{create, refresh};
 use crate::routes::migration::{self, Mode};
 
-/// The member that answers is the home of a new instance, so another one gets the whole request.
+/// The member that handles the request owns a new instance, so the whole request is forwarded if that should be another
+/// member.
 pub(in crate::routes::instance) async fn post(call: Call, request: Request, mut body: Post) -> Reply {
     let old = if body.source.refresh { refresh::target(&call, &body)? } else { None };
     let home = match &old {

@@ -21,7 +21,7 @@ pub(in crate::routes::instance) fn is_wanted(call: &Call, body: &Rename) -> bool
     body.target.is_some() || body.migration && !is_near
 }
 
-/// Sends an instance with its snapshots. Only its home can do that, so another member gets the whole request.
+/// Sends an instance with its snapshots. Only its owner can do that, so any other member forwards the whole request.
 pub(in crate::routes::instance) async fn instance(mut call: Call, name: &str, request: Request, body: Rename) -> Reply {
     let instance = match home::at_home(&mut call, name, request).await? {
         Ok((instance, _)) => instance,

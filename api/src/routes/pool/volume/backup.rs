@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
     const ONE: &str = "/{kind}/{volume}/backups/{backup}";
     vec![
         Route::get(ALL, Access::Projects, list, "Backups of a volume.").lists::<wire::Backup>(),
-        Route::post(ALL, OWNER, create, "Makes a backup of a volume, to be downloaded.")
+        Route::post(ALL, OWNER, create, "Creates a backup of a volume for download.")
             .takes::<wire::Post>()
             .starts_operation(),
         Route::get(ONE, Access::Projects, get, "A backup of a volume.").returns::<wire::Backup>(),

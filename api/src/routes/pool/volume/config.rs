@@ -47,7 +47,7 @@ pub(super) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result
     let config = checked(state, given, present)?;
     match INITIAL.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
         Some(key) => {
-            Err(Error::invalid(format!("config.{key}"), "is only for new volumes: change the directory itself"))
+            Err(Error::invalid(format!("config.{key}"), "applies only to new volumes: change the directory itself"))
         }
         None => Ok(config),
     }
@@ -73,7 +73,7 @@ pub(super) fn copied(state: &ClusterState, source: &Volume, given: Map) -> Resul
         Content::Files => {}
         Content::Block | Content::Iso => {
             if key.of(&config).zip(source.size()).is_some_and(|(size, needed)| size < needed) {
-                return Err(Error::invalid(format!("config.{key}"), "is smaller than the disk that is copied"));
+                return Err(Error::invalid(format!("config.{key}"), "is smaller than the disk being copied"));
             }
             if let Some(size) = key.text(&source.config) {
                 config.entry(key.to_string()).or_insert_with(|| size.to_owned());

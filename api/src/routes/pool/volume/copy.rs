@@ -75,7 +75,7 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<S
         None => (wanted.name.as_str(), None),
     };
     if name.is_empty() {
-        return Err(Error::invalid("source.name", "names no storage volume"));
+        return Err(Error::invalid("source.name", "does not specify a storage volume"));
     }
     let member = Some(wanted.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
     let volume = find::named(&call.view, (&pool, &project), name, member).map_err(|error| match error {
@@ -119,7 +119,7 @@ pub(super) fn plan(
     (CopyOf { source, point, snapshots: ids, moves: false }, snapshots.into_iter().map(|(_, new)| new).collect())
 }
 
-/// Gives `target` the content of its source, and the snapshots that it lacks. Its own snapshots and its configuration stay.
+/// Copies the source's content and any missing snapshots to `target`. Its own snapshots and its configuration are kept.
 async fn refresh(call: Call, target: Volume, (source, point): (Volume, Option<SnapshotId>), wanted: &Source) -> Reply {
     if source.id == target.id {
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
@@ -147,8 +147,8 @@ async fn refresh(call: Call, target: Volume, (source, point): (Volume, Option<Sn
     reply::warned(reply::operation(&operation), renamed)
 }
 
-/// Leaves only those snapshots that the target lacks. One of another time whose name is taken there gets a new name;
-/// returns a warning for each. The time of a snapshot stays the same in every copy.
+/// Keeps only the snapshots missing from the target. One whose name is taken there by a snapshot with a different
+/// timestamp is renamed; returns a warning for each. A snapshot's timestamp is the same in every copy.
 pub(super) fn lacking(
     snapshots: &mut Vec<(SnapshotId, VolumeSnapshot)>,
     held: &[&VolumeSnapshot],
@@ -165,10 +165,10 @@ pub(super) fn lacking(
         let name = snapshot.name.clone();
         let numbered = (1..).map_while(|n: u32| SnapshotName::new(format!("{name}-{n}")).ok());
         let mut names = std::iter::once(name.clone()).chain(numbered);
-        // If there is no room for a number, the cluster refuses the name, and says that it is taken.
+        // If there is no space for a number, the cluster refuses the name as already taken.
         let free = names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.clone());
         if free != name {
-            renamed.push(format!("snapshot {name} is called {free} here: there is another one of its name"));
+            renamed.push(format!("snapshot {name} is called {free} here: another one has the same name"));
             snapshot.name = free.clone();
         }
         taken.insert(free);

@@ -23,7 +23,8 @@ use crate::route::is_file;
 /// Least size of a disk in bytes. Who asks for less has forgotten the unit.
 const LEAST_DISK: u64 = 1 << 20;
 
-/// Handles both paths. The member that answers is the home of the volume, so another one gets the whole request.
+/// Handles both paths. The member that handles the request owns the volume, so the whole request is forwarded if that
+/// should be another member.
 pub(super) async fn post(call: Call, Segment(place): Segment<Place>, request: Request) -> Reply {
     let pool = call.pool(&place.name)?;
     if let Some(home) = home::elsewhere(&call)? {
@@ -92,7 +93,7 @@ async fn empty(call: Call, pool: &Pool, body: Post) -> Reply {
     let volume = record(&call, (&pool.name, &body.name), (content, Origin::Empty), config)?;
     let volume = Volume { description: body.description, ..volume };
     if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < LEAST_DISK) {
-        let why = format!("is only {size} bytes, too few for a disk: add a unit, as in size=20GiB");
+        let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
         return Err(Error::invalid("config.size", why));
     }
     let on_fuse = (content == Content::Block).then(|| root_disk::on_fuse(&call.view, &pool.name, pool.kind)).flatten();

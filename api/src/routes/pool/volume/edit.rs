@@ -30,8 +30,8 @@ pub(super) async fn patch(call: Call, Segment(place): Segment<Place>, request: R
     change(call, &place, request, false).await
 }
 
-/// Only the home knows how full the volume is, and what its pool can limit. While it is offline, any member accepts the
-/// change.
+/// Only the owner knows how full the volume is, and which limits its pool supports. While it is offline, any member
+/// accepts the change.
 async fn change(mut call: Call, place: &Place, request: Request, replaces: bool) -> Reply {
     let (volume, request) = match find::at_home(&mut call, place, request).await? {
         Ok(here) => here,
@@ -89,7 +89,7 @@ async fn has_room(call: &Call, wanted: &Volume) -> Result<(), Error> {
     }
     match volumes.usage(wanted.id).await? {
         Some(usage) if usage.used > size => {
-            let why = format!("is less than the {} bytes that the volume holds already", usage.used);
+            let why = format!("is less than the {} bytes that the volume already contains", usage.used);
             Err(Error::invalid("config.size", why))
         }
         Some(_) | None => Ok(()),
@@ -144,7 +144,7 @@ pub(super) async fn delete(call: Call, Segment(place): Segment<Place>, request: 
         return Err(lost.into());
     }
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id })).await?;
-    // Its home removes it in any case.
+    // Its owner removes it in any case.
     let _ = timeout(REMOVAL, wait::volume::gone(&call.api.tasks, volume.id)).await;
     call.happened("storage-volume-deleted", url(&volume), Some(&volume.project));
     reply::empty()

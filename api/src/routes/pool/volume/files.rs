@@ -1,4 +1,4 @@
-//! Files of volumes with a file system, over HTTP and SFTP, as for instances. The home of the volume has them.
+//! Files of file system volumes, over HTTP and SFTP, as for instances. They are on the volume's owner.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -38,7 +38,7 @@ fn path(call: &Call) -> Result<&str, Error> {
     call.query("path").ok_or_else(|| Error::invalid("path", "is missing"))
 }
 
-/// Returns the volume if this member has it, otherwise the response of its home.
+/// Returns the volume if this member has it, otherwise its owner's response.
 async fn tree(call: &mut Call, place: &Place, request: Request) -> Result<Result<(Volume, Request), Response>, Error> {
     let (volume, request) = match find::at_home(call, place, request).await? {
         Ok(here) => here,

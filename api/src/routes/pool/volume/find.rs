@@ -31,7 +31,7 @@ pub(super) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Res
             let why = "this is the root volume of an instance: change, copy, export or delete that instance";
             return Err(Error::Refused(why.into()));
         }
-        Kind::Image => return Err(Error::Refused("Basalt itself makes volumes of images".into())),
+        Kind::Image => return Err(Error::Refused("image volumes are managed by Basalt".into())),
     }
     let (pool, project) = (call.pool(&place.name)?, call.project()?);
     named(&call.view, (&pool.name, &project), &place.volume, member).cloned()
@@ -61,17 +61,17 @@ pub(in crate::routes) fn named<'a>(
         1 => Ok(found[0]),
         _ => {
             let members: Vec<&str> = found.iter().map(|volume| home(volume)).collect();
-            let why = format!("is missing: the members {} have a storage volume {name:?} each", members.join(", "));
+            let why = format!("is missing: members {} each have a storage volume {name:?}", members.join(", "));
             Err(Error::invalid("target", why))
         }
     }
 }
 
-/// Returns the volume and the request if this member is its home, otherwise the response of its home. If the home is
-/// offline, the request stays here too: see [`here`].
+/// Returns the volume and the request if this member owns the volume, otherwise its owner's response. If the owner is
+/// offline, the request is also handled locally: see [`here`].
 ///
 /// # Errors
-/// Same as [`custom`]; or the home cannot be reached.
+/// Same as [`custom`]; or the owner is unreachable.
 pub(super) async fn at_home(
     call: &mut Call,
     place: &Place,
@@ -92,7 +92,7 @@ pub(super) async fn at_home(
 /// Checks that this member has the volume.
 ///
 /// # Errors
-/// Its home is offline.
+/// Its owner is offline.
 pub(super) fn here(call: &Call, volume: &Volume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
     if volume.home == call.me() { Ok(()) } else { Err(lost_home(&call.view, volume).map_or_else(away, Error::from)) }

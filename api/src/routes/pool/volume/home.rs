@@ -1,5 +1,5 @@
-//! Chooses the member that is to have a volume. Instances need their volumes beside them, so `restricted.cluster.groups` is for
-//! both.
+//! Chooses the member that will own a volume. Instances need their volumes on the same member, so
+//! `restricted.cluster.groups` applies to both.
 
 use basalt_model::NodeId;
 use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
@@ -7,8 +7,8 @@ use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
 use crate::call::Call;
 use crate::error::Error;
 
-/// Returns the home of a new volume, unless it is this member: the one in `target=`, or else another one if the project may
-/// not use this one.
+/// Returns the owner of a new volume, unless it is this member: the one in `target=`, or else another one if the
+/// project may not use this one.
 ///
 /// # Errors
 /// The project may not use the member in `target=`, or none that is online.

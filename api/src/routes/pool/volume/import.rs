@@ -21,7 +21,7 @@ use crate::routes::backup::restore::{Record, Restore};
 use crate::routes::backup::{moment, told};
 use crate::routes::instance::import::snapshot_name;
 
-/// Makes a volume of a backup. This member is its home.
+/// Creates a volume from a backup. This member is its owner.
 pub(super) async fn post(call: Call, pool: &Pool, request: Request) -> Reply {
     let name = name_header(request.headers(), "name")?.to_owned();
     let api = call.api.clone();
@@ -56,7 +56,8 @@ fn free_name(view: &StateView, volume: &Volume) -> Result<(), Error> {
     let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
     let member = view.members.get(&other.home).map_or("another member", |member| member.name.as_str());
     Err(Error::Conflict(format!(
-        "Storage volume {:?} already exists on {member}: give a new name, or rename or delete that volume first",
+        "Storage volume {:?} already exists on {member}: specify a new name, or rename or delete that volume \
+         first",
         volume.name.as_str()
     )))
 }
@@ -71,8 +72,8 @@ pub(in crate::routes) fn record(
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
     let found = index.config.volume.as_ref().filter(|_| index.config.container.is_none());
     let Some(found) = found else {
-        let why = "Backup file is missing required information: it holds an instance, not a storage volume. Import it with \
-                   `basalt import FILE`";
+        let why = "Backup file is missing required information: it contains an instance, not a storage volume. Import it \
+             with `basalt import FILE`";
         return Err(Error::Refused(why.into()));
     };
     let content = match found.content_type.as_str() {

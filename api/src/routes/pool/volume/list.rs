@@ -233,7 +233,7 @@ async fn images_on(call: &Call, pool: &Pool, member: &Member) -> Vec<wire::Volum
     match answered {
         Ok(answer) => answer.metadata.unwrap_or_default(),
         Err(error) => {
-            tracing::debug!(member = %member.name, %error, "a member does not tell which images it has unpacked");
+            tracing::debug!(member = %member.name, %error, "a member did not report its unpacked images");
             Vec::new()
         }
     }

@@ -1,4 +1,4 @@
-//! Volumes on their way to another server, or from one.
+//! Volumes in transit to or from another server.
 
 mod wanted;
 

@@ -51,8 +51,8 @@ fn location(body: &Change) -> Option<&str> {
     body.source.as_ref().map(|source| source.location.as_str()).filter(|location| !location.is_empty())
 }
 
-/// Returns the member to which the volume is to move: the one in `target=`, if the request says where the volume is. In any
-/// other request, `target=` says that.
+/// Returns the destination member of a volume move: the one in `target=`, if the request specifies the volume's
+/// location. In any other request, `target=` is that location.
 fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
     if !body.migration || body.target.is_some() || location(body).is_none() || call.query("target").is_none() {
         return Ok(None);

@@ -30,7 +30,7 @@ pub(super) async fn post(call: Call, pool: &Pool, request: Request) -> Reply {
         "" | "backup" => import::post(call, pool, request).await,
         "iso" => image(call, pool, request).await,
         other => {
-            let why = format!("{other:?} is not a type of file that makes a volume: backup, iso");
+            let why = format!("{other:?} is not a file type for a volume: backup, iso");
             Err(Error::invalid("X-Incus-type", why))
         }
     }

@@ -27,7 +27,7 @@ async fn an_interface_comes_back_as_it_was() {
     assert_eq!(after["config"]["volatile.lan.name"], "eth7", "the guest still has it under this name");
 }
 
-/// The home applies both at once, so both clients get the same reason.
+/// The owner applies both at once, so both clients get the same reason.
 #[tokio::test]
 async fn a_change_is_not_taken_back_for_an_earlier_one() {
     const ABSENT: &str = "/1.0/instances/absent1";
@@ -50,7 +50,7 @@ async fn a_change_is_not_taken_back_for_an_earlier_one() {
         }
     };
     let (broken, sound, ()) = tokio::join!(client.fails(broken), client.fails(sound), home);
-    assert_eq!([broken, sound], ["saved, but not in force: no such CPU"; 2]);
+    assert_eq!([broken, sound], ["saved, but not applied: no such CPU"; 2]);
     let config = client.get(ABSENT).await.ok()["config"].clone();
     assert_eq!([&config["limits.cpu"], &config["limits.memory"]], ["7", "1GiB"]);
 }
@@ -67,6 +67,6 @@ async fn a_change_is_not_taken_back_for_a_stop_that_fails() {
     let stopped = client.put(&format!("{ABSENT}/state"), json!({"action": "stop", "timeout": 5})).await;
     let (changed, stopped) = tokio::join!(client.fails(changed), client.fails(stopped));
     assert!(stopped.contains("it did not stop"), "{stopped}");
-    assert_eq!(changed, "saved, but not in force: it did not stop");
+    assert_eq!(changed, "saved, but not applied: it did not stop");
     assert_eq!(client.get(ABSENT).await.ok()["config"]["limits.cpu"], "1");
 }

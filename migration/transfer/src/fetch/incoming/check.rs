@@ -16,6 +16,6 @@ pub(super) fn check(offer: &Offer, request: &Request) -> Result<(), Error> {
     if offer.source == request.source && is_known && is_readable && is_complete {
         Ok(())
     } else {
-        Err(bad("holds another volume than the one that was asked for").into())
+        Err(bad("contains a different volume from the one requested").into())
     }
 }

@@ -32,7 +32,7 @@ impl Ids {
 
     /// Reads `/proc/PID/uid_map` or `gid_map`.
     pub(super) fn parse(text: &str) -> io::Result<Self> {
-        let bad = || io::Error::new(io::ErrorKind::InvalidData, "cannot parse an ID map of the kernel");
+        let bad = || io::Error::new(io::ErrorKind::InvalidData, "cannot parse a kernel ID map");
         let run = |line: &str| {
             let mut numbers = line.split_ascii_whitespace().map(str::parse);
             match (numbers.next(), numbers.next(), numbers.next()) {

@@ -133,7 +133,7 @@ async fn take_snapshot(
     snapshot: SnapshotId,
 ) -> Result<(), StepError> {
     let ctx = &agent.ctx;
-    // Lock first: a copy may hold the volume for long, and the machine must not stay paused for that time.
+    // Lock first: a copy may hold the volume for a long time, and the VM must not stay paused that long.
     let _held = ctx.pools.lock(instance.id).snapshot().await;
     let take = snapshot::take(ctx, view, instance, snapshot);
     match instance.spec.kind {
@@ -200,7 +200,7 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
     late.map_or(Ok(()), Err)
 }
 
-/// Waits until the disks of a running machine have their sizes, which it learns next. Returns which one does not.
+/// Waits until the disks of a running VM have their sizes; the VM is notified next. Returns the disk that does not.
 async fn late_disk(agent: &Agent, view: &StateView, instance: &Instance) -> Option<StepError> {
     for (_, _, volume) in layout::attached_volumes(view, agent.ctx.me, instance) {
         let is_disk = volume.content == Content::Block;
@@ -261,9 +261,9 @@ async fn start(
     }
     grow(ctx, view, instance).await?;
     if let Err(why) = snapshot::of_start(ctx, view, instance).await {
-        tracing::warn!(instance = %instance.name, %why, "starting it without the snapshot that its schedule wants");
+        tracing::warn!(instance = %instance.name, %why, "starting it without its scheduled snapshot");
     }
-    // All of this may have taken longer than this member was the home.
+    // This member may have lost ownership during all of this.
     let now = ctx.cluster.view();
     let home = now.instances.get(&wanted.id).and_then(|instance| instance.placement.home());
     if home != Some((ctx.me, wanted.epoch)) {
@@ -283,10 +283,10 @@ async fn start(
         && !has_memory
         && let Err(why) = templates::delivered(ctx, instance).await
     {
-        tracing::warn!(instance = %instance.name, why, "the guest may receive the files of its first start again");
+        tracing::warn!(instance = %instance.name, why, "the guest may receive its first-start files again");
     }
     if let Err(why) = spec::tell_machine_type(ctx, wanted, instance, &spec).await {
-        tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU the machine needs");
+        tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU the VM needs");
     }
     if let Some(overlay) = &ctx.overlay {
         overlay.up(&now, instance).await;
@@ -372,7 +372,7 @@ async fn ensure_volume(
     Ok(())
 }
 
-/// Removes one kind of leftover from this host: of an `instance` whose home is here, or of any other.
+/// Removes one kind of leftover from this host: of an `instance` placed here, or of any other.
 pub(crate) async fn destroy(
     ctx: &Context,
     id: InstanceId,
@@ -415,8 +415,8 @@ async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     Ok(())
 }
 
-/// Removes what these pools have of an instance. One that fails keeps no other from it. One that cannot even tell what it
-/// has is left out, unless it is the instance's `own`: if it has anything, a later pass finds that.
+/// Removes an instance's data from these pools. A failure in one does not block the others. A pool that cannot even
+/// list its contents is skipped, unless it is the instance's `own`: a later pass finds anything left there.
 async fn destroy_volumes(
     ctx: &Context,
     id: InstanceId,
@@ -431,7 +431,7 @@ async fn destroy_volumes(
             Ok(Some(_)) => store.volumes.destroy(id.into()).await,
             Err(error) if own.as_ref() == Some(&pool) => Err(error),
             Err(error) => {
-                tracing::warn!(instance = %id, %pool, %error, "cannot look for volumes to remove");
+                tracing::warn!(instance = %id, %pool, %error, "cannot scan for volumes to remove");
                 Ok(())
             }
         };

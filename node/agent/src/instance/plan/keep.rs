@@ -40,7 +40,7 @@ pub(super) fn keep(desired: &Desired, actual: &Actual) -> Vec<Step> {
         // Limits and devices apply to a running guest at once; other changes wait for its next start.
         steps.insert(0, HostStep::Prepare.into());
         if steps.len() == 1 && (held.reason.is_some() || held.generation < desired.generation) {
-            // If this succeeds, a reported problem is solved, and the user's change is in force.
+            // If this succeeds, a reported problem is resolved, and the user's change is applied.
             steps.push(report(held.phase));
         }
     }

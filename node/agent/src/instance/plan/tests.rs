@@ -285,7 +285,7 @@ fn an_ephemeral_instance_that_is_stopped_stays() {
         stopped(2),
         // Given a request that leaves it stopped.
         stopped(3),
-        // Its root file system was rebuilt, or it has a new home.
+        // Its root file system was rebuilt, or it has a new owner.
         wanted(Intent::Stopped, 3, 1),
     ];
     for desired in made_ephemeral {
@@ -318,7 +318,7 @@ fn carried_out_plans_leave_nothing_to_do() {
     }
 }
 
-/// A report for each edit of the instance, by which its user learns that the change is in force; none for its profiles.
+/// One report for each edit of the instance, which notifies the user that the change is applied; none for its profiles.
 #[test]
 fn an_edit_of_a_running_guest_is_confirmed() {
     let running = host(Some(guest(State::Running, 1)));

@@ -1,5 +1,5 @@
-//! What an instance tells cloud-init in its guest: an ID, which changes with its data and its interfaces so that cloud-init
-//! runs again, and a CD with the data, for virtual machines with a disk `source=cloud-init:config`.
+//! What an instance passes to cloud-init in its guest: an ID, which changes with its data and its interfaces so that
+//! cloud-init runs again, and a CD with the data, for VMs with a disk `source=cloud-init:config`.
 
 mod iso;
 
@@ -23,7 +23,7 @@ use crate::volatile::Drawn;
 const ID: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
 const SEED: &str = keys::VOLATILE_CLOUD_INIT_SEED.name();
 
-/// The image of the CD, in the directory of the machine's volume.
+/// The CD image, in the directory of the VM's volume.
 const FILE: &str = "cloud-init.iso";
 /// By this label, cloud-init finds the CD.
 const LABEL: &str = "cidata";
@@ -64,9 +64,8 @@ fn checksum(view: &StateView, instance: &Instance, config: &Config) -> String {
     sha256(&seed).as_str()[..16].to_owned()
 }
 
-/// Makes the CD of a virtual machine, if it has a disk for that. `state` is the machine's directory for its state. A machine
-/// that runs keeps the present CD until it starts again, and one that goes on with its memory has to find the same
-/// (`keeps`).
+/// Creates a VM's CD, if it has a disk for that. `state` is the VM's state directory. A running VM keeps the current CD
+/// until it restarts, and one that resumes with its memory must find the same CD (`keeps`).
 pub(super) async fn disks(
     ctx: &Context,
     view: &StateView,

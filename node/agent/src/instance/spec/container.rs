@@ -40,7 +40,7 @@ pub(super) async fn choose(
     let (ctx, instance) = (&agent.ctx, drawn.instance);
     let pool = layout::root(view, instance)?.pool;
     let root = ctx.pools.get(&pool)?.volumes.open(instance.id.into()).await?.ok_or("its root volume is missing")?;
-    let root = root.root().ok_or("its root volume holds no file system")?;
+    let root = root.root().ok_or("its root volume contains no file system")?;
     let wants_privilege = keys::SECURITY_PRIVILEGED.of(config);
     let (runs, has_privilege) = (running.is_some(), running.and_then(is_privileged));
     if !root.idmap_mounts && has_privilege.is_some_and(|has| has != wants_privilege) {
@@ -108,7 +108,7 @@ fn syscalls(config: &Config) -> Result<Syscalls, StepError> {
     let set: Vec<&str> =
         [&raw, &allow, &deny].into_iter().filter(|key| key.of(config).is_some()).map(|key| key.name()).collect();
     if let [one, other, ..] = set[..] {
-        return Err(StepError::Refused(format!("{one}: does not go together with {other}: unset one of them")));
+        return Err(StepError::Refused(format!("{one}: conflicts with {other}: unset one of them")));
     }
     Ok(match (raw.of(config), allow.of(config)) {
         (Some(profile), _) => Syscalls::Profile(profile),
@@ -120,7 +120,7 @@ fn syscalls(config: &Config) -> Result<Syscalls, StepError> {
     })
 }
 
-/// Gives the files of the root the owners that the container's ids need, and returns the ids in force.
+/// Changes the ownership of the root's files to match the container's ids, and returns the ids in effect.
 async fn own_files(
     ctx: &Context,
     instance: &Instance,
@@ -152,7 +152,7 @@ async fn own_files(
 fn may_change_owners(config: &Config) -> Result<(), StepError> {
     if keys::SECURITY_PROTECTION_SHIFT.of(config) {
         Err(StepError::Refused(format!(
-            "{}: its files would get other owners on disk",
+            "{}: its files would change ownership on disk",
             keys::SECURITY_PROTECTION_SHIFT
         )))
     } else {

@@ -14,7 +14,7 @@ use crate::device::Lacking;
 use crate::device::volume::Files;
 use crate::instance::id_map;
 
-/// Gives the files of these volumes to a guest with `ids`; `None` for one with the host's ids, or a machine. Returns the
+/// Assigns the files of these volumes to a guest with `ids`; `None` for one with the host's ids, or a VM. Returns the
 /// devices for which that fails.
 pub(super) async fn own(
     ctx: &Context,

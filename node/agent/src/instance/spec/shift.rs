@@ -27,7 +27,7 @@ fn check(disk: &Disk) -> Result<(), StepError> {
     let hint = match obstacle(disk, &mounts) {
         Ok(None) => return Ok(()),
         Ok(Some(directory)) if directory == disk.source => "use raw.idmap instead".to_owned(),
-        Ok(Some(directory)) => format!("leave out {} with {RECURSIVE}=false", directory.display()),
+        Ok(Some(directory)) => format!("exclude {} with {RECURSIVE}=false", directory.display()),
         // The engine names the source.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(StepError::Host(format!("device {device}: {}: {error}", disk.source.display()))),

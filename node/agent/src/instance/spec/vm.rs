@@ -42,7 +42,7 @@ pub(super) fn processors(limit: Option<&Cpu>, cpus: u32) -> Result<u32, StepErro
     }
 }
 
-/// Builds the part of the specification that containers lack.
+/// Builds the part of the specification that containers do not have.
 pub(super) fn build(
     view: &ClusterState,
     instance: &Instance,

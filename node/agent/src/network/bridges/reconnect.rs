@@ -38,7 +38,7 @@ impl Networks {
                 self.host.attach_with_vlans(&bridge, &port, &vlans).await
             };
             match done {
-                Ok(()) => tracing::warn!(%bridge, interface = %port, "connected a guest to its bridge again"),
+                Ok(()) => tracing::warn!(%bridge, interface = %port, "reconnected a guest to its bridge"),
                 Err(error) => {
                     let error = basalt_runtime::chain(&error);
                     tracing::warn!(%bridge, interface = %port, error, "cannot connect a guest to its bridge");

@@ -111,8 +111,8 @@ fn external_port(interface: &ExternalInterface) -> Option<ExternalPort> {
     Some(ExternalPort { name: name(&interface.name)?, vlan })
 }
 
-/// Returns the fixed addresses and the names of all interfaces here on this network. An interface belongs to it until
-/// its instance is gone, so that a guest on its way out gets no new lease.
+/// Returns the static addresses and the names of all local interfaces on this network. An interface belongs to it until
+/// its instance is gone, so that a guest that is being removed gets no new lease.
 fn static_leases(network: &Network, view: &StateView, me: NodeId) -> Vec<StaticLease> {
     let mut names = names::Names::default();
     let mut leases = Vec::new();

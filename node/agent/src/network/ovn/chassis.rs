@@ -53,7 +53,7 @@ impl Overlay {
         self.switch.facts().await
     }
 
-    /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not carry traffic.
+    /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
     fn tell(&self, facts: &Facts) {
         let chassis = facts.system_id.clone().filter(|_| facts.encap_ip.is_some() && facts.remote.is_some());
         self.chassis.send_if_modified(|known| {

@@ -1,4 +1,4 @@
-//! `[ovn]`: this machine as an OVN chassis.
+//! `[ovn]`: this host as an OVN chassis.
 //!
 //! Every key is optional. Keys that are not set leave the machine's own setup unchanged: Debian's packages give a
 //! switch its `system-id`, and an administrator may have set the rest with `ovs-vsctl`.
@@ -16,11 +16,11 @@ pub struct RawOvn {
     pub switch: Option<String>,
     /// Integration bridge, which has the guests' interfaces as ports.
     pub integration_bridge: Option<String>,
-    /// This machine's name among the chassis (`system-id`).
+    /// This host's chassis name (`system-id`).
     pub chassis: Option<String>,
     /// Tunnel protocol between chassis: `geneve`, or `vxlan` with its limits.
     pub encap_type: Option<String>,
-    /// This machine's tunnel address.
+    /// This host's tunnel address.
     pub encap_address: Option<String>,
     /// The southbound database, `tcp:` or `ssl:` remotes separated by commas.
     pub southbound: Option<String>,
@@ -55,14 +55,14 @@ impl Ovn {
         let switch = raw.switch.unwrap_or_else(|| "unix:/run/openvswitch/db.sock".into());
         let socket = switch.strip_prefix("unix:").map(PathBuf::from).filter(|path| path.is_absolute());
         if socket.is_none() {
-            wrong("switch", &switch, "not unix: and an absolute path");
+            wrong("switch", &switch, "not unix: followed by an absolute path");
         }
         let integration_bridge = raw.integration_bridge.unwrap_or_else(|| "br-int".into());
         if !interface(&integration_bridge) {
-            wrong("integration_bridge", &integration_bridge, "not the name of an interface");
+            wrong("integration_bridge", &integration_bridge, "not a valid interface name");
         }
         if let Some(chassis) = raw.chassis.as_ref().filter(|name| !plain(name)) {
-            wrong("chassis", chassis, "not a name of letters, digits, '-', '_', '.' and ':'");
+            wrong("chassis", chassis, "must contain only letters, digits, '-', '_', '.' and ':'");
         }
         if let Some(kind) = raw.encap_type.as_ref().filter(|kind| !matches!(kind.as_str(), "geneve" | "vxlan")) {
             wrong("encap_type", kind, "neither geneve nor vxlan");
@@ -70,7 +70,7 @@ impl Ovn {
         let encap_address = raw.encap_address.as_ref().and_then(|text| match text.parse::<IpAddr>() {
             Ok(address) if !address.is_unspecified() && !address.is_multicast() => Some(address),
             Ok(_) | Err(_) => {
-                wrong("encap_address", text, "not an address of this machine");
+                wrong("encap_address", text, "not an address of this host");
                 None
             }
         });

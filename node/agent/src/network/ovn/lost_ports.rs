@@ -63,7 +63,7 @@ impl Overlay {
                 }
                 before = now;
                 for id in woken {
-                    tracing::debug!(instance = %id, "a port of the instance disappeared from the switch");
+                    tracing::debug!(instance = %id, "an instance port disappeared from the switch");
                     if wakes.send(id).await.is_err() {
                         return;
                     }

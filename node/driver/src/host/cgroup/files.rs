@@ -158,7 +158,10 @@ impl<'a> Group<'a> {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, format!("{file} does not become {value}")));
+                return Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    format!("timed out waiting for {file} to become {value}"),
+                ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

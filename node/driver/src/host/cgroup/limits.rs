@@ -40,7 +40,7 @@ impl Setting {
         }
     }
 
-    /// Tells why the kernel refuses the value.
+    /// Explains why the kernel rejects the value.
     pub(super) fn refusal(&self, error: &io::Error) -> String {
         // With version 2, the kernel ends processes of the guest instead.
         if error.kind() == io::ErrorKind::ResourceBusy && self.file == MEMORY.v1 {
@@ -56,7 +56,7 @@ impl Setting {
     }
 }
 
-/// A limit whose cgroup controller the host lacks.
+/// A limit whose cgroup controller is missing on the host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key} needs the cgroup controller {controller}, which this host does not have: {}", remedy(.controller))]
 pub struct NoController {

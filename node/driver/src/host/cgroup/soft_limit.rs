@@ -10,7 +10,8 @@ const FILE: &str = "memory.soft_limit_in_bytes";
 const TRIED: &str = "1073741824";
 
 impl Layout {
-    /// Whether `limits.memory.enforce=soft` limits nothing on this host. Only trying tells, with an empty group of its own.
+    /// Whether `limits.memory.enforce=soft` has no effect on this host. This can only be probed, with a separate empty
+    /// group.
     pub fn discards_soft_limits(&self) -> io::Result<bool> {
         let Some(mount) = self.v1.get("memory") else { return Ok(false) };
         // Several nodes may run on one host.

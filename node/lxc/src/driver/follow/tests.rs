@@ -128,7 +128,7 @@ async fn what_a_device_replaces_comes_back_once() {
     let devices = first.follow().await;
     assert_eq!(fake.log(), ["-/usr /data", "+/etc /data", "+/usr /data"]);
     assert_eq!(devices, first.held);
-    assert_eq!(failed(&first), [("data", "no; until its next start, the instance keeps what it had")]);
+    assert_eq!(failed(&first), [("data", "no; until its next start, the instance keeps the previous configuration")]);
     let mut second = Follower { spoiled: first.spoiled.clone(), ..follower(&fake, &held, &wanted) };
     second.follow().await;
     assert_eq!((fake.log(), &second.failures), (Vec::new(), &first.failures), "nothing is touched again");

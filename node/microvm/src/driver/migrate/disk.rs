@@ -26,8 +26,8 @@ use crate::monitor::Monitor;
 /// The most bytes in a frame.
 const FRAME: usize = 1 << 20;
 
-/// Sends the changes of one disk. That is a task of its own: the monitor tells each change once, so a round must not end with
-/// a caller that no longer waits for it.
+/// Sends the changes of one disk. This is a separate task: the monitor reports each change only once, so a round must
+/// not end when its caller stops waiting.
 #[derive(Debug)]
 pub(super) struct Sender {
     rounds: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
@@ -72,14 +72,14 @@ async fn round(
 ) -> io::Result<()> {
     let mut from = 0;
     loop {
-        let asked = monitor.ask("ask what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
+        let asked = monitor.ask("query what has changed", Request::TakeChanges { name: name.to_owned(), from }).await;
         let ranges: Vec<(u64, u64)> = asked.map_err(|error| io::Error::other(error.user_message()))?;
         if ranges.is_empty() {
             return if from == 0 { Ok(()) } else { end_round(line).await };
         }
         for (start, length) in ranges {
             let end = start.checked_add(length).filter(|end| start >= from && *end > start);
-            from = end.ok_or_else(|| io::Error::other("its monitor names an invalid range"))?;
+            from = end.ok_or_else(|| io::Error::other("its monitor reported an invalid range"))?;
             for offset in (start..from).step_by(FRAME) {
                 let sent = send_frame(file, (offset, FRAME.min((from - offset) as usize)), line).await?;
                 let limit = *rate.borrow_and_update();
@@ -130,7 +130,7 @@ pub(super) async fn receive(mut file: File, mut line: Box<dyn ByteStream>) -> io
             continue;
         }
         if length as usize > FRAME || offset.saturating_add(length.into()) > size {
-            return Err(io::Error::other("a change lies outside of the disk, which may have grown meanwhile"));
+            return Err(io::Error::other("a change is outside of the disk, which may have grown in the meantime"));
         }
         let mut bytes = vec![0; length as usize];
         if !is_zero {

@@ -1,4 +1,4 @@
-//! The old home's side.
+//! The source's side.
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -91,8 +91,8 @@ impl Sending for Outgoing {
         };
         if let Some(allowed) = self.allowed.filter(|allowed| rest > SHORT.max(*allowed)) {
             return Err(Error::Unsupported(format!(
-                "it writes so much to its memory that it would be paused for {} ms, and {} ms are allowed: allow more, or move it \
-                 when it is less busy",
+                "it dirties memory so fast that downtime would be {} ms, and the limit is {} ms: allow more, or \
+                 move it when it is less busy",
                 rest.as_millis(),
                 allowed.as_millis()
             )));

@@ -34,7 +34,7 @@ struct Counts {
     added: u32,
 }
 
-/// Stands in for QEMU. `has_written` tells whether the agent has written to its serial port.
+/// A fake QEMU. `has_written` indicates whether the agent has written to its serial port.
 async fn engine(listener: UnixListener, counts: &Cell<Counts>, has_written: fn(Counts) -> bool) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut stream = BufReader::new(stream);

@@ -4,8 +4,8 @@
 //!   limits.memory   less than at its start   the guest gives back the difference (balloon)
 //!                   more                     it takes the difference from another device: see `hardware::headroom`
 //! ```
-//! Kernels may leave new memory alone until someone tells them to use it, and have forgotten that after a reboot. They are to
-//! use it only for what can be moved, so that they can return it.
+//! Kernels may leave new memory unused until instructed to use it, and a reboot resets that. They should use it only
+//! for movable data, so that they can return it.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ for state in memory*/state; do
 done
 true";
 
-/// What a running guest is to have, in bytes.
+/// What a running guest should have, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Shares {
     /// Of the memory that it started with.
@@ -50,8 +50,8 @@ impl Shares {
         self.own + self.more
     }
 
-    /// Whether a guest that has `found` bytes has what it is to have. Guests take and return whole blocks, and not always the
-    /// last one.
+    /// Whether a guest that has `found` bytes has the requested amount. Guests take and return whole blocks, and not
+    /// always the last one.
     fn is_reached(self, found: u64) -> bool {
         found.abs_diff(self.sum()) <= self.sum() / 100
     }
@@ -84,7 +84,7 @@ impl QemuDriver {
             if shares.more > device.size && self.host.run_in_guest(id, USE, &[]).await != Some(0) {
                 shares.more = device.size;
                 // This is repeated, and may succeed once the guest has booted.
-                (why, until) = ("its agent does not answer: ", "soon, or at");
+                (why, until) = ("its agent is not responding: ", "soon, or at");
             }
             if shares.more != device.requested_size {
                 let path = format!("/machine/peripheral/{MORE_MEMORY}");
@@ -128,7 +128,8 @@ fn stuck(found: u64, wanted: Shares) -> &'static str {
         "the guest does not give memory back: it may need it, or have no balloon driver. The limit applies in full \
              at its next start"
     } else {
-        "the guest does not take all of it: it may lack the driver virtio_mem. It has all of it at its next start"
+        "the guest does not take all of it: the virtio_mem driver may be missing. The full amount is available \
+         at its next start"
     }
 }
 

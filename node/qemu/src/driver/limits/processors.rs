@@ -42,7 +42,7 @@ impl QemuDriver {
         let count = match headroom {
             Some(headroom) => wanted.min(headroom.processors),
             None if wanted == record.processors => return Ok(()),
-            None => return Err(late("it has no slots for that")),
+            None => return Err(late("it has no CPU hot-plug slots")),
         };
         let changed = async { fill(&mut self.qmp(id).await?, count).await };
         changed.await.map_err(|error: BoxError| late(&chain(&*error)))?;
@@ -64,8 +64,8 @@ impl QemuDriver {
                 Some(0) => return Ok(()),
                 // It may not have seen them yet.
                 Some(_) if begun.elapsed() < TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
-                Some(_) => return Err("its system does not use the new ones"),
-                None => return Err("its agent does not answer, so its system may not use the new ones"),
+                Some(_) => return Err("the guest OS is not using the new CPUs"),
+                None => return Err("its agent is not responding, so the guest OS may not use the new CPUs"),
             }
         }
     }
@@ -88,7 +88,7 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
         device["id"] = format!("processor{n}").into();
         qmp.run(&DeviceAdd { device }).await.map_err(|error| {
             if error.is_barred_by_firmware() {
-                BoxError::from("an emulated VM with secure boot gets no more while it runs")
+                BoxError::from("an emulated VM with secure boot does not support CPU hot-plug")
             } else {
                 BoxError::from(error)
             }
@@ -97,7 +97,7 @@ async fn fill(qmp: &mut Qmp, count: u32) -> Result<(), BoxError> {
     let surplus: Vec<&String> = surplus.iter().rev().filter_map(|slot| slot.qom_path.as_ref()).collect();
     if !surplus.is_empty() && !qmp.run(&QueryKvm {}).await?.enabled {
         // QEMU counts those that it has emulated in all, and ends if there is one too many.
-        return Err("an emulated VM cannot lose any".into());
+        return Err("an emulated VM does not support CPU hot-unplug".into());
     }
     for processor in surplus {
         qmp.unplug(processor, TIMEOUT).await?;
@@ -205,9 +205,9 @@ mod tests {
     async fn processors_come_and_go_at_the_end() {
         let [first, second] = ["/machine/unattached/device[0]", "/machine/peripheral/processor1"].map(str::to_owned);
         assert_eq!(change(&[3, 3, 1, 2], On::Kvm).await, (vec![first.clone(), second.clone()], None));
-        let refused = Some("an emulated VM cannot lose any".to_owned());
+        let refused = Some("an emulated VM does not support CPU hot-unplug".to_owned());
         assert_eq!(change(&[2, 1], On::Emulator).await, (vec![first.clone(), second], refused));
-        let refused = Some("an emulated VM with secure boot gets no more while it runs".to_owned());
+        let refused = Some("an emulated VM with secure boot does not support CPU hot-plug".to_owned());
         assert_eq!(change(&[2], On::EmulatorWithSecureBoot).await, (vec![first], refused));
     }
 }

@@ -4,11 +4,11 @@
 //!   first node, which the VM uses       bitmap `changes`: all writes since the last copy
 //!      | in one step
 //!      v
-//!   second node of the same disk             bitmap `changes`: what this copy takes == blockdev-backup ==> new home
+//!   second node of the same disk             bitmap `changes`: what this copy takes == blockdev-backup ==> target
 //! ```
-//! The second node is only read. A copy of the first one would take each block before the VM may write to it: its writes
-//! would wait for the new home, and fail if the connection is lost. So a copy may hold half of a write, but that write is in the
-//! next one.
+//! The second node is only read. A copy of the first would have to read each block before the VM may write to it: the
+//! writes would wait for the target, and fail if the connection is lost. So a copy may contain a partial write, but
+//! that write is in the next copy.
 //!
 //! **Failure.** What a copy does not take stays in its bitmap, and the next one begins with it.
 
@@ -26,7 +26,7 @@ use crate::qmp::{
     QmpError, QueryJobs, Transaction,
 };
 
-/// The root disk at the new home, and the job that copies to it.
+/// The root disk on the target, and the job that copies to it.
 const THERE: &str = "new-home";
 /// The second node of the root disk.
 const HERE: &str = "old-home";
@@ -41,12 +41,12 @@ pub(super) fn second(drive: &Drive) -> Drive {
 pub(super) struct Changes {
     /// QEMU's control socket.
     pub(super) socket: PathBuf,
-    /// Name in the instance's configuration. The new home offers the disk under it.
+    /// Name in the instance's configuration. The target exports the disk under this name.
     pub(super) device: String,
 }
 
 impl Changes {
-    /// The disk at the new home, and the job that copies to it.
+    /// The disk on the target, and the job that copies to it.
     fn there(&self) -> String {
         self.named(THERE, "there-")
     }
@@ -69,8 +69,8 @@ impl Changes {
         Qmp::connect(&self.socket, CONNECT_TIMEOUT).await
     }
 
-    /// Connects QEMU to the disk at the new home, which it finds at `server`. `disk` is the [`second`] one here, and `file` what
-    /// opening it has returned.
+    /// Connects QEMU to the target's disk at `server`. `disk` is the [`second`] one here, and `file` is the result of
+    /// opening it.
     pub(super) async fn connect(&self, server: &Path, (disk, file): (&Drive, &File)) -> Result<(), QmpError> {
         let mut qmp = self.qmp().await?;
         self.forget(&mut qmp).await?;
@@ -114,7 +114,7 @@ impl Changes {
         drop(qmp);
         Ok(match self.ended().await? {
             Some(Job { error, .. }) => error.map_or(Ok(()), Err),
-            None => Err("QEMU has lost the job".into()),
+            None => Err("the job no longer exists in QEMU".into()),
         })
     }
 
@@ -150,7 +150,7 @@ impl Changes {
         Ok(qmp.run(&QueryJobs {}).await?.into_iter().find(|job| job.id == self.there()))
     }
 
-    /// Ends the copy that is being made, if there is one, and disconnects QEMU from the new home.
+    /// Ends the copy in progress, if any, and disconnects QEMU from the target.
     pub(super) async fn forget(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
         while let Some(job) = self.find(qmp).await? {
             let ended = match job.status.as_str() {
@@ -166,7 +166,7 @@ impl Changes {
         self.disconnect(qmp).await
     }
 
-    /// Disconnects QEMU from the new home, whose disk is then written to the last byte.
+    /// Disconnects QEMU from the target, whose disk is then completely written.
     pub(super) async fn disconnect(&self, qmp: &mut Qmp) -> Result<(), QmpError> {
         for node_name in [self.there(), self.here()] {
             qmp.remove(&BlockdevDel { node_name }).await?;

@@ -1,4 +1,4 @@
-//! What keeps a running VM from going on elsewhere, and what to do about it.
+//! What prevents a running VM from resuming elsewhere, and how to fix it.
 
 use basalt_model::keys::instance::MIGRATION_STATEFUL;
 
@@ -10,7 +10,7 @@ pub(super) fn explained(why: String) -> String {
     // It advises to change an option, such as 'hv-passthrough', that only Windows has.
     if why.contains("'hv-") {
         format!(
-            "it was started with the interfaces of Hyper-V: set {MIGRATION_STATEFUL}=true, then stop it and start it again"
+            "it was started with Hyper-V enlightenments: set {MIGRATION_STATEFUL}=true, then stop it and start it again"
         )
     } else {
         why
@@ -29,12 +29,14 @@ impl Growth {
     pub(super) fn obstacle(self, memory: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
             let most = memory >> 20;
-            format!("it is emulated, and has more memory than at its start: restart it, or set limits.memory={most}MiB")
+            format!(
+                "it is emulated, and has more memory than it started with: restart it, or set limits.memory={most}MiB"
+            )
         })
     }
 }
 
-/// Says why this host cannot go on running a VM.
+/// Explains why this host cannot resume a VM.
 pub(super) fn unfit(there: &Description, here: &Description) -> Option<String> {
     let digits = there.board.trim_start_matches("pc-q35-").split_once('.');
     let board = digits.and_then(|(major, minor)| Some((major.parse::<u32>().ok()?, minor.parse::<u32>().ok()?)));
@@ -57,18 +59,18 @@ pub(super) fn unfit(there: &Description, here: &Description) -> Option<String> {
     }
 }
 
-/// Says why a host with another vsock than the VM cannot go on running it.
+/// Explains why a host whose vsock differs from the VM's cannot resume it.
 fn other_vsock(there: &str, here: &str) -> String {
     match (there, here) {
         (KERNEL, _) => "it has no /dev/vhost-vsock, which the VM uses: modprobe vhost_vsock".to_owned(),
         (_, KERNEL) => {
             let why = "it has /dev/vhost-vsock, which the VM was started without";
-            format!("{why}: modprobe -r vhost_vsock, or load that on both members and start the VM anew")
+            format!("{why}: modprobe -r vhost_vsock, or load it on both members, then stop and start the VM")
         }
         (PROGRAM, _) => format!("it has no vhost-device-vsock, which the VM uses: {INSTALL}"),
         (_, _) => {
             let why = "it has vhost-device-vsock, which the VM was started without";
-            format!("{why}: install that on both members, and start the VM anew")
+            format!("{why}: install that on both members, then stop and start the VM")
         }
     }
 }

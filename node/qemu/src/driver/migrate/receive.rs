@@ -1,4 +1,4 @@
-//! The new home's side.
+//! The target's side.
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -31,7 +31,7 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 /// How often the host writes to its disk what has come.
 const SYNC: Duration = Duration::from_secs(2);
 
-/// Connects each disk once the old home uses it, which it does in this order.
+/// Connects each disk once the source uses it, which it does in this order.
 async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
     let mut pumps = Vec::new();
     for (device, mut line) in lines {
@@ -40,7 +40,7 @@ async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
         }
         match UnixStream::connect(&path).await {
             Ok(disk) => pumps.push(pump("disk of a VM", disk, line)),
-            Err(error) => tracing::warn!(device, %error, "cannot connect a disk of a VM that arrives"),
+            Err(error) => tracing::warn!(device, %error, "cannot connect a disk of an incoming VM"),
         }
     }
     // At once: this ends with the move of the memory.
@@ -52,8 +52,8 @@ async fn connect_disks(path: PathBuf, lines: Vec<DiskLine>) {
 
 /// Has QEMU receive the memory of a VM from a socket.
 pub(super) async fn begin(qmp: &mut Qmp, memory: &File) -> Result<(), QmpError> {
-    // The switches are told of the VM when it runs here. What QEMU sends them before that gets nowhere, as the interfaces
-    // are still down. Without any round, its network cards have no timer, and QEMU crashes when the guest resets them, as some
+    // The VM is announced to the switches when it runs here. QEMU's earlier announcements are lost, as the interfaces
+    // are still down. With zero rounds, its NICs have no timer, and QEMU crashes when the guest resets them, as some
     // systems do before they reboot.
     qmp.run(&MigrateSetParameters { parameters: json!({ "announce-rounds": 1 }) }).await?;
     qmp.run_with(&Getfd { fdname: "memory" }, Some(memory)).await?;
@@ -61,16 +61,16 @@ pub(super) async fn begin(qmp: &mut Qmp, memory: &File) -> Result<(), QmpError> 
 }
 
 impl QemuDriver {
-    /// Makes the VM as it is at its old home.
+    /// Creates the VM as it is on the source.
     pub(super) async fn expect_guest(&self, guest: &GuestSpec, there: &Description) -> Result<(), Error> {
         let elsewhere = there.vm.devices.as_ref();
-        let elsewhere = elsewhere.ok_or_else(|| Error::Unsupported("the VM's devices are not known".into()))?;
+        let elsewhere = elsewhere.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;
         let own = Device::each(guest, elsewhere.revision).map(|(_, device)| device).collect::<Result<Vec<_>, _>>()?;
         let devices = Devices::like(elsewhere, own)?;
         self.clean_up(guest.id).await?;
         let (guest, hardware) = there.resumed(guest, devices, None)?;
         self.make(&guest, &hardware, None).await?;
-        // Its network needs a moment to learn of them, and does so while the VM runs on at its old home.
+        // Its network needs a moment to learn of them, and does so while the VM still runs on the source.
         for interface in hardware.devices.interfaces() {
             interface.tap().register(&*self.host.runner).await;
         }
@@ -91,7 +91,7 @@ impl QemuDriver {
             tokio::time::sleep(SYNC).await;
             if let Err(error) = self.written(id).await {
                 // The last time is in `settle_guest`, which says so.
-                tracing::debug!(instance = %id, %error, "cannot write the disk of a VM that arrives");
+                tracing::debug!(instance = %id, %error, "cannot write the disk of an incoming VM");
             }
         }
     }
@@ -117,7 +117,7 @@ impl QemuDriver {
             }
             begin(&mut qmp, &theirs).await
         };
-        begun.await.map_err(qmp_error(id, "begin to receive it"))?;
+        begun.await.map_err(qmp_error(id, "start receiving it"))?;
         drop((theirs, listener));
         let memory = pump("memory of a VM", ours, line);
         let _disks = spawn("disks of a VM", connect_disks(path, disks));
@@ -125,7 +125,8 @@ impl QemuDriver {
             let asked = async { self.qmp(id).await?.run(&QueryMigrate {}).await };
             match asked.await.map(|seen| went_on(seen, "completed")) {
                 Ok(Ok(None)) => {
-                    // Its last words may be on their way: without them, the old home would take the move for failed.
+                    // Its last messages may still be in transit: without them, the source would consider the migration
+                    // failed.
                     let _ = timeout(LAST_WORDS, memory.join()).await;
                     return Ok(());
                 }
@@ -153,7 +154,7 @@ impl QemuDriver {
         match asked.await.map_err(qmp_error(id, "disconnect its disk"))?.status {
             RunState::Paused => self.written(id).await,
             state => {
-                let detail = format!("not everything has come ({state:?})");
+                let detail = format!("the migration stream is incomplete ({state:?})");
                 Err(Error::Step { id, doing: "receive its memory", detail, source: None })
             }
         }
@@ -174,7 +175,7 @@ impl QemuDriver {
         Error::Step { id, doing: "receive its memory", detail, source: Some(Box::new(error)) }
     }
 
-    /// Waits until the disks that it writes to are on the host's disk: its old home deletes its own soon.
+    /// Waits until the disks that it writes to are flushed to the host's disk: the source soon deletes its copies.
     async fn written(&self, id: InstanceId) -> Result<(), Error> {
         let devices = self.host.vm_record(id)?.devices;
         let paths: Vec<PathBuf> =

@@ -1,5 +1,5 @@
-//! Machines that go on with what they had in memory, from another home or from a file. They are made as they were started,
-//! whatever has changed in their configuration since then.
+//! VMs that resume with their memory state, from another member or from a file. They are recreated as they were
+//! started, regardless of later configuration changes.
 
 use std::path::PathBuf;
 
@@ -11,8 +11,8 @@ use crate::driver::recorded::{Hardware, READ};
 use crate::hardware::{Devices, Recorded};
 
 impl Description {
-    /// What a VM is made from that goes on here, with these `devices`. `memory` is the directory with its memory, if that was
-    /// saved. Blocks.
+    /// What a VM that resumes here with these `devices` is created from. `memory` is the directory with its memory, if
+    /// that was saved. Blocks.
     pub(super) fn resumed(
         &self,
         guest: &GuestSpec,

@@ -35,10 +35,10 @@ use crate::qmp::{QmpError, QueryMigrate};
 use write::Engine;
 
 const SAVE: &str = "save its memory";
-const LOAD: &str = "go on with its saved memory";
+const LOAD: &str = "restore its saved memory";
 const FORGET: &str = "delete its saved memory";
 /// What to do if a VM cannot use its memory.
-const REMEDY: &str = "`start --stateless` gives up what it had in memory";
+const REMEDY: &str = "`start --stateless` discards its saved memory";
 /// How often QEMU is asked how far it is.
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -92,7 +92,7 @@ impl QemuDriver {
         }
         let vm = self.describe_guest(id, "its memory cannot be saved").await?;
         if let Some(disk) = vm.vm.devices.as_ref().and_then(changing_disk) {
-            return Err(cannot(format!("disk {disk} would not match it any more: make it read-only, or remove it")));
+            return Err(cannot(format!("disk {disk} would no longer match it: make it read-only, or remove it")));
         }
         let directory = vm.vm.state.clone();
         let head = serde_json::to_string(&Head { name, vm }).map_err(|error| Error::Host(error.to_string()))?;
@@ -101,11 +101,11 @@ impl QemuDriver {
         let saved = engine.write(directory.clone(), head, limit).await;
         if saved.is_err() {
             if let Err(error) = remove(directory).await {
-                tracing::warn!(instance = %id, %error, "cannot remove what was written of its memory");
+                tracing::warn!(instance = %id, %error, "cannot remove the saved memory that was written so far");
             }
-            // QEMU has resumed it, but it may lack a device that was taken out.
+            // QEMU has resumed it, but a device that was unplugged may be missing.
             if let Err(error) = self.stay_guest(id).await {
-                tracing::error!(instance = %id, %error, "cannot resume the VM, whose memory could not be saved");
+                tracing::error!(instance = %id, %error, "cannot resume the VM after failing to save its memory");
             }
         }
         saved
@@ -127,12 +127,12 @@ impl QemuDriver {
         guest: &GuestSpec,
     ) -> Result<Option<(GuestSpec, Hardware)>, Error> {
         let directory = guest.vm()?.state.clone();
-        let refuse = |why: String| format!("it cannot go on with its saved memory: {why}. {REMEDY}");
+        let refuse = |why: String| format!("it cannot restore its saved memory: {why}. {REMEDY}");
         let found = head(directory.clone()).await.map_err(|error| Error::Unsupported(refuse(error.to_string())))?;
         let Some(Head { vm: there, .. }) = found else { return Ok(None) };
         let here = self.description(there.vm.clone(), String::new()).await?;
         if let Some(why) = unfit(&there, &here) {
-            // Another member may have what this one lacks.
+            // Another member may have what is missing on this one.
             return Err(Error::Host(refuse(why)));
         }
         let saved = there.vm.devices.as_ref().ok_or_else(|| Error::Unsupported(refuse("no devices".into())))?;

@@ -1,4 +1,4 @@
-//! The old home's side.
+//! The source's side.
 
 use std::fs::File;
 use std::os::unix::fs::chown;
@@ -45,8 +45,8 @@ struct Outgoing {
     id: InstanceId,
     /// One for each disk.
     changes: Vec<Changes>,
-    /// QEMU's end of the line for the memory, until QEMU has it. The new home waits for the end of the line, which comes once
-    /// nobody holds this any more.
+    /// QEMU's end of the memory connection, until it is passed to QEMU. The target waits for the connection to close,
+    /// which happens once nothing holds this.
     memory: Mutex<Option<File>>,
     /// How long it may be paused for the rest of its memory, if its user has said so, in milliseconds.
     chosen: Option<u64>,
@@ -86,7 +86,7 @@ impl QemuDriver {
         Changes { socket: self.directory(id).file("qmp.sock"), device }
     }
 
-    /// Connects the socket on which QEMU finds the disk at the new home.
+    /// Connects the socket through which QEMU reaches the disk on the target.
     fn serve_disk(&self, id: InstanceId, mut line: Box<dyn ByteStream>) -> std::io::Result<Task<()>> {
         let path: PathBuf = self.directory(id).file(DISK_SOCKET);
         ignore_missing(std::fs::remove_file(&path))?;
@@ -207,7 +207,7 @@ impl Sending for Outgoing {
         let memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner).take();
         let pause = self.chosen.unwrap_or(PAUSE).min(PAUSE);
         let begun = async { begin(&mut self.qmp().await?, directory.path(), (true, pause), memory.as_ref()).await };
-        begun.await.map_err(qmp_error(self.id, "begin to send it"))
+        begun.await.map_err(qmp_error(self.id, "start sending it"))
     }
 
     async fn paused(&self) -> Result<(), Error> {
@@ -222,8 +222,8 @@ impl Sending for Outgoing {
                 let expected = seen.expected_downtime.unwrap_or_default();
                 if self.chosen.is_some() && limit == most {
                     let why = format!(
-                        "it writes so much to its memory that it would be paused for {expected} ms, and {limit} ms are \
-                         allowed: allow more, or move it when it is less busy"
+                        "it dirties memory so fast that downtime would be {expected} ms, and the limit is \
+                         {limit} ms: allow more, or move it when it is less busy"
                     );
                     return Err(Error::Unsupported(why));
                 }

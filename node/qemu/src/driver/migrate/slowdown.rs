@@ -1,5 +1,5 @@
-//! Machines that write to their memory faster than it can be sent. QEMU slows them down step by step (auto-converge), until
-//! what is left fits into the pause that is allowed.
+//! VMs that write to their memory faster than it can be sent. QEMU throttles them gradually (auto-converge), until the
+//! remainder fits into the allowed downtime.
 
 use std::time::{Duration, Instant};
 

@@ -56,7 +56,8 @@ async fn set_limits(qmp: &mut Qmp, id: String, limits: DiskLimits) -> Result<(),
 }
 
 impl Slots<'_> {
-    /// Tells the guest the sizes of disks that have grown, and gives disks their new limits. Says which other settings wait.
+    /// Notifies the guest of the sizes of disks that have grown, and applies new disk limits. Reports which other
+    /// settings are pending.
     pub(super) async fn adjust_disks(&mut self, wanted: &[Device], failures: &mut Failures) -> Result<(), BoxError> {
         for device in wanted {
             let Device::Drive(now) = device else { continue };

@@ -1,4 +1,4 @@
-//! Machines that can grow while they run.
+//! VMs that can grow while running.
 
 use basalt_model::device::DiskBus;
 
@@ -54,7 +54,7 @@ fn vms_of_earlier_releases_stay_as_they_are() {
     assert!(!all.iter().any(|word| word.contains("x-smi") || word.contains("virtio-mem") || word.contains("panic")));
 }
 
-/// Its system has set up the queues of its disks, and finds the same ones wherever it goes on.
+/// The guest OS has set up its disk queues, and finds the same ones wherever it resumes.
 #[test]
 fn disks_keep_their_queues_when_processors_are_added() {
     let io = DiskIo { bus: DiskBus::VirtioBlk, ..DiskIo::default() };

@@ -33,7 +33,7 @@ impl Direction {
     }
 }
 
-/// A disk is smaller than its guest was told.
+/// A disk is smaller than the size reported to its guest.
 #[derive(Debug)]
 pub(super) struct Shrunk(String);
 
@@ -48,11 +48,11 @@ impl std::error::Error for Shrunk {}
 pub(crate) struct Disk {
     config: protocol::Disk,
     file: Arc<File>,
-    /// For writes to a block device. Its page cache would accept them even if the pool below has no room.
+    /// For writes to a block device. Its page cache would accept them even if the underlying pool is full.
     direct: Option<File>,
-    /// Whether a flush has failed that the guest did not ask for. The host tells of each loss only once.
+    /// Whether a flush that the guest did not request has failed. The host reports each loss only once.
     has_lost_writes: AtomicBool,
-    /// What the guest is told, in bytes.
+    /// Size reported to the guest, in bytes.
     size: AtomicU64,
     limits: Mutex<Limits>,
     counters: Mutex<Counters>,
@@ -152,7 +152,7 @@ impl Disk {
         let written = match self.direct.as_ref().map(|direct| direct.write_all_at(bytes, offset)) {
             Some(Ok(())) => Ok(()),
             Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => Err(error),
-            // The device may have larger sectors than the guest is told.
+            // The device may have larger sectors than reported to the guest.
             Some(Err(_)) | None => self.file.write_all_at(bytes, offset),
         };
         self.mark(offset, bytes.len() as u64);

@@ -65,7 +65,7 @@ impl Common {
         self.queues[index].vector
     }
 
-    /// Returns the vector that tells the driver, if there is one.
+    /// Returns the vector that notifies the driver, if any.
     pub(super) fn config_changed(&mut self) -> Option<u16> {
         self.generation = self.generation.wrapping_add(1);
         self.accepted().map(|_| self.config_vector)

@@ -1,4 +1,5 @@
-//! The configuration space of a function (PCI 3.0, chapter 6). It has one BAR, which tells its size, but cannot be moved.
+//! The configuration space of a function (PCI 3.0, chapter 6). It has one BAR, which reports its size but cannot be
+//! relocated.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! One stream between the guest and a socket of the host. Neither side is sent more than it has room for.
+//! One stream between the guest and a host socket. Neither side is sent more than it can buffer.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -13,7 +13,7 @@ use super::packet::{Header, Operation, RECEIVES_NO_MORE, SENDS_NO_MORE, WINDOW};
 use crate::sys;
 
 const BOTH: u32 = RECEIVES_NO_MORE | SENDS_NO_MORE;
-/// The guest is told of its credit once that has grown by this many bytes.
+/// The guest gets a credit update once its credit has grown by this many bytes.
 const CREDIT_STEP: u32 = WINDOW / 8;
 
 /// What the host sends.
@@ -60,7 +60,7 @@ impl Connection {
         match (header.operation?, self.input == Input::Asking) {
             (Operation::Response, true) => {
                 self.input = Input::Open;
-                // A new socket has room for that.
+                // This fits in a new socket's buffer.
                 let line = format!("OK {}\n", header.ports.host);
                 return self.stream.write_all(line.as_bytes()).err().map(|_| Operation::Reset);
             }
@@ -88,7 +88,7 @@ impl Connection {
         if is_open { size.saturating_sub(self.sent.wrapping_sub(left)) as usize } else { 0 }
     }
 
-    /// Reads what is to be sent to the guest now. Returns how many bytes that are.
+    /// Reads the data to send to the guest now. Returns the number of bytes.
     pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
         let most = into.len().min(self.room());
         if most == 0 {
@@ -110,7 +110,7 @@ impl Connection {
         sys::poll(&[(self.stream.as_raw_fd(), 0)], Some(Duration::ZERO))
     }
 
-    /// Passes output to the host, and has the guest told what follows from that. Returns whether the connection goes on.
+    /// Passes output to the host, and has the guest notified of the result. Returns whether the connection stays open.
     pub(super) fn advance(&mut self, mut tell: impl FnMut(Operation, u32)) -> bool {
         while !self.output.is_empty() {
             let count = match self.stream.write(self.output.as_slices().0) {
@@ -143,7 +143,8 @@ impl Connection {
         true
     }
 
-    /// The events to wait for. Without any, poll(2) still tells of a hang-up, which only [`Self::advance`] must then act on.
+    /// The events to wait for. Without any, poll(2) still reports a hang-up, which only [`Self::advance`] must then act
+    /// on.
     pub(super) fn waits_for(&self, guest_has_room: bool) -> Option<(RawFd, i16)> {
         let input = if guest_has_room && self.room() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };

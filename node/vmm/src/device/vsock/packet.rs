@@ -8,7 +8,8 @@ use crate::device::virtio::number;
 pub(super) const HEADER: usize = 44;
 /// Bytes of each connection that are kept here until the host reads them.
 pub(super) const WINDOW: u32 = 256 << 10;
-/// All guests have the same address, as the host tells them apart by their sockets. So a copy needs no new one.
+/// All guests have the same address, because the host distinguishes them by their sockets. A copy therefore needs no
+/// new one.
 pub(super) const GUEST: u64 = 3;
 const HOST: u64 = 2;
 const STREAM: u64 = 1;

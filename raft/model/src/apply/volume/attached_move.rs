@@ -7,7 +7,7 @@ use crate::snapshot::Stage;
 use crate::volume::Volume;
 use crate::{ClusterState, Epoch, NodeId, Rejected};
 
-/// Checks that no other work is under way on the volumes: their new home would not know of it.
+/// Checks that no other work is in progress on the volumes: the target would not know of it.
 pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> Outcome {
     for Volume { id, name, .. } in volumes {
         available(state, *id)?;
@@ -35,7 +35,7 @@ pub(in crate::apply) fn check(
     state.cannot_carry(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
 }
 
-/// Gives the volumes their new home.
+/// Assigns the volumes to their new owner.
 pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (home, epoch): (NodeId, Epoch)) {
     for old in volumes {
         let new = Volume { home, epoch, ..(*old).clone() };
@@ -47,8 +47,8 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (h
     }
 }
 
-/// Refuses a change of a profile that would change the volumes of an instance while it carries them. Both of its members
-/// count on the devices that it had when the move began.
+/// Refuses a profile change that would change an instance's volumes while they move with it. Source and target both
+/// rely on the devices that it had when the move began.
 pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
     let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
     if before.carried_by(user.id).is_empty() || disks(before) == disks(after) {

@@ -1,4 +1,4 @@
-//! What the home of a storage volume has done.
+//! Reports from the owner of a storage volume.
 
 use super::{copy, find, job, remove, snapshot};
 use crate::apply::Outcome;

@@ -57,7 +57,7 @@ pub(super) fn update(
 ) -> Outcome {
     let found = find(state, key)?;
     if !found.is_ready() {
-        return Err(Rejected::Busy(format!("snapshot {} is not there yet, or no longer", found.name)));
+        return Err(Rejected::Busy(format!("snapshot {} is not ready", found.name)));
     }
     if found.name != *name {
         free_name(state, key.0, name)?;
@@ -90,7 +90,7 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     Ok(())
 }
 
-/// Returns the snapshots that are to arrive with the content of a volume.
+/// Returns the snapshots that will arrive with the content of a volume.
 pub(super) fn coming(
     state: &ClusterState,
     volume: VolumeId,
@@ -131,7 +131,7 @@ fn bury(state: &mut ClusterState, key: Key) {
     add_tombstone(&mut state.snapshot_tombstones, &mut state.snapshots_removed, key.1);
 }
 
-/// Records how the home got on with a wanted snapshot. If it was marked for deletion meanwhile, it stays marked.
+/// Records the owner's result for a requested snapshot. If it was marked for deletion in the meantime, it stays marked.
 pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64) {
     if backup::settle(state, key, &stage) {
         return;
@@ -142,7 +142,7 @@ pub(super) fn settle(state: &mut ClusterState, key: Key, stage: Stage, size: u64
     }
 }
 
-/// Removes a snapshot that its home has deleted.
+/// Removes a snapshot that its owner has deleted.
 pub(super) fn forget(state: &mut ClusterState, key: Key) {
     if !backup::forget(state, key)
         && state.volume_snapshots.get(&key).is_some_and(|snapshot| snapshot.stage == Stage::Deleting)

@@ -46,8 +46,8 @@ pub(in crate::apply) fn fits(state: &ClusterState, project: &ProjectName, disk: 
     verdict
 }
 
-/// Checks that an instance can use its volumes where it is, or wherever it may get. `runs` says that its guest runs, or
-/// is to start now.
+/// Checks that an instance can use its volumes where it is, or wherever it may be placed. `runs` means that its guest
+/// is running or about to start.
 pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: bool) -> Outcome {
     let home = instance.placement.home().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
@@ -221,7 +221,7 @@ pub(super) fn in_project(state: &ClusterState, project: &ProjectName) -> Option<
 }
 
 /// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
-/// instances without a home, may name a volume that was lost with its member.
+/// instances without an owner, may name a volume that was lost with its member.
 pub(super) fn check(state: &ClusterState, broken: &mut Vec<String>) {
     for instance in state.instances.values().filter(|instance| instance.placement.home().is_some()) {
         if let Err(why) = usable(state, instance, false) {

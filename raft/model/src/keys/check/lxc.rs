@@ -80,7 +80,7 @@ const KEYS: &[&str] = &[
     "uts.name",
 ];
 
-/// Beginnings of keys that go on with a name, such as `lxc.cgroup2.memory.max` and `lxc.net.0.type`.
+/// Prefixes of keys that continue with a name, such as `lxc.cgroup2.memory.max` and `lxc.net.0.type`.
 const FAMILIES: &[&str] = &["cgroup.", "cgroup2.", "namespace.share.", "net.", "prlimit.", "proc.", "sysctl."];
 
 /// Checks that every line is a comment, or sets a key that LXC knows.

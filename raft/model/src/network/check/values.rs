@@ -52,7 +52,7 @@ pub fn gateway4(subnet: Ipv4Net, gateway: Ipv4Addr) -> Result<(), String> {
     require(subnet.contains(&gateway), || format!("gateway {gateway} is not in {}", subnet.trunc()))
 }
 
-/// Parses routes that DHCP announces: comma-separated subnets and their gateways in turn.
+/// Parses routes that DHCP announces: a comma-separated list of alternating subnets and gateways.
 ///
 /// # Errors
 /// Describes what is wrong with `text`.

@@ -79,7 +79,7 @@ fn what_cannot_be_imported_is_refused() {
         ("Envelope", "Machine".to_owned(), "not an OVF"),
         (system, format!("<VirtualSystem/>{system}"), "2 machines"),
         (file, format!("{file} ovf:compression=\"gzip\""), "compressed"),
-        (file, format!("{file} ovf:chunkSize=\"1000\""), "in pieces"),
+        (file, format!("{file} ovf:chunkSize=\"1000\""), "split into chunks"),
         ("ovf:fileRef=\"file1\"", "ovf:fileRef=\"file7\"".to_owned(), "which file"),
         (disk, format!("{disk} ovf:parentRef=\"vmdisk0\""), "without snapshots"),
         ("VirtualHardwareSection", "Nothing".to_owned(), "no hardware"),

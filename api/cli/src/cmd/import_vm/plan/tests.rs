@@ -146,10 +146,10 @@ fn keys_are_carried_over_or_named() {
     let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
     let told = [
-        "left out, as this server does not know it: boot.autostart",
+        "omitted: not supported by this server: boot.autostart",
         "disk a is no longer read-only: a root disk cannot be",
         "disk c is no longer read-only: a disk on sata cannot be",
-        "left out, as this server does not know it: the TPM",
+        "omitted: not supported by this server: the TPM",
     ];
     assert_eq!(warnings, told);
 }

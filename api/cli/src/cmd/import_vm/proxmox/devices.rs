@@ -45,7 +45,7 @@ pub(super) fn drive(vm: &mut Vm, (key, line): (&str, &str), bus: Option<Bus>) {
         return vm.leave_out(format!("the CD in {key} ({volume})"));
     }
     let size = options.take("size").and_then(bytes);
-    // The disk itself tells it.
+    // The format is detected from the disk itself.
     let _ = options.take("format");
     options.skip(USUAL_DISK);
     let mut keys = limits(&mut options);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 pub(super) type Keys<'a> = BTreeMap<&'a str, &'a str>;
 
-/// The configuration that a machine runs with.
+/// The active configuration of a VM.
 #[derive(Debug, Default)]
 pub(super) struct File<'a> {
     pub(super) description: String,
@@ -45,7 +45,7 @@ impl<'a> File<'a> {
             }
         }
         if !pending.is_empty() {
-            file.left_out.push(format!("changes that waited for its next start ({})", pending.join(", ")));
+            file.left_out.push(format!("changes pending until its next start ({})", pending.join(", ")));
         }
         file.description = notes.join("\n").trim().to_owned();
         file

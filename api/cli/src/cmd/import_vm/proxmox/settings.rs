@@ -1,9 +1,9 @@
-//! Lines that are about neither disks and interfaces nor the size and the system of a machine.
+//! Lines that concern neither disks and interfaces nor a VM's size and system.
 
 use super::super::vm::{PROTECTED, Vm};
 use super::options::{Options, switch, times};
 
-/// Lines that are records of Proxmox itself. A copy of a machine is meant to get another `vmgenid`.
+/// Lines that are Proxmox's own bookkeeping. A copy of a VM should get a new `vmgenid`.
 const RECORDS: [&str; 4] = ["digest", "meta", "parent", "vmgenid"];
 /// Lines that say what holds here anyway.
 const USUAL: &[(&str, &str)] = &[
@@ -23,7 +23,7 @@ const USUAL: &[(&str, &str)] = &[
 ];
 /// What is left out, by its keys without their numbers.
 const OTHERS: &[(&[&str], &str)] = &[
-    (&["affinity"], "its CPUs of the host"),
+    (&["affinity"], "its pinning to CPUs of the host"),
     (&["agent"], "the QEMU guest agent"),
     (&["args"], "extra arguments for QEMU"),
     (&["audio"], "a sound card"),
@@ -51,13 +51,13 @@ const OTHERS: &[(&[&str], &str)] = &[
     (&["serial"], "a serial port"),
     (&["unused"], "a disk that it does not use"),
     (&["usb"], "a USB device"),
-    (&["vga"], "the model of its graphics card"),
+    (&["vga"], "its graphics card model"),
     (&["virtiofs"], "a shared directory"),
 ];
-/// The highest `boot.autostart.priority`. Proxmox starts low numbers first, and machines without one last.
+/// The highest `boot.autostart.priority`. Proxmox starts low numbers first, and VMs without one last.
 const FIRST: u32 = 1_000_000;
 
-/// Carries one line over, or lists it as left out.
+/// Converts one line, or lists it as omitted.
 pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
     if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || carry(vm, key, value).is_some() {
         return;
@@ -116,7 +116,7 @@ fn startup(vm: &mut Vm, mut options: Options<'_>) {
     options.leave_out(vm, "startup");
 }
 
-/// Licences and cloud-init know a machine by its UUID.
+/// Licences and cloud-init identify a VM by its UUID.
 fn identity(vm: &mut Vm, mut options: Options<'_>) {
     let is_uuid = |text: &&str| {
         let lengths = text.split('-').map(str::len);
@@ -127,6 +127,6 @@ fn identity(vm: &mut Vm, mut options: Options<'_>) {
     }
     options.take("base64");
     if !options.is_empty() {
-        vm.leave_out("texts in its SMBIOS (smbios1)");
+        vm.leave_out("its SMBIOS strings (smbios1)");
     }
 }

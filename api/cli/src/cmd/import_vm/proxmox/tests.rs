@@ -72,7 +72,7 @@ fn a_configuration_file_describes_a_vm() {
         "the line unheard-of",
         "a USB device (usb0)",
         "snapshot before-upgrade",
-        "changes that waited for its next start (usb0, memory)",
+        "changes pending until its next start (usb0, memory)",
     ];
     let wanted = Vm {
         name: "web.example.org".into(),
@@ -135,7 +135,7 @@ fn what_is_not_carried_over_is_named() {
              machine: pc-q35-9.2+pve1,enable-s3=1\nsata0: a:b,ssd=1\nsmbios1: uuid=auto,manufacturer=QQ==,base64=1",
             "sata0",
             "ssd=1 of sata0; extra arguments for QEMU (args); the model of its CPUs (cpu); a PCI device of the host \
-             (hostpci0); its machine type (machine); texts in its SMBIOS (smbios1)",
+             (hostpci0); its machine type (machine); its SMBIOS strings (smbios1)",
         ),
         // With a disk of the host, and one that was detached.
         (

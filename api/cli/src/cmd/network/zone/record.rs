@@ -75,7 +75,7 @@ pub(crate) enum EntryCommand {
         #[arg(value_name = "TYPE")]
         kind: String,
         value: String,
-        /// Seconds that name servers may cache the entry (TTL)
+        /// Time to live (TTL) in seconds
         #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = number::<u64>)]
         ttl: u64,
     },

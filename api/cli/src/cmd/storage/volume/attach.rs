@@ -15,9 +15,9 @@ pub(crate) struct Attach {
     /// Name of the instance or profile
     #[arg(value_name = "INSTANCE")]
     owner: String,
-    /// Name of the new device [default: the name of the volume, as far as devices can have it]
+    /// Name of the new device [default: derived from the volume name]
     device: Option<String>,
-    /// Where the instance has the files, such as /srv/data; disks need none
+    /// Mount path in the instance, such as /srv/data; not needed for block volumes
     path: Option<String>,
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn attach(client: &Client, wanted: Attach, owner: Owner) -> Res
     let disk: Map = keys.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     device::change(client, owner, &wanted.owner, |devices| {
         if devices.contains_key(&name) {
-            bail!("{} already has a device {name}: give another name for the new one", wanted.owner);
+            bail!("{} already has a device {name}: choose a different name for the new one", wanted.owner);
         }
         devices.insert(name, disk);
         Ok(())
@@ -88,7 +88,7 @@ fn find(devices: &Devices, wanted: &Detach) -> Result<String> {
     match found[..] {
         [one] => Ok(one.clone()),
         [] => bail!("{owner} has no such device of its own with storage volume {volume}"),
-        _ => bail!("{owner} has several devices with storage volume {volume}: name one of them"),
+        _ => bail!("{owner} has several devices with storage volume {volume}: specify one"),
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn relocate(context: &Context, (source, to): (Place, Place), me
     }
     Box::pin(send(context, (&from, path.clone(), None), &to, members, Source::default())).await?;
     let deleted = from.apply(Method::DELETE, path, None::<&()>).await;
-    deleted.with_context(|| format!("{} is complete, but {} still exists, too", shown(&to), shown(&source)))?;
+    deleted.with_context(|| format!("{} is complete, but {} still exists", shown(&to), shown(&source)))?;
     context.say(format!("Moved {} to {}", shown(&source), shown(&to)))
 }
 

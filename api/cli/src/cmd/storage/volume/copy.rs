@@ -44,16 +44,16 @@ impl fmt::Display for Place {
 // Where the source is, and where the result will be.
 #[derive(Debug, Args)]
 pub(super) struct Members {
-    /// Member that has the source, if several have a volume of this name
+    /// Source member, if several have a volume of this name
     #[arg(long, value_name = "MEMBER")]
     pub(super) target: Option<String>,
-    /// Member of the result [default: that of the source]
+    /// Target member [default: the source member]
     #[arg(long, value_name = "MEMBER")]
     pub(super) destination_target: Option<String>,
-    /// Project of the result
+    /// Target project
     #[arg(long, value_name = "PROJECT")]
     pub(super) target_project: Option<String>,
-    /// How the servers connect, if the other pool is in another cluster
+    /// Transfer mode, if the target pool is in another cluster
     #[arg(long, value_enum, default_value_t, value_name = "MODE")]
     pub(super) mode: Mode,
 }
@@ -76,10 +76,10 @@ pub(crate) struct Copy {
     /// Do not copy snapshots
     #[arg(long)]
     volume_only: bool,
-    /// If the copy already exists, give it the present content of the source, and the snapshots that it lacks
+    /// If the copy already exists, update its contents from the source and add missing snapshots
     #[arg(long)]
     refresh: bool,
-    /// Leave out snapshots that are older than the newest one of the copy
+    /// Skip snapshots older than the latest snapshot of the copy
     #[arg(long, requires = "refresh")]
     refresh_exclude_older: bool,
 }

@@ -19,38 +19,38 @@ pub(crate) struct Create {
     name: String,
     #[arg(value_name = "KEY=VALUE")]
     pairs: Vec<String>,
-    /// Type of the content [default: filesystem]
+    /// Content type [default: filesystem]
     #[arg(long = "type", value_name = "TYPE")]
     content: Option<Content>,
     /// Description of the volume
     #[arg(long)]
     description: Option<String>,
-    /// Create it on this member [default: the one that answers]
+    /// Target member [default: the member handling the request]
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Content {
-    /// Files, for containers and virtual machines
+    /// File system, for containers and virtual machines
     Filesystem,
-    /// A disk, for virtual machines
+    /// Block device, for virtual machines
     Block,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     pool: String,
-    /// Backup file of Basalt, LXD or Incus, `-` for one in standard input, or an ISO image: the content of a CD or DVD
+    /// Basalt, LXD or Incus backup file (`-` for standard input), or an ISO image with the content of a CD or DVD
     #[arg(value_name = "FILE")]
     from: PathBuf,
-    /// Name of the new volume [default: the one that it had; for ISO images, that of the file without its ending]
+    /// Name of the new volume [default: the original name; for ISO images, the file name without extension]
     #[arg(value_name = "NAME")]
     new_name: Option<String>,
-    /// Type of the file [default: iso if its name ends in .iso, otherwise backup]
+    /// File type [default: iso if the file name ends in .iso, otherwise backup]
     #[arg(long = "type", value_name = "TYPE", value_enum)]
     format: Option<Format>,
-    /// Create it on this member [default: the one that answers]
+    /// Target member [default: the member handling the request]
     #[arg(long, value_name = "MEMBER")]
     target: Option<String>,
 }
@@ -92,7 +92,7 @@ pub(super) async fn import(context: &Context, client: &Client, args: Import) -> 
         return context.say(format!("Created storage volume {name}"));
     }
     let own = || from.file_stem().and_then(|name| name.to_str()).map(str::to_owned);
-    let name = new_name.or_else(own).context("the file has no name that a volume could take: give one")?;
+    let name = new_name.or_else(own).context("cannot derive a volume name from the file name: specify one")?;
     let (bar, feed) = progress::transfer("Sending");
     let started = Box::pin(client.upload_iso(&pool, &name, &from, feed)).await;
     bar.finish_and_clear();

@@ -16,10 +16,10 @@ use crate::context::Context;
 pub(crate) struct Export {
     #[command(flatten)]
     of: Custom,
-    /// New file, or an existing directory for it; `-` is standard output [default: the current directory]
+    /// Output file or existing directory; `-` is standard output [default: the current directory]
     #[arg(value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Leave out the snapshots
+    /// Exclude snapshots
     #[arg(long)]
     volume_only: bool,
     #[command(flatten)]

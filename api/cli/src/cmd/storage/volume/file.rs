@@ -33,7 +33,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         home: Home,
     },
-    /// Edit a file of a volume, or replace its content with standard input
+    /// Edit a file in a volume, or replace its contents with standard input
     Edit {
         pool: String,
         #[arg(value_name = "VOLUME/PATH")]
@@ -60,7 +60,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         home: Home,
     },
-    /// List a directory of a volume
+    /// List a directory in a volume
     #[command(visible_alias = "ls")]
     List {
         pool: String,

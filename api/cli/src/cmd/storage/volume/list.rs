@@ -17,13 +17,12 @@ const NOWHERE: &str = "none";
 #[derive(Debug, Args)]
 pub(crate) struct List {
     pool: String,
-    /// Filter by the beginning of the name, or by KEY=VALUE, where KEY is type, content_type, location, project or a
-    /// configuration key
+    /// Filter by name prefix or KEY=VALUE, where KEY is type, content_type, location, project or a configuration key
     filters: Vec<String>,
     /// Columns: t type, n name, d description, c content type, u number of users, U used space, L location, e project
     #[arg(short, long)]
     columns: Option<String>,
-    /// List volumes of all projects
+    /// List volumes in all projects
     #[arg(long)]
     all_projects: bool,
     #[command(flatten)]

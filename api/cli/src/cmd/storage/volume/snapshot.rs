@@ -17,7 +17,7 @@ use crate::table::{Column, Table, chosen};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Take a snapshot of a volume, also while instances use it
+    /// Take a snapshot of a volume, even while it is in use
     Create {
         #[command(flatten)]
         of: Custom,
@@ -56,7 +56,7 @@ pub(crate) enum Command {
         name: String,
         new_name: String,
     },
-    /// Give an unused volume the content of a snapshot; the present content is lost, all snapshots stay
+    /// Restore an unused volume to the content of a snapshot; current data is lost, all snapshots are kept
     Restore {
         #[command(flatten)]
         of: Custom,
@@ -112,7 +112,7 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             output.list(&snapshots, || Table::of(&columns, &snapshots))
         }
         Command::Show(chosen) if chosen.is_snapshot() => object::show::<Snapshot>(client, chosen.path()).await,
-        Command::Show(_) => bail!("this is a volume: give the name of a snapshot as VOLUME/SNAPSHOT"),
+        Command::Show(_) => bail!("this is a volume: specify a snapshot as VOLUME/SNAPSHOT"),
         Command::Rename { of, name, new_name } => {
             let wanted = SnapshotChange { name: new_name, ..SnapshotChange::default() };
             Ok(client.apply(Method::POST, of.snapshots().segment(&name), Some(&wanted)).await?)
@@ -162,5 +162,5 @@ fn is_not_found(error: &anyhow::Error) -> bool {
 fn name_of(ended: &Operation) -> Result<&str> {
     let urls = ended.resources.as_ref().and_then(|resources| resources.get("storage_volume_snapshots"));
     let path = urls.and_then(|urls| urls.first()?.split('?').next());
-    path.map(own_name).context("the server did not return the name of the snapshot: list all")
+    path.map(own_name).context("the server did not return the name of the snapshot: list the snapshots")
 }

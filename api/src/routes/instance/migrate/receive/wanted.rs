@@ -1,5 +1,5 @@
-//! Records for what another server sends. Clients copy the configuration to the request, so it goes the same way as that of
-//! a backup file: what this cluster lacks is left out, with a warning.
+//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
+//! of a backup file: what this cluster does not have is omitted, with a warning.
 
 use async_trait::async_trait;
 use basalt_model::command::InstanceCommand;
@@ -48,7 +48,7 @@ impl Wanted {
         if body.stateful {
             return Err(Error::invalid(
                 "stateful",
-                "saved memory stays in its cluster: start the machine there, and stop it without --stateful",
+                "saved memory cannot leave its cluster: start the VM there, then stop it without --stateful",
             ));
         }
         size::add(&mut body.config, &body.instance_type)?;

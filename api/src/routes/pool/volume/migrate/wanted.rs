@@ -1,5 +1,5 @@
-//! Records for what another server sends. Clients copy the configuration to the request, so it goes the same way as that of
-//! a backup file: what this cluster lacks is left out, with a warning.
+//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
+//! of a backup file: what this cluster does not have is omitted, with a warning.
 
 use std::collections::BTreeMap;
 
@@ -174,7 +174,7 @@ impl receive::Wanted for Wanted {
         let event = match job {
             Some(job) => {
                 let delivered = delivery.await;
-                // Even if that has failed, nothing else can begin before its home has said so.
+                // Even after a failure, nothing else can start until its owner has reported it.
                 let ended = wait::volume::ended(&call.api.tasks, volume.id, job).await;
                 delivered?;
                 ended?;

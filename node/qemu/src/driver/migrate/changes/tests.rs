@@ -22,7 +22,7 @@ struct Fake {
     taken: Blocks,
     /// What the VM writes once the next copy has begun.
     writes: Blocks,
-    /// What has come to the new home.
+    /// What the target has received.
     copied: Blocks,
     nodes: BTreeMap<String, Value>,
     job: Option<&'static str>,

@@ -45,7 +45,7 @@ impl Engine {
         match (written.unwrap_or_else(|panicked| Err(io::Error::other(panicked))), sent) {
             (Err(error), _) if error.kind() == io::ErrorKind::FileTooLarge => {
                 let mebibytes = limit.unwrap_or_default() >> 20;
-                let why = format!("it takes more than {mebibytes} MiB, the size.state of the root disk");
+                let why = format!("it needs more than {mebibytes} MiB, the size.state of the root disk");
                 Err(Error::Unsupported(format!("its memory cannot be saved: {why}")))
             }
             // QEMU only says that nobody reads what it sends.

@@ -1,4 +1,4 @@
-//! Machines of a fake QEMU, with a few bytes of memory.
+//! VMs of a fake QEMU, with a few bytes of memory.
 
 use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd, RawFd};
