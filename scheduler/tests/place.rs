@@ -316,7 +316,7 @@ fn a_restricted_project_keeps_to_its_groups() {
     let mut named = instance(9, "c9");
     named.target = Target::Member(MemberName::new("node1").unwrap());
     let refused = place(&state, &Heard::default(), &Request::of(&state, &named)).unwrap_err().to_string();
-    assert!(refused.contains("node1: in none of the cluster groups that the project may use"), "{refused}");
+    assert!(refused.contains("node1: not in any cluster group that the project may use"), "{refused}");
 }
 
 #[test]

@@ -112,8 +112,6 @@ fn a_guest_moves_if_its_volumes_can() {
     };
     world.change(second, |instance| instance.target = Target::Member(MemberName::new("node1").unwrap()));
     world.change(first, attach);
-    assert_eq!(world.plan(), []);
-    world.state.feature_level = LEVEL_9;
     assert_eq!(world.plan(), [Step { id: first, from: NodeId(1), to: NodeId(2) }]);
     world.change(second, attach);
     assert_eq!(world.plan(), [], "both use it");

@@ -184,7 +184,7 @@ async fn a_pool_that_is_away_is_not_made_again() {
     std::fs::rename(&place, &away).unwrap();
     std::fs::create_dir(&place).unwrap();
     let found = store.volumes.find(volume).await.unwrap_err();
-    assert!(found.to_string().ends_with("far is gone"), "{found}");
+    assert!(found.to_string().ends_with("far no longer exists"), "{found}");
     drop(store);
     let refused = open().await.unwrap_err();
     assert!(refused.to_string().ends_with("far is missing"), "{refused}");

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_model::level::LEVEL_9;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -131,7 +130,7 @@ async fn a_refresh_without_snapshots_deletes_none() {
     client.done(client.post("/1.0/instances", refresh.clone()).await).await;
     client.get("/1.0/instances/b/snapshots/s0").await.ok();
     // Members of earlier releases replace the whole volume.
-    world.set_level(LEVEL_9);
+    world.set_level(2);
     client.patch("/1.0/instances/a", json!({"description": "now the level is known"})).await.ok();
     let why = client.post("/1.0/instances", refresh.clone()).await.error(400);
     assert!(["new name", "delete them", "without --instance-only"].iter().all(|way| why.contains(way)), "{why}");
@@ -331,7 +330,7 @@ async fn an_interface_that_stays_in_its_project_is_named() {
     let moves = json!({"name": "a", "migration": true, "project": "dev", "Profiles": ["default"]});
     for (path, body) in [("/1.0/instances?project=dev", copies), ("/1.0/instances/a", moves)] {
         let answer = client.post(path, body).await;
-        assert!(answer.header("warning").contains("lacks interface eth0, "), "{path}: {answer:?}");
+        assert!(answer.header("warning").contains("is missing interface eth0, "), "{path}: {answer:?}");
         client.done(answer).await;
     }
     let back = json!({"name": "a", "migration": true, "project": "default", "Profiles": ["default"]});

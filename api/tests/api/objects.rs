@@ -2,7 +2,6 @@
 
 mod await_applied;
 
-use basalt_model::level::LEVEL_9;
 use serde_json::json;
 
 use crate::world::World;
@@ -224,7 +223,7 @@ async fn a_pool_grows_on_one_member() {
     }
     assert_eq!(client.get(&second).await.ok()["config"]["size"], "10GiB");
     // Members of earlier releases would open the pool again.
-    world.set_level(LEVEL_9);
+    world.set_level(2);
     client.patch(POOL, json!({"description": "now the level is known"})).await.ok();
     assert!(client.patch(&second, config("size", "20GiB")).await.error(400).contains("upgrade them first"));
 }

@@ -181,7 +181,7 @@ async fn needs_its_machine_type(driver: &QemuDriver, guest: &GuestSpec) {
     let recorded = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, recorded.replace("pc-q35-", "pc-q35-9")).unwrap();
     let refused = driver.prepare(guest).await.unwrap_err();
-    assert!(matches!(&refused, Error::Host(why) if why.contains("set hardware.version")), "{refused}");
+    assert!(matches!(&refused, Error::Host(why) if why.contains("change hardware.version")), "{refused}");
     driver.prepare(&renewed).await.unwrap();
     std::fs::write(&path, recorded).unwrap();
     driver.prepare(guest).await.unwrap();

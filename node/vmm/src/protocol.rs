@@ -245,6 +245,6 @@ mod tests {
             |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("CPUID 7.0:ebx".into(), bits)].into() };
         assert_eq!(of("a", 0b01).lacking(&of("a", 0b11)), None);
         assert!(of("a", 0b11).lacking(&of("a", 0b01)).unwrap().ends_with("(CPUID 7.0:ebx, 0x2)"));
-        assert!(of("a", 0).lacking(&of("b", 0)).unwrap().contains("is from \"b\""));
+        assert!(of("a", 0).lacking(&of("b", 0)).unwrap().contains("vendor is \"b\""));
     }
 }

@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(findings(|_| {}), []);
         let cases: [(Change, &str); 9] = [
             (|b| b.ports.get_mut("p1").unwrap().chassis = None, "eth0 of c1 is not plugged in"),
-            (|b| b.ports.get_mut("p1").unwrap().chassis = Some("ch2".into()), "eth0 of c1 is plugged in on node2, and"),
+            (|b| b.ports.get_mut("p1").unwrap().chassis = Some("ch2".into()), "eth0 of c1 is plugged in on node2, but"),
             (|b| b.ports.get_mut("p2").unwrap().up = false, "eth0 of c2 is plugged in and not up"),
             (|b| drop(b.ports.remove("p2")), "eth0 of c2 is not in the southbound"),
             (|b| b.chassis.get_mut("ch2").unwrap().mappings.clear(), "node2 has no bridge for the uplink up"),

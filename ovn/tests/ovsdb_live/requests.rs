@@ -229,7 +229,7 @@ async fn an_unsuitable_database_is_not_used() {
     let mut wanted = options();
     wanted.needs = vec![("Logical_Switch".into(), vec!["name".into(), "colour".into()]), ("Tier".into(), Vec::new())];
     let error = session(vec![server.remote()], wanted).connected(SECOND).await.unwrap_err().to_string();
-    assert!(error.contains("lacks Logical_Switch.colour, Tier"), "{error}");
+    assert!(error.contains("is missing Logical_Switch.colour, Tier"), "{error}");
     let mut wanted = options();
     wanted.database = "Elsewhere".into();
     wanted.deadline = SECOND;

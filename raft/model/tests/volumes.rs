@@ -334,26 +334,9 @@ fn a_disk_gets_no_content_that_is_larger() {
 }
 
 #[test]
-fn an_instance_stays_where_its_volumes_are() {
+fn a_new_instance_is_placed_where_its_volumes_are() {
     let mut world = World::new();
-    world.0.feature_level = 2;
     world.made(volume(1, "data"));
-    world.ok(world.attach("a", Some(&mount("data"))));
-    let Instance { id: instance, project, name, spec, .. } = world.get("a").clone();
-    let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
-    let away = |to| {
-        let plan = plan.clone();
-        Command::Instance(InstanceCommand::Move { id: instance, to, plan, expect: None })
-    };
-    assert!(world.refused(away(Some(B))).to_string().contains("storage volume data is on node1"));
-    world.ok(away(None));
-    let assign = InstanceCommand::AssignMove { id: instance, target_epoch: Epoch(2), node: B };
-    assert!(world.refused(Command::Instance(assign)).to_string().contains("storage volume data is on node1"));
-    // What has the same name there is another volume.
-    world.made(Volume { home: B, ..volume(2, "data") });
-    let assign = InstanceCommand::AssignMove { id: instance, target_epoch: Epoch(2), node: B };
-    assert!(world.refused(Command::Instance(assign)).to_string().contains("storage volume data is on node1"));
-    world.ok(delete(2));
     let mut new = testing::instance("b");
     new.spec.devices.insert("data".into(), map(&mount("data")));
     let id = new.id;

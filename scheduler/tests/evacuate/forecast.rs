@@ -93,7 +93,7 @@ fn a_forecast_says_that_vms_may_have_to_restart() {
     for (id, may_restart) in [(container, false), (vm, true)] {
         let told = told.iter().find(|told| told.id == id).unwrap();
         assert!(told.to.is_some() && told.guest == Guest::RunsOn, "{told:?}");
-        assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("started again")), may_restart, "{told:?}");
+        assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("restarted")), may_restart, "{told:?}");
     }
     // With a TPM, that is certain.
     world.0.instances.get_mut(&vm).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));

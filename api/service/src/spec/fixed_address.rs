@@ -82,7 +82,7 @@ mod tests {
         let at = Timestamp(1);
         present.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
         let late = told(&present, "eth0", "ipv4.address", "10.1.0.6");
-        assert!(late.starts_with("device eth0: the instance gets 10.1.0.6 when it next "), "{late}");
+        assert!(late.starts_with("device eth0: the instance gets 10.1.0.6 with its next DHCP request"), "{late}");
         assert_eq!(told(&present, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");
         assert_eq!(told(&present, "eth1", "ipv4.address", "10.1.0.7"), "", "a new interface asks at once");
     }

@@ -102,7 +102,7 @@ mod tests {
         let wanted = [("migration.stateful", "true")];
         let refused = vm(&wanted, DISK);
         let why = check(&refused, None).unwrap_err().to_string();
-        assert!(why.starts_with("devices.data: keeps the memory"), "{why}");
+        assert!(why.starts_with("devices.data: prevents saving"), "{why}");
         assert!(check(&refused, Some(&vm(&[], DISK))).is_err(), "the key is new");
         assert!(check(&refused, Some(&refused)).is_ok(), "it was there before");
         let readonly = [DISK, &[("readonly", "true")]].concat();

@@ -74,7 +74,7 @@ fn unsuitable_servers_are_dropped() {
     assert_eq!(handshake(&good, &json!({"id": 2, "result": null, "error": "unknown database"})), Ok(()));
     assert!(handshake(&good, &answer(server(true, false))).unwrap_err().contains("leader"));
     assert!(handshake(&good, &answer(server(false, true))).unwrap_err().contains("lost the connection to its cluster"));
-    assert!(handshake(&schema(&json!({})), &answer(server(true, true))).unwrap_err().contains("lacks T.name"));
+    assert!(handshake(&schema(&json!({})), &answer(server(true, true))).unwrap_err().contains("is missing T.name"));
     let none = json!({"id": 1, "result": null, "error": {"error": "unknown database", "details": "D"}});
     assert!(handshake(&none, &answer(server(true, true))).unwrap_err().contains("unknown database"));
 }

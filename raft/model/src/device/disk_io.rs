@@ -72,7 +72,7 @@ impl DiskIo {
 pub fn not_raw(source: &Path) -> Option<String> {
     let ending = source.extension()?;
     let format = ["qcow2", "vdi", "vhdx", "vmdk"].into_iter().find(|format| ending.eq_ignore_ascii_case(format))?;
-    Some(format!("the machine would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
+    Some(format!("the VM would see the {format} file itself: convert it with `qemu-img convert -O raw`"))
 }
 
 /// Refuses such settings for a directory or file, which no guest sees as a disk.

@@ -6,7 +6,6 @@
 use super::{Content, Volume};
 use crate::device::VolumeDisk;
 use crate::instance::{Instance, Kind, Spec};
-use crate::level::LEVEL_9;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, VolumeId, VolumeName};
 
 impl ClusterState {
@@ -15,7 +14,7 @@ impl ClusterState {
     pub fn volumes_to_carry(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
         let Some((home, _)) = instance.placement.home() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
-        if self.feature_level < LEVEL_9 || self.volumes.is_empty() {
+        if self.volumes.is_empty() {
             return Vec::new();
         }
         let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&Volume> {
@@ -91,7 +90,7 @@ impl ClusterState {
             let volume = self.volume_on(home, &instance.project, &device.1)?;
             let name = &volume.name;
             if volume.content == Content::Files {
-                return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
+                return Some(format!("storage volume {name} holds files, which a running VM cannot take along"));
             }
             let is_same = carried.contains(&volume) && planned.contains(device);
             (!is_same).then(|| format!("it would not keep storage volume {name} as it has it now"))

@@ -2,7 +2,6 @@
 
 use basalt_model::command::{InstanceCommand, MemberCommand, VolumeCommand};
 use basalt_model::instance::{Instance, Kind, MovePlan};
-use basalt_model::level::LEVEL_9;
 use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, Report, Volume, Work};
@@ -169,17 +168,4 @@ fn the_removal_of_a_member_ends_the_move() {
         // Otherwise what has come may be the last copy.
         assert_eq!((world.0.volumes.contains_key(&id(1)), world.0.may_remove(id(1), Epoch(2))), (stays, stays));
     }
-}
-
-#[test]
-fn members_of_earlier_releases_carry_nothing() {
-    let mut world = World::attached();
-    world.0.feature_level = 2;
-    assert!(world.refused(world.away("a", Some(B))).to_string().contains("detach it first"));
-    world.ok(world.away("a", None));
-    assert!(world.0.volume_moves.is_empty());
-    // The last member is upgraded before the leader has chosen.
-    world.0.feature_level = LEVEL_9;
-    let assign = InstanceCommand::AssignMove { id: world.get("a").id, target_epoch: Epoch(2), node: B };
-    assert!(world.refused(Command::Instance(assign)).to_string().contains("detach it first"));
 }

@@ -107,7 +107,7 @@ mod tests {
         for (here, why) in [
             (Description { qemu: (8, 2), ..there.clone() }, "does not know the machine type pc-q35-9.1"),
             (Description { vsock: "none".into(), ..there.clone() }, "vsock"),
-            (Description { processor: Some(processor("AMD", "sse", 43)), ..there.clone() }, "lacks avx"),
+            (Description { processor: Some(processor("AMD", "sse", 43)), ..there.clone() }, "does not support avx"),
             (
                 Description { processor: Some(processor("AMD", "sse avx", 39)), ..there.clone() },
                 "of 39 bits, not of 43",

@@ -58,13 +58,13 @@ fn formats_are_known_by_their_content() {
 fn a_disk_that_is_not_whole_is_refused() {
     let directory = Directory(tempfile::tempdir().unwrap());
     let disks: [(&[Field], &str); 8] = [
-        (&[QCOW2, (8, b"\0\0\0\0\0\0\x02\0")], "changes of another"),
+        (&[QCOW2, (8, b"\0\0\0\0\0\0\x02\0")], "differencing disk"),
         (&[QCOW2, (32, b"\0\0\0\x02")], "encrypted"),
         (&[QCOW2, (72, b"\0\0\0\0\0\0\0\x04")], "data in another file"),
-        (&[SPARSE, SIZE, (600, b"parentFileNameHint=\"/etc/hostname\"")], "changes of another"),
+        (&[SPARSE, SIZE, (600, b"parentFileNameHint=\"/etc/hostname\"")], "differencing disk"),
         // QEMU would take the whole disk from the files that its text names.
-        (&[SPARSE, (512, b"RW 1 FLAT \"/etc/hostname\" 0")], "changes of another"),
-        (&[VHD_END, (4096 - 512 + 60, b"\0\0\0\x04")], "changes of another"),
+        (&[SPARSE, (512, b"RW 1 FLAT \"/etc/hostname\" 0")], "differencing disk"),
+        (&[VHD_END, (4096 - 512 + 60, b"\0\0\0\x04")], "differencing disk"),
         (&[(0, b"\x1f\x8b")], "unpack it first"),
         (&[(0, b"VMA\0")], "vma extract"),
     ];

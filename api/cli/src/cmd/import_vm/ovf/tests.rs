@@ -77,7 +77,7 @@ fn what_cannot_be_imported_is_refused() {
     let system = "<VirtualSystem ovf:id=\"lab\">";
     for (old, new, why) in [
         ("Envelope", "Machine".to_owned(), "not an OVF"),
-        (system, format!("<VirtualSystem/>{system}"), "2 machines"),
+        (system, format!("<VirtualSystem/>{system}"), "2 VMs"),
         (file, format!("{file} ovf:compression=\"gzip\""), "compressed"),
         (file, format!("{file} ovf:chunkSize=\"1000\""), "split into chunks"),
         ("ovf:fileRef=\"file1\"", "ovf:fileRef=\"file7\"".to_owned(), "which file"),

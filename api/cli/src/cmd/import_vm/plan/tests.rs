@@ -147,8 +147,8 @@ fn keys_are_carried_over_or_named() {
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
     let told = [
         "omitted: not supported by this server: boot.autostart",
-        "disk a is no longer read-only: a root disk cannot be",
-        "disk c is no longer read-only: a disk on sata cannot be",
+        "disk a is no longer read-only: a root disk cannot be read-only",
+        "disk c is no longer read-only: a disk on sata cannot be read-only",
         "omitted: not supported by this server: the TPM",
     ];
     assert_eq!(warnings, told);
