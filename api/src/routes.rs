@@ -7,6 +7,7 @@ mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod image;
 pub(crate) mod instance;
+mod instance_resource;
 mod migration;
 mod moves;
 mod network;
@@ -15,6 +16,7 @@ mod pool;
 mod profile;
 mod project;
 pub(crate) mod server;
+mod volume_resource;
 
 pub use backup::describe as describe_backup;
 

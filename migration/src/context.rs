@@ -15,13 +15,11 @@ use basalt_step::StepError;
 use basalt_transfer::volume;
 use tokio::sync::SemaphorePermit;
 
-use crate::downtime::Downtimes;
-use crate::failover::fencing::Guarded;
 use crate::lease::Leases;
 use crate::lease::guard::Guard;
 use crate::metrics::Metrics;
 use crate::pause_lock::Paused;
-use crate::source::vm::OutgoingMigrations;
+use crate::state::{Downtimes, Guarded, OutgoingMigrations};
 use crate::vm_transport::VmTransport;
 
 /// The agent of this member.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_model::InstanceId;
@@ -19,21 +19,10 @@ use basalt_pools::Pools;
 use basalt_port::Downtime;
 
 use crate::context::Context;
+use crate::state::{Downtimes, Timeline};
 
 /// Length of each file in bytes: more than the largest numbers need.
 const LENGTH: usize = 128;
-
-/// Guests that are being moved here, from the moment they must stop on their source members.
-#[derive(Debug, Default)]
-pub struct Downtimes(Mutex<BTreeMap<InstanceId, Timeline>>);
-
-#[derive(Debug, Clone, Copy)]
-struct Timeline {
-    begun: Instant,
-    /// A VM that is only paused is never down, and nothing is copied after that.
-    down: Option<Instant>,
-    copied: Option<Instant>,
-}
 
 impl Timeline {
     /// Returns the parts of a downtime that ends `now`. `start` is when the start of the guest began; one that was only paused

@@ -24,6 +24,7 @@ mod pause_lock;
 mod precopy;
 pub mod source;
 pub mod standby;
+mod state;
 pub mod target;
 pub mod vm_transport;
 

@@ -36,17 +36,21 @@ mod trees;
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use basalt_model::{MemberName, PoolName, keys};
-use basalt_runtime::spawn_blocking;
+use basalt_runtime::{CommandRunner, spawn_blocking};
 
+use self::temp::UnusedDirectories;
 use crate::memory::Memory;
 use crate::{Error, StorageHost};
 pub(crate) use limits::Limits;
 use stamp::PoolStamp;
-pub(crate) use store::{DirStore, make_empty};
+pub(crate) use store::make_empty;
 use trees::PlainDirectories;
 pub(crate) use trees::{Abilities, Trees};
 
@@ -263,4 +267,24 @@ pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     std::fs::DirBuilder::new().recursive(true).mode(0o711).create(path)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
+}
+
+/// A pool in a directory. See the module's head for the layout.
+#[derive(Debug, Clone)]
+pub(crate) struct DirStore {
+    inner: Arc<Inner>,
+    /// Keeps other state directories from taking over the pool. Some network file systems have no locks.
+    _lock: Option<Arc<File>>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    pool: PoolName,
+    base: PathBuf,
+    idmap_mounts: bool,
+    runner: Arc<dyn CommandRunner>,
+    /// Number of the next directory in `tmp`.
+    temps: AtomicU64,
+    unused: UnusedDirectories,
+    abilities: Abilities,
 }

@@ -17,6 +17,7 @@
 
 pub mod archive;
 pub mod codec;
+pub mod error;
 mod gzip;
 mod limits;
 mod lz4;
@@ -31,10 +32,13 @@ mod store;
 pub mod tarball;
 pub mod unpack;
 
+use crate::Progress;
+use std::path::Path;
 use std::path::PathBuf;
 
+pub use self::scan::inspect;
 pub use limits::Limits;
-pub use metadata::{ImageMetadata, inspect};
+pub use metadata::ImageMetadata;
 pub use squashfs::readable as squashfs_readable;
 pub use store::{ImageInfo, ImageStore, Import};
 
@@ -47,4 +51,16 @@ pub struct ImageFiles {
     pub metadata: PathBuf,
     /// The root of a split image.
     pub rootfs: Option<PathBuf>,
+}
+
+/// An image to unpack, and its target.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Job<'a> {
+    /// The pool, for errors.
+    pub(crate) place: &'a str,
+    pub(crate) files: &'a ImageFiles,
+    /// An empty directory that nobody else knows.
+    pub(crate) into: &'a Path,
+    pub(crate) limits: Limits,
+    pub(crate) progress: &'a Progress,
 }

@@ -123,7 +123,7 @@ async fn fill(place: &str, build: &mut dyn Build, mut reader: block::Reader) -> 
 /// Whether an extended attribute is sent: those that only affect the guest, or overlay file systems that a guest
 /// mounts.
 pub fn is_sent_xattr(name: &[u8]) -> bool {
-    crate::image::unpack::is_guest_xattr(name) || name.starts_with(b"trusted.overlay.")
+    crate::image::pack::is_guest_xattr(name) || name.starts_with(b"trusted.overlay.")
 }
 
 /// An error while reading a stream: the stream is at fault, unless the system reports an error.

@@ -33,6 +33,7 @@
 mod argv;
 mod branches;
 mod build;
+mod cut;
 mod daemon;
 mod follow;
 mod images;
@@ -50,13 +51,17 @@ mod streams;
 mod vdev;
 mod zvol;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_model::PoolName;
+use basalt_model::{PoolName, VolumeId};
+use tokio::sync::{Mutex, RwLock};
 
+use self::argv::Flavour;
+use self::names::Names;
+use self::run::Zfs;
+use self::snapshots::ViewClone;
 use crate::{Error, Native, StorageHost, Store};
-use daemon::Flavour;
 pub(crate) use daemon::probe;
 pub(crate) use open::{grow, remove, take};
 
@@ -72,4 +77,23 @@ pub(crate) async fn open(
         Flavour::Fuse => None,
     };
     Ok(Store { native, ..Store::new(driver) })
+}
+
+/// A pool on ZFS. See the module's head for the layout. Clones are the same pool.
+#[derive(Debug, Clone)]
+pub(crate) struct ZfsStore {
+    zfs: Zfs,
+    names: Names,
+    /// Locked for reading to create clones, for writing to move or remove datasets without clones.
+    origins: Arc<RwLock<()>>,
+    /// Volumes with an unfinished change of an earlier call.
+    unfinished: Arc<std::sync::Mutex<BTreeSet<VolumeId>>>,
+    /// Locked while another dataset becomes a volume.
+    exchanging: Arc<Mutex<()>>,
+    /// Views that are no longer read.
+    released: Arc<std::sync::Mutex<Vec<ViewClone>>>,
+    /// Only one image is unpacked at a time; others can be cloned meanwhile.
+    unpacking: Arc<Mutex<()>>,
+    /// Size of the blocks of new volumes and images, unless they have one of their own.
+    block_size: Option<u64>,
 }

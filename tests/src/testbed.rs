@@ -150,7 +150,8 @@ impl Testbed {
         let mut node = Node::new(&self.slot, number, netns, address, options)?;
         if let Some(central) = &self.central {
             self.fabric.plug_for_ovn(number)?;
-            let switch = Switch::start(self.slot.dir(), &node, self.fabric.tunnel(number), central);
+            let on = ovn::Namespaces { name: node.name.clone(), netns: node.netns.clone(), holder: node.holder() };
+            let switch = Switch::start(self.slot.dir(), on, self.fabric.tunnel(number), central);
             node.set_switch(switch.with_context(|| format!("the switch of node {number}"))?);
         }
         node.configure(options)?;

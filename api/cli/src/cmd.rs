@@ -27,6 +27,7 @@ pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod property;
 pub(crate) mod publish;
+mod put_instance;
 pub(crate) mod query;
 pub(crate) mod rebuild;
 pub(crate) mod recover;

@@ -31,6 +31,7 @@ use http::HeaderValue;
 use http::header::CONTENT_DISPOSITION;
 use serde_json::Map;
 
+use super::{instance_resource, volume_resource};
 use crate::call::Call;
 use crate::error::Error;
 use crate::render;
@@ -72,7 +73,7 @@ impl Owner {
     fn url(&self) -> String {
         match self {
             Owner::Instance(instance) => format!("/1.0/instances/{}", instance.name),
-            Owner::Volume(volume) => super::pool::volume::url(volume),
+            Owner::Volume(volume) => volume_resource::url(volume),
         }
     }
 
@@ -96,7 +97,7 @@ impl Owner {
     /// Returns the parameters of an operation, which is in the project of the request: the client follows the events of that.
     fn operation(&self, call: &Call, description: &'static str, name: &BackupName) -> New {
         let resources = match self {
-            Owner::Instance(instance) => super::instance::instance_resources(&instance.name),
+            Owner::Instance(instance) => instance_resource::instance_resources(&instance.name),
             Owner::Volume(_) => vec![("storage_volumes", self.url())],
         };
         New {

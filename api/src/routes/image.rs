@@ -4,6 +4,7 @@ pub(crate) mod alias;
 pub(crate) mod export;
 mod here;
 mod publish;
+mod register;
 mod scope;
 mod secret;
 pub(crate) mod source;

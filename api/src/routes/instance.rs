@@ -1,5 +1,6 @@
 //! Instances: list, get, update, rename, delete.
 
+mod adapt;
 mod address;
 mod backup;
 mod console;
@@ -8,12 +9,15 @@ pub(crate) mod create;
 mod delete;
 mod exec;
 mod files;
+mod find_snapshot;
 mod home;
+mod image_source;
 pub(super) mod import;
 mod logs;
 mod memory;
 mod metadata;
 pub(crate) mod migrate;
+pub(super) mod new_instance;
 mod petname;
 mod rebuild;
 mod refresh;
@@ -27,6 +31,7 @@ mod volatile;
 
 pub(super) use delete::may_be_deleted;
 
+use super::instance_resource::instance_resources;
 use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
@@ -140,11 +145,6 @@ impl Call {
             ..New::default()
         }
     }
-}
-
-/// Returns the URLs of an instance, without `?project=`: lxc takes everything after the last slash as the name.
-pub(super) fn instance_resources(name: &InstanceName) -> Vec<(&'static str, String)> {
-    vec![("instances", format!("/1.0/instances/{name}")), ("containers", format!("/1.0/containers/{name}"))]
 }
 
 async fn list(call: Call) -> Reply {

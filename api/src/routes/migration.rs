@@ -9,7 +9,7 @@
 
 pub(super) mod receive;
 
-use basalt_model::Timestamp;
+use basalt_model::{SnapshotName, Timestamp};
 use basalt_port::PortError;
 use basalt_port::migration::{Incoming, Offered, Payload, Peer, Telling, Way};
 use basalt_service::operation::{Handle, New};
@@ -21,7 +21,6 @@ use crate::auth::Lease;
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::instance::import::snapshot_name;
 
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "fs_progress";
@@ -129,6 +128,13 @@ pub(super) fn is_same(offered: &Offered, name: &str, created_at: Timestamp) -> b
     let second = |at: Timestamp| at.0 / 1_000_000;
     let called = snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name);
     called && (offered.created_at == Timestamp::NEVER || second(offered.created_at) == second(created_at))
+}
+
+/// Returns the name of a snapshot, with hyphens for what it cannot hold here.
+pub(in crate::routes) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
+    let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
+    let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();
+    SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@
 //! That also holds for paused guests, which lose what they have in memory, as others do.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use basalt_driver::Error;
@@ -22,19 +22,12 @@ use basalt_step::{Pass, StepError};
 
 use crate::context::{Agent, Context};
 use crate::lease::rules::Permission;
+use crate::state::Guarded;
 
 /// Time between two orders.
 const TICK: Duration = Duration::from_secs(1);
 /// How long this program has to get a lease if no guard is left from the one before.
 const GRACE: Duration = Duration::from_secs(5);
-
-/// Guests that the guard knows.
-#[derive(Debug, Default)]
-pub struct Guarded {
-    guests: Mutex<BTreeSet<InstanceId>>,
-    /// Whether the agent works on instances: it waits for a quorum first.
-    has_begun: AtomicBool,
-}
 
 impl Guarded {
     pub fn begin(&self) {

@@ -10,8 +10,7 @@
 //! **Failure.** Only this module reports a VM as sent, so until then it may resume here. A restarted agent does not
 //! know what its predecessor reported: it has the migration aborted first, and the next pass resumes the VM.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use basalt_driver::{ByteStream, InstanceDriver, Lines, Sending, State};
@@ -27,6 +26,7 @@ use tokio::time::timeout;
 
 use crate::context::{Agent, Context, over};
 use crate::precopy::Copying;
+use crate::state::Connected;
 use crate::vm_transport::{Line, OutgoingId, written_volumes};
 
 /// Delay between attempts to reach the cluster.
@@ -39,18 +39,6 @@ const LEAST: Duration = Duration::from_millis(200);
 const BREAK: Duration = Duration::from_millis(200);
 /// Attempts to resume a VM. Its engine may be busy, and nothing else would resume it.
 const ATTEMPTS: usize = 5;
-
-type Connected = BTreeMap<Line, Box<dyn ByteStream>>;
-
-/// Connections of VMs whose other connections are still missing.
-#[derive(Default)]
-pub struct OutgoingMigrations(Mutex<BTreeMap<OutgoingId, Connected>>);
-
-impl std::fmt::Debug for OutgoingMigrations {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("Departures")
-    }
-}
 
 /// Returns the connections of a VM that writes to these `volumes`. `None` if the target has opened different ones.
 fn lines(mut connected: Connected, volumes: Vec<String>) -> Option<Lines> {

@@ -17,6 +17,7 @@ pub(super) mod observe;
 pub mod plan;
 mod requirements;
 mod revive;
+mod root;
 pub mod sample;
 pub mod shutdown;
 mod snapshot;

@@ -25,7 +25,8 @@ use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use tokio::sync::mpsc;
 
-pub use host::{FakeHost, Op};
+pub use self::slot::Op;
+pub use host::FakeHost;
 
 use crate::{
     Disk, Error, Event, ExecRequest, GuestAccess, GuestIo, GuestProcess, GuestSpec, GuestStatus, InstanceDriver, Links,

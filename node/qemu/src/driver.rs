@@ -19,6 +19,7 @@ mod screen;
 mod start;
 mod stop;
 mod usage;
+mod vm_record;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -45,12 +46,12 @@ use basalt_runtime::{CommandRunner, Task, chain, spawn};
 use basalt_vm::{Options, VmEngine, console};
 use tokio::sync::{OnceCell, mpsc};
 
+use self::vm_record::VmRecord;
 use crate::accelerator::{self, Accelerator};
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, QueryStatus, RunState};
 use contact::Sought;
-use discover::VmRecord;
 use events::Listeners;
 use pause::Calls;
 

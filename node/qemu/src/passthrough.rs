@@ -20,10 +20,10 @@ use basalt_model::InstanceId;
 use basalt_model::device::Passthrough;
 use basalt_model::hardware::PciAddress;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use serde::{Deserialize, Serialize};
 
 use claim::Claims;
 pub(crate) use pci::PciDevice;
-pub(crate) use usb::UsbDevice;
 
 /// Where the kernel shows hardware.
 const SYSFS: &str = "/sys";
@@ -156,4 +156,15 @@ fn check_unused(sysfs: &Path, device: &Path) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// A device, until it is unplugged from the host: it then comes back with another number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsbDevice {
+    /// Name of the device in the instance's configuration.
+    pub(crate) name: String,
+    /// What the kernel calls its socket: `1-2.4`.
+    socket: String,
+    bus: u16,
+    number: u16,
 }

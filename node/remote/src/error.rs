@@ -4,8 +4,6 @@ use basalt_port::PortError;
 use basalt_step::user_error::answer;
 use basalt_storage::ErrorKind;
 
-use crate::url::Url;
-
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The URL, or the address behind it, is not allowed.
@@ -27,15 +25,15 @@ pub enum Error {
 }
 
 impl Error {
-    pub fn refused(url: &Url, why: impl ToString) -> Self {
+    pub fn refused(url: &impl ToString, why: impl ToString) -> Self {
         Error::Refused { url: url.to_string(), why: why.to_string() }
     }
 
-    pub(super) fn unreachable(url: &Url, why: impl ToString) -> Self {
+    pub(super) fn unreachable(url: &impl ToString, why: impl ToString) -> Self {
         Error::Unreachable { url: url.to_string(), why: why.to_string() }
     }
 
-    pub fn broken(url: &Url, why: impl ToString) -> Self {
+    pub fn broken(url: &impl ToString, why: impl ToString) -> Self {
         Error::Broken { url: url.to_string(), why: why.to_string() }
     }
 }

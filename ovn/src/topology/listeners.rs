@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use basalt_model::network::balance::{HealthCheck, Transport};
+use basalt_model::network::subnet;
 
 use super::facts::{Listener, Network};
 use crate::nb::{Rows, Table};
@@ -70,7 +71,7 @@ impl Balancer<'_> {
 
     /// Only backends that are interfaces of ours are checked; OVN cannot check others.
     fn add_health_checks(&self, rows: &mut Rows, key: &str, vips: &BTreeMap<String, Vec<String>>, check: HealthCheck) {
-        let Some(from) = self.net.gateway4.map(basalt_model::network::check::checker4) else { return };
+        let Some(from) = self.net.gateway4.map(subnet::checker4) else { return };
         for port in &self.net.ports {
             let Some(ip) = port.ipv4.filter(|ip| self.listener.leads_to((*ip).into())) else { continue };
             rows.add(Table::LoadBalancer, key).put("ip_port_mappings", ip.to_string(), format!("{}:{from}", port.name));

@@ -20,6 +20,7 @@ pub mod check;
 pub mod cluster;
 pub mod disk;
 mod entry;
+mod family_names;
 pub mod forward;
 pub mod gpu;
 pub mod instance;
@@ -44,9 +45,10 @@ pub mod zone_record;
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use self::entry::Kinds;
 use check::Takes;
 pub use entry::Entry;
-pub use kinds::{Kinds, check_kind, ignored};
+pub use kinds::{check_kind, ignored};
 pub(crate) use nearest::hint;
 
 type Config = BTreeMap<String, String>;

@@ -15,6 +15,7 @@ pub(crate) mod nic;
 pub mod own;
 pub mod peer;
 pub mod port;
+pub mod subnet;
 pub mod tunnel;
 pub mod zone;
 

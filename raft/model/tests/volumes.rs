@@ -10,12 +10,11 @@ mod world;
 use basalt_model::command::{
     InstanceCommand, MemberCommand, PoolCommand, ProjectCommand, VolumeCommand, WarningCommand,
 };
-use basalt_model::instance::{self, Instance, Intent, MovePlan, Placement};
+use basalt_model::instance::{self, Instance, Intent, Placement};
 use basalt_model::level::LEVEL_9;
 use basalt_model::pool::{Pool, PoolKind};
 use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage as Taken};
-use basalt_model::target::Target;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, CopyOf, Job, Origin, Report, Stage, Volume, Work};
 use basalt_model::warning::{Cause, Kind};

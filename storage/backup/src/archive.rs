@@ -21,16 +21,18 @@
 mod btrfs;
 mod layout;
 pub mod owners;
+mod part;
 mod read;
 mod restore;
 mod streams;
 mod write;
 
+pub use self::part::Part;
 pub use layout::Subject;
 pub use read::BackupFile;
 pub use restore::{Contents, Snapshot};
 pub use streams::Streams;
-pub use write::{Export, Part};
+pub use write::Export;
 
 use basalt_storage::image::pack::Fidelity;
 use basalt_storage::transfer::is_sent_xattr;

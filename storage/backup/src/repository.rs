@@ -32,6 +32,7 @@ mod parts;
 mod restore;
 mod save;
 
+use crate::store::WHAT;
 use std::sync::Arc;
 
 use basalt_model::VolumeId;
@@ -44,8 +45,6 @@ pub use key::Key;
 pub use manifest::{Manifest, Saved};
 pub use save::{Draft, Source};
 
-/// What the place is called in errors.
-pub(crate) const WHAT: &str = "backup target";
 /// The first object.
 const HEAD: &str = "basalt-vault";
 const OTHER_KEY: &str = "was made with another key: use the original key of these backups";

@@ -35,3 +35,6 @@ pub trait ObjectStore: Send + Sync + Debug {
     /// Removes a directory with everything in it; a missing one is a success.
     async fn clear(&self, directory: &str) -> Result<(), Error>;
 }
+
+/// What the place is called in errors.
+pub(crate) const WHAT: &str = "backup target";

@@ -16,10 +16,10 @@ use basalt_model::SnapshotId;
 use uuid::Uuid;
 
 use super::cancellation::Cancellation;
-use super::make_directory;
 use super::stamp::{SnapshotStamp, VolumeStamp};
-use super::store::{DirStore, Inner, make_empty};
+use super::store::make_empty;
 use super::temp::TempDirectory;
+use super::{DirStore, Inner, make_directory};
 use crate::{Attached, Build, Error, Guid, NewVolume, ROOTFS, disk, filesystem, shift};
 
 /// Names the origin of a volume that is made from other content, in errors.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use basalt_model::Fingerprint;
 
-use super::store::{DirStore, Inner};
-use crate::image::{ImageFiles, Limits, unpack};
+use super::{DirStore, Inner};
+use crate::image::{self, ImageFiles, Limits, unpack};
 use crate::{Error, Images, Progress, filesystem};
 
 #[async_trait]
@@ -28,7 +28,7 @@ impl Images for DirStore {
         };
         let temp = self.blocking("prepare image", make).await?;
         let limits = self.blocking("measure pool", |inner| inner.limits()).await?;
-        let job = unpack::Job { place: &place, files, into: &temp, limits, progress };
+        let job = image::Job { place: &place, files, into: &temp, limits, progress };
         let unpacked = unpack::unpack(&*self.inner.runner, job).await;
         let fp = fp.clone();
         self.blocking("store image", move |inner| {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use basalt_model::VolumeId;
 
-use super::store::Inner;
+use super::Inner;
 use crate::{Content, Error, NewVolume, filesystem};
 
 /// The limits of a file system, each for all files in one directory. Everything here blocks.

@@ -12,8 +12,8 @@ use basalt_model::VolumeId;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
+use super::Inner;
 use super::stamp::{VolumeStamp, owner};
-use super::store::Inner;
 use crate::{Attached, Content, Error, NewVolume, Owner};
 
 /// Extension of a volume that was moved aside.

@@ -7,9 +7,8 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
 use super::cancellation::Cancellation;
-use super::make_directory;
 use super::stamp::{STAMPS, SnapshotStamp};
-use super::store::{DirStore, Inner};
+use super::{DirStore, Inner, make_directory};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem, shift};
 
 #[async_trait]

@@ -1,45 +1,22 @@
 //! The volumes of a dir pool.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, InstanceId, PoolName, VolumeId};
 use basalt_runtime::{CommandRunner, spawn_blocking};
 
-use super::Base;
 use super::cancellation::Cancellation;
 use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, owner};
-use super::temp::UnusedDirectories;
-use super::trees::{Abilities, allocated};
+use super::trees::allocated;
+use super::{Base, DirStore, Inner};
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, Initial, NewVolume, Origin, Owner, ROOTFS, Space, Volumes, disk,
     filesystem,
 };
-
-/// A pool in a directory. See the module's head for the layout.
-#[derive(Debug, Clone)]
-pub(crate) struct DirStore {
-    pub(super) inner: Arc<Inner>,
-    /// Keeps other state directories from taking over the pool. Some network file systems have no locks.
-    _lock: Option<Arc<File>>,
-}
-
-#[derive(Debug)]
-pub(super) struct Inner {
-    pub(super) pool: PoolName,
-    pub(super) base: PathBuf,
-    pub(super) idmap_mounts: bool,
-    pub(super) runner: Arc<dyn CommandRunner>,
-    /// Number of the next directory in `tmp`.
-    pub(super) temps: AtomicU64,
-    pub(super) unused: UnusedDirectories,
-    pub(super) abilities: Abilities,
-}
 
 impl DirStore {
     /// Opens a prepared directory and removes incomplete objects of an earlier run. Blocks.

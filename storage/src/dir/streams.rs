@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::build::DirBuild;
 use super::cancellation::Cancellation;
 use super::stamp::SnapshotStamp;
-use super::store::{DirStore, Inner};
+use super::{DirStore, Inner};
 use crate::transfer::{self, Label, Source};
 use crate::{Attached, Build, Built, Error, NewVolume, Point, Progress, ROOTFS, Selection, Snapshots, Streams, shift};
 

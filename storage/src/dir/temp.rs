@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::make_directory;
-use super::store::{DirStore, Inner};
+use super::{DirStore, Inner, make_directory};
 use crate::Error;
 
 /// A directory in `tmp` that outlives calls. Once nobody uses it, the next call that measures the pool or needs space

@@ -6,7 +6,6 @@ use std::io::Read;
 use basalt_model::Timestamp;
 use serde::Deserialize;
 
-use super::{ImageFiles, Limits, scan};
 use crate::Error;
 
 /// Larger files are refused unread.
@@ -38,11 +37,6 @@ struct Raw {
 
 /// Plain values are text as written: the release `22.10` is not the number 22.1. One without a value is empty.
 pub(super) type Texts = BTreeMap<String, Option<String>>;
-
-/// Reads a whole image, and returns its metadata. Blocks.
-pub fn inspect(files: &ImageFiles) -> Result<ImageMetadata, Error> {
-    Ok(scan::whole(files, &Limits::default())?.metadata)
-}
 
 /// Reads and parses `metadata.yaml` from a stream.
 pub(super) fn read(stream: &mut dyn Read) -> Result<ImageMetadata, Error> {

@@ -10,7 +10,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::archive::{Archive, Entry, Kind, Layout};
-use super::unpack::is_guest_xattr;
 use crate::Progress;
 use crate::confined::{Node, NodeKind, Tree, Visit};
 use crate::copy::next_data;
@@ -162,4 +161,10 @@ fn copy(file: &File, mut at: u64, end: u64, out: &mut dyn Write) -> io::Result<(
         at += got as u64;
     }
     Ok(())
+}
+
+/// Whether an extended attribute only affects the guest.
+pub(crate) fn is_guest_xattr(name: &[u8]) -> bool {
+    name.starts_with(b"user.")
+        || [&b"security.capability"[..], b"system.posix_acl_access", b"system.posix_acl_default"].contains(&name)
 }

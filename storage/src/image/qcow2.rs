@@ -15,8 +15,8 @@ use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 use rustix::process::Signal;
 use serde::Deserialize;
 
+use super::error;
 use super::rules::Rules;
-use super::scan;
 use crate::Error;
 
 /// Number of bytes of a file that are checked.
@@ -120,7 +120,7 @@ pub(super) async fn unpack(
     };
     let measured: Measured = serde_json::from_slice(&measured.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
-    rules.count(measured.required).map_err(scan::refused)?;
+    rules.count(measured.required).map_err(error::refused)?;
     match runner.run(convert(source, target, header.size)).await {
         Ok(_) => Ok(()),
         Err(error) => Err(fault_of(source, "unpack disk", error).await),

@@ -1,5 +1,6 @@
 //! Reads the archives of an image member by member, by the rules. Without unpacking, this is the check of an upload.
 
+use super::error::{IMAGE, broken, refused};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
@@ -11,9 +12,6 @@ use super::rules::{Action, Part, Rules};
 use super::tarball::{Member, TarReader};
 use super::{ImageFiles, ImageMetadata, Limits, metadata, qcow2, squashfs};
 use crate::{Error, Progress};
-
-/// What the archives are called in errors.
-pub(super) const IMAGE: &str = "image";
 
 /// Result of scanning a whole image.
 #[derive(Debug)]
@@ -151,27 +149,6 @@ pub(super) fn packed(files: &ImageFiles) -> Result<u64, Error> {
     Ok(sum)
 }
 
-pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
-    match refusal {
-        super::rules::Refusal::NoSpace(_) => Error::NoSpace {
-            place: "image".into(),
-            step: refusal.to_string(),
-            source: Box::new(io::Error::from(io::ErrorKind::StorageFull)),
-        },
-        super::rules::Refusal::Member { .. }
-        | super::rules::Refusal::TooMany(_)
-        | super::rules::Refusal::TooLarge(_) => Error::invalid("image refused", refusal.to_string()),
-    }
-}
-
-/// An error while reading an archive: the archive is at fault, unless the system reports an error. `what` it is.
-pub fn broken(what: &str, error: &io::Error) -> Error {
-    match error.raw_os_error() {
-        Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
-        None => Error::invalid(what, format!("is corrupt, truncated or not supported: {error}")),
-    }
-}
-
 pub(super) fn two_roots() -> Error {
     Error::invalid("image", "contains both a rootfs and a disk")
 }
@@ -192,4 +169,9 @@ impl<R: Read> Read for Bounded<R> {
         })?;
         Ok(got)
     }
+}
+
+/// Reads a whole image, and returns its metadata. Blocks.
+pub fn inspect(files: &ImageFiles) -> Result<ImageMetadata, Error> {
+    Ok(whole(files, &Limits::default())?.metadata)
 }

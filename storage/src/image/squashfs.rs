@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 
+use super::Job;
+use super::error::refused;
 use super::rules::{ROOTFS, Refusal, Rules};
-use super::scan::refused;
-use super::unpack::Job;
 use crate::Error;
 use crate::confined::{NodeKind, Tree, Visit};
 

@@ -17,25 +17,14 @@ use basalt_runtime::{CommandRunner, spawn_blocking};
 use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
+use super::error::{IMAGE, broken};
 use super::pack::Fidelity;
 use super::rules::{Action, DISK, METADATA, Part, ROOTFS, Rules};
-use super::scan::{self, Data, IMAGE, broken};
+use super::scan::{self, Data};
 use super::tarball::Member;
-use super::{ImageFiles, Limits, metadata, qcow2, squashfs};
+use super::{ImageFiles, Job, metadata, qcow2, squashfs};
 use crate::confined::{NodeKind, Tree};
 use crate::{Error, Progress, disk};
-
-/// An image to unpack, and its target.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Job<'a> {
-    /// The pool, for errors.
-    pub(crate) place: &'a str,
-    pub(crate) files: &'a ImageFiles,
-    /// An empty directory that nobody else knows.
-    pub(crate) into: &'a Path,
-    pub(crate) limits: Limits,
-    pub(crate) progress: &'a Progress,
-}
 
 /// Unpacks all parts of an image.
 pub(crate) async fn unpack(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Error> {
@@ -329,12 +318,6 @@ impl<'a> Unpacker<'a> {
             _ => Error::io(self.place, format!("unpack {}", path.display()), error),
         })
     }
-}
-
-/// Whether an extended attribute only affects the guest.
-pub(crate) fn is_guest_xattr(name: &[u8]) -> bool {
-    name.starts_with(b"user.")
-        || [&b"security.capability"[..], b"system.posix_acl_access", b"system.posix_acl_default"].contains(&name)
 }
 
 /// Whether a device node gives a guest nothing: a deleted file in a layer of an overlay, or what every `/dev` has.

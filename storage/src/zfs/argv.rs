@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use basalt_runtime::Invocation;
 
-use super::Flavour;
 use super::names::{Dataset, text};
 
 const QUICK: Duration = Duration::from_secs(60);
@@ -226,6 +225,22 @@ pub(super) fn receive(
 /// Drops what has come of a stream that was cut off.
 pub(super) fn abandon(dataset: &str) -> Invocation {
     zfs("receive").args(["-A", dataset])
+}
+
+/// An implementation of ZFS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flavour {
+    /// OpenZFS in the kernel.
+    Kernel,
+    /// The zfs-fuse daemon.
+    Fuse,
+}
+
+impl Flavour {
+    /// The kernel's, if its control device exists.
+    pub(super) fn detect() -> Self {
+        if Path::new("/dev/zfs").exists() { Flavour::Kernel } else { Flavour::Fuse }
+    }
 }
 
 #[cfg(test)]

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_model::{SnapshotId, VolumeId};
 use tokio::sync::MutexGuard;
 
-use super::argv;
 use super::names::{self, Dataset, EPOCH, GUID};
 use super::parse::{self, Properties};
 use super::run::is_missing;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::{Error, Guid};
 
 /// A snapshot that a user has taken.

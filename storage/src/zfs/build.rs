@@ -6,14 +6,13 @@ use async_trait::async_trait;
 use basalt_model::SnapshotId;
 use basalt_runtime::spawn_blocking;
 
-use super::argv;
 use super::branches::UserSnapshot;
+use super::cut::Cut;
 use super::names::{self, Dataset, GUID};
-use super::native::Cut;
 use super::place::Place;
 use super::quotas::Quotas;
 use super::snapshots::Lease;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::confined::Tree;
 use crate::dir::make_empty;
 use crate::{Accounting, Attached, Build, Built, Content, Error, Guid, NewVolume, disk, shift};

@@ -1,5 +1,6 @@
 //! Detects the ZFS of this host, and starts zfs-fuse if it is that one.
 
+use super::argv::Flavour;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,22 +18,6 @@ const DAEMON: &str = "zfs-fuse";
 const PID_FILE: &str = "/run/zfs-fuse.pid";
 const MOUNT_LOCK: &str = "/run/basalt-zfs-fuse.lock";
 const START: Duration = Duration::from_secs(15);
-
-/// An implementation of ZFS.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flavour {
-    /// OpenZFS in the kernel.
-    Kernel,
-    /// The zfs-fuse daemon.
-    Fuse,
-}
-
-impl Flavour {
-    /// The kernel's, if its control device exists.
-    pub(super) fn detect() -> Self {
-        if Path::new("/dev/zfs").exists() { Flavour::Kernel } else { Flavour::Fuse }
-    }
-}
 
 /// Held while a command runs that may make zfs-fuse mount something. The daemon notifies its threads of a new mount
 /// through a pipe, in two writes. The writes of two concurrent mounts can interleave; after that the daemon may stop

@@ -6,9 +6,9 @@ use basalt_runtime::spawn_blocking;
 
 use super::names::{self, Dataset};
 use super::run::is_missing;
-use super::store::{ZfsStore, make_private};
-use super::{argv, parse};
-use crate::image::{ImageFiles, Limits, unpack};
+use super::store::make_private;
+use super::{ZfsStore, argv, parse};
+use crate::image::{self, ImageFiles, Limits, unpack};
 use crate::{Content, Error, Images, Progress, filesystem};
 
 #[async_trait]
@@ -91,7 +91,7 @@ impl ZfsStore {
         let bytes = spawn_blocking("prepare image", prepare).await?;
         let bytes = bytes.map_err(|error| self.io("prepare image", error))?;
         let limits = Limits { bytes, ..Limits::default() };
-        let job = unpack::Job { place: &self.zfs.place, files, into: &image.mount, limits, progress };
+        let job = image::Job { place: &self.zfs.place, files, into: &image.mount, limits, progress };
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
             self.move_to_zvol(&image, None, None).await?;

@@ -11,6 +11,7 @@
 
 mod parts;
 
+use super::cut::{Cut, Part};
 use std::io;
 
 use async_trait::async_trait;
@@ -18,12 +19,11 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::{ExecError, Invocation};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use super::argv;
 use super::branches::UserSnapshot;
 use super::build::{Prepared, ZfsBuild};
 use super::names::{self, GUID};
 use super::quotas::LIMITS;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::{Error, Guid, Native, NativeBuild, NewVolume, Progress};
 use parts::{Input, Output, PIECE};
 
@@ -32,37 +32,6 @@ const WITH_DISK: [u8; 8] = *b"zfs+disk";
 const TOKEN: &str = "receive_resume_token";
 /// Properties that a stream may have and that would open the volume to the network.
 const SHARES: [&str; 2] = ["sharenfs", "sharesmb"];
-
-/// A stream that was cut off while this part of snapshot `point` was read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Cut {
-    point: SnapshotId,
-    part: Part,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Volume,
-    Disk,
-}
-
-impl Part {
-    /// Begins the tokens for this part.
-    fn letter(self) -> char {
-        match self {
-            Part::Volume => 'v',
-            Part::Disk => 'd',
-        }
-    }
-
-    /// The dataset or snapshot that has this part of a volume.
-    fn of(self, name: &str) -> String {
-        match self {
-            Part::Volume => name.to_owned(),
-            Part::Disk => names::disk(name),
-        }
-    }
-}
 
 #[async_trait]
 impl Native for ZfsStore {

@@ -10,9 +10,8 @@ use basalt_model::{MemberName, PoolName, keys};
 
 use super::names::{DIRECTORIES, MEMBER, Names, POOL, STATE_DIR, text};
 use super::run::{Zfs, is_missing};
-use super::store::ZfsStore;
 use super::vdev::{PoolStorage, Source, read_storage};
-use super::{Flavour, argv, daemon, parse};
+use super::{Flavour, ZfsStore, argv, daemon, parse};
 use crate::dir::make_directory;
 use crate::memory::Memory;
 use crate::{Error, StorageHost, state_id};

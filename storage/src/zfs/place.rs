@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use basalt_model::VolumeId;
 
-use super::argv;
 use super::names::{Dataset, READY};
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::{Attached, Error, ErrorKind, NewVolume};
 
 /// How long the files of a volume that is replaced may still be read.

@@ -2,8 +2,7 @@
 
 use super::names::{CUSTOM, EPOCH, INSTANCE, OWNER};
 use super::quotas::Quotas;
-use super::store::ZfsStore;
-use super::{Flavour, argv};
+use super::{Flavour, ZfsStore, argv};
 use crate::{Content, NewVolume, Owner};
 
 /// Possible sizes of blocks. zfs-fuse and disks take no larger ones than ZFS does by default.

@@ -11,10 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use super::argv;
 use super::names::{self, Dataset};
 use super::parse::Properties;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::{Accounting, Attached, Error, NewVolume};
 
 /// Properties that limit a dataset: with its snapshots, and without them.

@@ -8,13 +8,11 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
 use tokio::sync::RwLockReadGuard;
 
-use super::argv;
 use super::branches::{UnfinishedChange, UserSnapshot, has_clones};
 use super::names::{self, Dataset, EPOCH, INSTANCE, OWNER, READY};
-use super::parse;
 use super::quotas::{LIMITS, Quotas, RESERVED};
 use super::run::is_missing;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv, parse};
 use crate::shift::{self, IdMap};
 use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, filesystem};
 

@@ -2,20 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use basalt_model::{Epoch, InstanceId, VolumeId};
 use basalt_runtime::spawn_blocking;
-use tokio::sync::{Mutex, RwLock};
 
-use super::names::{self, CUSTOM, Dataset, EPOCH, INSTANCE, Names, OWNER, READY};
+use super::names::{self, CUSTOM, Dataset, EPOCH, INSTANCE, OWNER, READY};
 use super::parse::{self, Properties};
 use super::place::Place;
 use super::quotas::{LIMITS, Quotas, RESERVED, UNWRITTEN};
 use super::run::Zfs;
-use super::snapshots::ViewClone;
-use super::{Flavour, argv};
+use super::{Flavour, ZfsStore, argv};
 use crate::dir::make_empty;
 use crate::{
     Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Owner, Space, Volumes, disk, filesystem,
@@ -23,25 +21,6 @@ use crate::{
 
 const STAMPS: [&str; 10] =
     [INSTANCE, EPOCH, READY, OWNER, "used", UNWRITTEN, LIMITS[0], LIMITS[1], RESERVED[0], RESERVED[1]];
-
-/// A pool on ZFS. See the module's head for the layout. Clones are the same pool.
-#[derive(Debug, Clone)]
-pub(crate) struct ZfsStore {
-    pub(super) zfs: Zfs,
-    pub(super) names: Names,
-    /// Locked for reading to create clones, for writing to move or remove datasets without clones.
-    pub(super) origins: Arc<RwLock<()>>,
-    /// Volumes with an unfinished change of an earlier call.
-    unfinished: Arc<std::sync::Mutex<BTreeSet<VolumeId>>>,
-    /// Locked while another dataset becomes a volume.
-    pub(super) exchanging: Arc<Mutex<()>>,
-    /// Views that are no longer read.
-    pub(super) released: Arc<std::sync::Mutex<Vec<ViewClone>>>,
-    /// Only one image is unpacked at a time; others can be cloned meanwhile.
-    pub(super) unpacking: Arc<Mutex<()>>,
-    /// Size of the blocks of new volumes and images, unless they have one of their own.
-    pub(super) block_size: Option<u64>,
-}
 
 /// A volume's stamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -319,8 +298,11 @@ impl Volumes for ZfsStore {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use basalt_runtime::{Answer, ScriptedRunner};
 
+    use super::super::names::Names;
     use super::*;
 
     #[tokio::test]

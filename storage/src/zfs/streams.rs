@@ -5,11 +5,10 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::argv;
 use super::build::ORIGIN;
 use super::names::{self, Dataset, GUID, READY};
 use super::place::Place;
-use super::store::ZfsStore;
+use super::{ZfsStore, argv};
 use crate::transfer::{self, Label, Source};
 use crate::{
     Attached, Built, Content, Error, ErrorKind, NewVolume, Point, Progress, Selection, Snapshots, Streams, TreeView,

@@ -21,8 +21,7 @@ use std::time::{Duration, Instant};
 use basalt_runtime::spawn_blocking;
 
 use super::names::{self, Dataset};
-use super::store::ZfsStore;
-use super::{Flavour, argv};
+use super::{Flavour, ZfsStore, argv};
 use crate::{Attached, Content, Error, TreeView, disk, filesystem};
 
 /// How long udev may take to announce a device.

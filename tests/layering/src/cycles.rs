@@ -1,7 +1,7 @@
-//! Import cycles between the top-level modules of a crate, found in its source text.
+//! Import cycles between sibling modules at every depth of a crate, found in its source text.
 //!
-//! An import is a path that begins at the crate's root: `crate::x`, or as many `super::` as lead there. A name that the
-//! root re-exports counts for the module that it is from. Comments, strings and items for `#[cfg(test)]` do not count.
+//! An import is a path that begins with `crate::` or `super::`. A name that a parent re-exports counts for the child that
+//! it is from. Comments, strings and items for `#[cfg(test)]` do not count.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -28,46 +28,58 @@ fn modules_of_a_crate_have_no_import_cycles() {
         let name =
             |path: &Path| path.strip_prefix(&source).expect("it is in the directory").to_string_lossy().into_owned();
         let files = sources(&source).iter().map(|path| (name(path), read(path))).collect();
-        let mut modules = Modules::read(&files);
-        if directory == STATE.0 {
-            modules.0.values_mut().for_each(|imports| drop(imports.remove(STATE.1)));
+        for (parent, mut modules) in Modules::read(&files) {
+            if directory == STATE.0 && parent.is_empty() {
+                modules.0.values_mut().for_each(|imports| drop(imports.remove(STATE.1)));
+            }
+            errors.extend(modules.cycles().iter().map(|cycle| format!("{directory}: {cycle}")));
         }
-        errors.extend(modules.cycles().iter().map(|cycle| format!("{directory}: {cycle}")));
     }
     assert!(errors.is_empty(), "move what both sides need into a lower module:\n{}", errors.join("\n"));
 }
 
-/// The top-level modules of a crate, with the modules that each imports, and one file that does.
+/// A module or an item, from the root of its crate.
+type ModulePath = Vec<String>;
+
+/// The children of one module, with the siblings that each imports, and one file that does.
+#[derive(Default)]
 struct Modules(BTreeMap<String, BTreeMap<String, String>>);
 
 impl Modules {
-    /// Reads the files of a source directory, by their paths in it.
-    fn read(files: &BTreeMap<String, String>) -> Self {
-        let parsed: BTreeMap<&str, Vec<TokenTree>> =
-            files.iter().map(|(path, text)| (path.as_str(), tokens(path, text))).collect();
-        let names: BTreeSet<&str> = parsed.keys().map(|path| top(path)).collect();
-        let root = ["lib.rs", "main.rs"].iter().find_map(|root| parsed.get(root));
-        let exports = root.map(|root| exports(root)).unwrap_or_default();
-        let for_tests: Vec<String> = parsed.iter().flat_map(|(path, tokens)| test_modules(path, tokens)).collect();
-        let mut modules: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-        for (path, tokens) in &parsed {
-            let module = path.trim_end_matches(".rs");
-            let is_test = |test: &String| module == test || module.starts_with(&format!("{test}/"));
-            if ["lib", "main", "bin"].contains(&top(path)) || for_tests.iter().any(is_test) {
+    /// Reads the files of a source directory, by their paths in it. Returns the children of each module.
+    fn read(files: &BTreeMap<String, String>) -> BTreeMap<ModulePath, Self> {
+        let parsed: BTreeMap<ModulePath, (&String, Vec<TokenTree>)> =
+            files.iter().map(|(path, text)| (module_of(path), (path, tokens(path, text)))).collect();
+        let for_tests: Vec<ModulePath> = parsed
+            .values()
+            .flat_map(|(path, tokens)| test_modules(path, tokens))
+            .map(|test| module_of(&test))
+            .collect();
+        let exported: BTreeMap<&[String], _> =
+            parsed.iter().map(|(module, (_, tokens))| (&module[..], exports(tokens))).collect();
+        let exists = |parent: &[String], child: &String| {
+            let module = [parent, std::slice::from_ref(child)].concat();
+            parsed.keys().any(|other| other.starts_with(&module))
+        };
+        let mut families: BTreeMap<ModulePath, Self> = BTreeMap::new();
+        for (module, (path, tokens)) in &parsed {
+            if path.starts_with("bin/") || for_tests.iter().any(|test| module.starts_with(test)) {
                 continue;
             }
             let mut imports = BTreeSet::new();
-            find_imports(tokens, module.split('/').count(), &mut imports);
-            let origin = |name: String| match exports.get(&name) {
-                Some(module) if !names.contains(name.as_str()) => module.clone(),
-                Some(_) | None => name,
-            };
-            let is_other = |name: &String| name != top(path) && names.contains(name.as_str());
-            for import in imports.into_iter().map(origin).filter(is_other) {
-                modules.entry(top(path).to_owned()).or_default().entry(import).or_insert_with(|| (*path).to_owned());
+            find_imports(tokens, module, &mut imports);
+            for import in imports {
+                let depth = module.iter().zip(&import).take_while(|(ours, theirs)| ours == theirs).count();
+                let (Some(from), Some(name)) = (module.get(depth), import.get(depth)) else { continue };
+                let parent = &module[..depth];
+                let to = if exists(parent, name) { Some(name) } else { exported.get(parent).and_then(|e| e.get(name)) };
+                if let Some(to) = to.filter(|to| *to != from && exists(parent, to)) {
+                    let siblings = families.entry(parent.to_vec()).or_default().0.entry(from.clone()).or_default();
+                    siblings.entry(to.clone()).or_insert_with(|| (*path).clone());
+                }
             }
         }
-        Modules(modules)
+        families
     }
 
     /// A shortest cycle through each module that is in one.
@@ -100,9 +112,11 @@ impl Modules {
     }
 }
 
-/// The top-level module that a file belongs to.
-fn top(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path).trim_end_matches(".rs")
+fn module_of(path: &str) -> ModulePath {
+    match path.trim_end_matches(".rs") {
+        "lib" | "main" => Vec::new(),
+        module => module.split('/').map(str::to_owned).collect(),
+    }
 }
 
 fn tokens(path: &str, text: &str) -> Vec<TokenTree> {
@@ -153,7 +167,7 @@ fn test_modules(path: &str, tokens: &[TokenTree]) -> Vec<String> {
     (0..tokens.len()).filter(|at| is_cfg_test(&tokens[*at..])).filter_map(declared).collect()
 }
 
-/// Names that `use` brings into the crate's root, each with the module that it is from.
+/// Names that `use` brings into a module, each with the module that it is from.
 fn exports(root: &[TokenTree]) -> BTreeMap<String, String> {
     let mut exports = BTreeMap::new();
     for (at, _) in root.iter().enumerate().filter(|(_, token)| is(Some(token), "use")) {
@@ -179,41 +193,54 @@ fn find_leaves(tree: &[TokenTree], names: &mut BTreeSet<String>) {
     }
 }
 
-/// Finds the names that follow the crate's root in the paths of a module `depth` levels below it.
-fn find_imports(tokens: &[TokenTree], depth: usize, imports: &mut BTreeSet<String>) {
+/// Finds the paths with `crate::` or `super::` in a module.
+fn find_imports(tokens: &[TokenTree], module: &[String], imports: &mut BTreeSet<ModulePath>) {
     let mut at = 0;
     while at < tokens.len() {
         if is_cfg_test(&tokens[at..]) {
             at += item_length(&tokens[at..]);
             continue;
         }
-        if is(tokens.get(at), "crate") && is_punct(tokens.get(at + 1), ':') {
-            follow(&tokens[at + 3..], 0, imports);
-        } else if is(tokens.get(at), "super") {
-            follow(&tokens[at..], depth, imports);
-        } else if let TokenTree::Group(group) = &tokens[at] {
-            let is_module = at >= 2 && is(tokens.get(at - 2), "mod");
-            let inner: Vec<TokenTree> = group.stream().into_iter().collect();
-            find_imports(&inner, depth + usize::from(is_module), imports);
+        let continues_path = at >= 2 && is_punct(tokens.get(at - 1), ':') && is_punct(tokens.get(at - 2), ':');
+        match &tokens[at] {
+            TokenTree::Ident(word) if word == "crate" && is_punct(tokens.get(at + 1), ':') => {
+                follow(&tokens[at + 3..], Vec::new(), imports);
+            }
+            TokenTree::Ident(word) if word == "super" && !continues_path => {
+                follow(&tokens[at..], module.to_vec(), imports);
+            }
+            TokenTree::Group(group) if !continues_path => {
+                let inline = (at >= 2 && is(tokens.get(at - 2), "mod")).then(|| tokens[at - 1].to_string());
+                let inner: Vec<TokenTree> = group.stream().into_iter().collect();
+                find_imports(&inner, &[module, inline.as_slice()].concat(), imports);
+            }
+            _ => {}
         }
         at += 1;
     }
 }
 
-/// Adds the first name, or names, of a path that begins `depth` levels below the crate's root, if it leads there.
-fn follow(path: &[TokenTree], depth: usize, imports: &mut BTreeSet<String>) {
+/// Adds the path, or the paths of the `use` tree, that begins in the module `base`.
+fn follow(path: &[TokenTree], mut base: ModulePath, imports: &mut BTreeSet<ModulePath>) {
     if let Some(branches) = inside(path.first(), Delimiter::Brace) {
-        branches.split(|token| is_punct(Some(token), ',')).for_each(|branch| follow(branch, depth, imports));
-    } else if depth > 0 && is(path.first(), "super") && is_punct(path.get(1), ':') {
-        follow(&path[3..], depth - 1, imports);
-    } else if let (0, Some(TokenTree::Ident(name))) = (depth, path.first()) {
-        imports.insert(name.to_string());
+        branches.split(|token| is_punct(Some(token), ',')).for_each(|branch| follow(branch, base.clone(), imports));
+        return;
+    }
+    match path.first() {
+        Some(TokenTree::Ident(name)) if name == "super" => drop(base.pop()),
+        Some(TokenTree::Ident(name)) => base.push(name.to_string()),
+        _ => {}
+    }
+    if is_punct(path.get(1), ':') && is_punct(path.get(2), ':') {
+        follow(&path[3..], base, imports);
+    } else {
+        imports.insert(base);
     }
 }
 
 fn cycles(files: &[(&str, &str)]) -> Vec<String> {
     let files = files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
-    Modules::read(&files).cycles().into_iter().collect()
+    Modules::read(&files).values().flat_map(Modules::cycles).collect()
 }
 
 #[test]
@@ -248,4 +275,15 @@ fn comments_strings_tests_and_children_do_not_count() {
         ("b/fake.rs", "use crate::a;"),
     ];
     assert_eq!(cycles(&files), Vec::<String>::new());
+}
+
+#[test]
+fn a_cycle_between_nested_siblings_is_found() {
+    let files = [
+        ("lib.rs", "mod routes;"),
+        ("routes.rs", "mod copy; mod create; use create::Record;"),
+        ("routes/copy/plan.rs", "use crate::routes::Record;"),
+        ("routes/create.rs", "fn post() { super::copy::post() }"),
+    ];
+    assert_eq!(cycles(&files), ["copy imports create (routes/copy/plan.rs), create imports copy (routes/create.rs)"]);
 }

@@ -117,6 +117,13 @@ impl Central {
     }
 }
 
+/// The node on which a switch runs.
+pub(super) struct Namespaces {
+    pub(super) name: String,
+    pub(super) netns: String,
+    pub(super) holder: i32,
+}
+
 /// The switch of one node, with its ovn-controller.
 #[derive(Debug)]
 pub struct Switch {
@@ -129,10 +136,10 @@ pub struct Switch {
 
 impl Switch {
     /// Starts the switch of a node in the namespaces that its holder keeps. The node is not a chassis yet.
-    pub(super) fn start(dir: &Path, node: &super::Node, tunnel: Ipv4Addr, central: &Central) -> Result<Self> {
-        let holder = ["--target".to_owned(), node.holder().to_string(), "--net".into(), "--mount".into()];
+    pub(super) fn start(dir: &Path, node: Namespaces, tunnel: Ipv4Addr, central: &Central) -> Result<Self> {
+        let holder = ["--target".to_owned(), node.holder.to_string(), "--net".into(), "--mount".into()];
         let site = Site::new(dir.join(format!("ovs-{}", node.name)), holder.into())?;
-        let (netns, chassis) = (node.netns.clone(), node.name.clone());
+        let (netns, chassis) = (node.netns, node.name);
         let switch = Self { site, netns, chassis, tunnel, southbound: central.southbound() };
         switch.site.database("conf", &[])?;
         switch.vsctl(&["--no-wait", "init"])?;

@@ -1,5 +1,6 @@
 //! `basalt config`: keys and devices of an instance, or keys of the server when no instance is named.
 
+use super::put_instance::put;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
@@ -157,20 +158,6 @@ fn of_instance(words: &[String]) -> Result<(&str, &[String])> {
 
 fn path(instance: &str) -> Path {
     Path::of("instances").segment(instance)
-}
-
-/// The writable fields of an instance.
-pub(crate) fn put(instance: Instance) -> Put {
-    Put {
-        architecture: Some(instance.architecture),
-        config: Some(instance.config),
-        devices: Some(instance.devices),
-        ephemeral: Some(instance.ephemeral),
-        profiles: Some(instance.profiles),
-        stateful: Some(instance.stateful),
-        description: Some(instance.description),
-        restore: None,
-    }
 }
 
 /// Changes the configuration of an instance, or that of the server. Returns what `change` does.

@@ -2,12 +2,12 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::Client;
-use clap::Subcommand;
-
 use basalt_types::profile::{self, Profile};
 use basalt_types::{Devices, Map};
+use clap::Subcommand;
 
-use crate::cmd::{config, state};
+use super::put_instance;
+use crate::cmd::state;
 use crate::context::Context;
 use crate::retry::retried;
 use crate::{output, pairs};
@@ -177,7 +177,7 @@ pub(super) async fn change(
         Owner::Instance => {
             let mut now = client.instance(of).await.map_err(state::named(of))?;
             change.clone()(&mut now.value.devices)?;
-            Ok(client.replace_instance(of, &config::put(now.value), now.etag.as_deref()).await?)
+            Ok(client.replace_instance(of, &put_instance::put(now.value), now.etag.as_deref()).await?)
         }
         Owner::Profile => {
             let now = client.object::<Profile>(of).await?;

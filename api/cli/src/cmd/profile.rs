@@ -2,13 +2,13 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use clap::Subcommand;
-
 use basalt_types::Map;
 use basalt_types::profile::{Profile, Put};
+use clap::Subcommand;
 
+use super::put_instance;
 use crate::cmd::property::{Key, Pairs};
-use crate::cmd::{config, device, state};
+use crate::cmd::{device, state};
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::retry::retried;
@@ -193,7 +193,7 @@ async fn assign(
     retried(async || {
         let mut now = client.instance(instance).await.map_err(state::named(instance))?;
         change.clone()(&mut now.value.profiles)?;
-        Ok(client.replace_instance(instance, &config::put(now.value), now.etag.as_deref()).await?)
+        Ok(client.replace_instance(instance, &put_instance::put(now.value), now.etag.as_deref()).await?)
     })
     .await
 }

@@ -22,8 +22,7 @@ use super::size;
 use crate::await_applied::to_the_end;
 use crate::call::Call;
 use crate::error::Error;
-use crate::routes::instance::create;
-use crate::routes::pool::volume;
+use crate::routes::{instance_resource, volume_resource};
 
 /// What a backup is restored as. This member is its owner.
 #[derive(Debug)]
@@ -44,12 +43,12 @@ impl Restore {
     pub(in crate::routes) async fn start(self, call: Call, arrived: Option<Arrived>) -> Result<Operation, Error> {
         let (new, action, source, project) = match &self.record {
             Record::Instance(made, _) => {
-                let new = create::operation(&made.name, &made.project);
+                let new = instance_resource::operation(&made.name, &made.project);
                 (new, "instance-created", format!("/1.0/instances/{}", made.name), made.project.clone())
             }
             Record::Volume(made, _) => {
-                let new = volume::operation(&call, "Creating storage volume", made);
-                (new, "storage-volume-created", volume::url(made), made.project.clone())
+                let new = volume_resource::operation(&call, "Creating storage volume", made);
+                (new, "storage-volume-created", volume_resource::url(made), made.project.clone())
             }
         };
         let api = call.api.clone();

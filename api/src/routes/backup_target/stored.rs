@@ -17,8 +17,9 @@ use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::instance::{create, import};
+use crate::routes::instance::{import, new_instance};
 use crate::routes::pool::volume;
+use crate::routes::volume_resource;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -105,7 +106,7 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
     call.other_target()?;
     let (pool, project) = (call.pool(&body.pool)?, call.project()?);
     let found = volume::named(&call.view, (&pool.name, &project), &body.name, call.query("target"))?;
-    Ok((found.id, volume::url(found)))
+    Ok((found.id, volume_resource::url(found)))
 }
 
 async fn run(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::RunPost>) -> Reply {
@@ -141,7 +142,7 @@ async fn run(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::
 async fn restore(call: Call, Segment((name, backup)): Segment<(String, String)>, request: Request) -> Reply {
     let backup_target = find(&call, &name)?;
     let project = call.project()?;
-    let target = create::target(&call, &project)?;
+    let target = new_instance::target(&call, &project)?;
     let home = import::home::choose(&call, &project, &target)?;
     if home != call.me() {
         return call.forward(home, request).await;

@@ -31,7 +31,7 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::backup::restore::{Record, Restore};
-use crate::routes::instance::{create, import};
+use crate::routes::instance::{import, new_instance};
 use crate::routes::pool::volume;
 
 /// How long a guest has to run: one that cannot boot ends at once.
@@ -55,7 +55,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn verify(call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
     let backup_target = find(&call, &name)?;
     let project = ProjectName::default_project();
-    let home = import::home::choose(&call, &project, &create::target(&call, &project)?)?;
+    let home = import::home::choose(&call, &project, &new_instance::target(&call, &project)?)?;
     if home != call.me() {
         return call.forward(home, request).await;
     }

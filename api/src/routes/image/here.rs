@@ -8,10 +8,10 @@ use basalt_service::pull;
 use basalt_types::image::{Post, PostSource};
 use basalt_types::operation::Class;
 
+use super::register;
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::image::source;
 use crate::secret::Purpose;
 use crate::token;
 
@@ -37,7 +37,7 @@ pub(super) fn find(call: &Call, source: &PostSource) -> Option<Image> {
 
 /// Adds the image that [`find`] has returned to the project of the request.
 pub(super) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Reply {
-    let requests = source::requests(&call, post, None)?;
+    let requests = register::requests(&call, post, None)?;
     let new =
         New { class: Class::Task, description: "Copying image", project: Some(call.project()?), ..New::default() };
     // The secret is valid once, and somebody else may have used it meanwhile.
@@ -48,6 +48,6 @@ pub(super) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Reply
     reply::operation(&api.start_operation(new, |_| async move {
         pull::share(&call.api.tasks, &image, &requests).await?;
         call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
-        source::added(&call, &image.fingerprint, &requests).await
+        register::added(&call, &image.fingerprint, &requests).await
     }))
 }

@@ -18,10 +18,10 @@ use http::header::{CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Request};
 use serde_json::{Map, Value, json};
 
+use super::register;
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::image::source;
 
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "create_image_from_container_pack_progress";
@@ -35,7 +35,7 @@ pub(super) async fn post(mut call: Call, post: Post) -> Reply {
     };
     let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(bad)?;
-    let requests = source::requests(&call, &post, None)?;
+    let requests = register::requests(&call, &post, None)?;
     if let Some(lost) = wait::lost_home(&call.view, &instance) {
         return Err(lost.into());
     }

@@ -10,12 +10,12 @@ use basalt_types::image::{ExportPost, Post, PostSource};
 use basalt_types::operation::Class;
 use serde_json::Map;
 
+use super::register;
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Route};
-use crate::routes::image::source;
 use crate::secret::{self, Purpose};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -79,7 +79,7 @@ async fn create(call: Call, Segment(text): Segment<String>) -> Reply {
 pub(super) fn announce(call: &Call, post: &Post, source: &PostSource) -> Reply {
     let fingerprint =
         Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
-    let requests = source::requests(call, post, None)?;
+    let requests = register::requests(call, post, None)?;
     if call.view.images.contains_key(&requests.image(&fingerprint)) {
         return Err(Error::Conflict("Image with same fingerprint already exists".into()));
     }

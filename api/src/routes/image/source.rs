@@ -1,11 +1,9 @@
 //! `POST /1.0/images` as JSON: images that are not in the body itself. Parses the same fields when an instance is
 //! created from an image of another server.
 
-use basalt_model::command::ImageCommand;
-use basalt_model::image::{Edit, Image, Protocol, UpdateSource};
+use basalt_model::image::{Protocol, UpdateSource};
 use basalt_model::instance::Kind;
-use basalt_model::{AliasName, Command, Fingerprint};
-use basalt_port::clock;
+use basalt_model::{AliasName, Fingerprint};
 use basalt_port::remote::RemoteImage;
 use basalt_service::operation::{Handle, New};
 use basalt_service::pull::{self, ImageOptions};
@@ -13,12 +11,13 @@ use basalt_service::spec;
 use basalt_types::image::{Post, PostSource};
 use basalt_types::instance::Source;
 use basalt_types::operation::Class;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
+use super::register::{added, requests};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::image::{self, here, publish, secret};
+use crate::routes::image::{here, publish, secret};
 
 /// Maximum size of a certificate, in bytes.
 const MAX_CERTIFICATE: usize = 64 << 10;
@@ -138,27 +137,6 @@ fn kind(text: &str) -> Result<Option<Kind>, Error> {
     }
 }
 
-/// Reads the image options from the body.
-pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
-    spec::plain_text("properties", &post.properties)?;
-    let alias =
-        |a: &basalt_types::image::ImageAlias| AliasName::new(a.name.as_str()).map_err(|e| Error::invalid("aliases", e));
-    let expires_at =
-        post.expires_at.as_deref().map(clock::parse).transpose().map_err(|e| Error::invalid("expires_at", e))?;
-    Ok(ImageOptions {
-        filename: post.filename.clone(),
-        public: post.public,
-        auto_update: post.auto_update,
-        cached: false,
-        properties: post.properties.clone(),
-        aliases: post.aliases.iter().map(alias).collect::<Result<_, _>>()?,
-        profiles: image::profiles(call, post.profiles.as_deref())?,
-        expires_at: expires_at.filter(|at| *at != basalt_model::Timestamp::NEVER),
-        source: source.cloned(),
-        ..ImageOptions::of(call.image_project()?)
-    })
-}
-
 fn start(call: Call, post: Post, wanted: RemoteImage) -> Reply {
     let requests = requests(&call, &post, Some(&wanted.source))?;
     let new = New {
@@ -180,38 +158,4 @@ async fn import(
 ) -> Result<Map<String, Value>, Error> {
     let fingerprint = pull::pull(&call.api.tasks, &wanted, &requests, &handle).await?;
     added(&call, &fingerprint, &requests).await
-}
-
-/// Gives an image that the project now has what the request says about it. Returns the metadata of the operation.
-pub(super) async fn added(
-    call: &Call,
-    fingerprint: &Fingerprint,
-    requests: &ImageOptions,
-) -> Result<Map<String, Value>, Error> {
-    let view = call.api.view();
-    let present = view.images.get(&requests.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
-    // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
-    if let Some(edit) = adopted(call, present, requests) {
-        let edit = ImageCommand::Edit { image: present.id(), edit: Box::new(edit) };
-        call.propose(Command::Image(edit)).await?;
-    }
-    pull::name(&call.api.tasks, fingerprint, requests).await?;
-    call.happened_in("image-created", pull::url(fingerprint), &requests.project);
-    let metadata = json!({"fingerprint": fingerprint, "size": present.size.to_string()});
-    Ok(metadata.as_object().cloned().unwrap_or_default())
-}
-
-/// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
-/// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
-/// fingerprint.
-fn adopted(call: &Call, image: &Image, requests: &ImageOptions) -> Option<Edit> {
-    let mut edit = Edit { cached: false, ..image::editable(image) };
-    if call.changes_images_of(&image.project) {
-        edit.properties.extend(requests.properties.clone());
-        edit.public |= requests.public;
-        edit.auto_update = requests.auto_update || (image.auto_update && !image.cached);
-        edit.expires_at = requests.expires_at.unwrap_or(image.expires_at);
-        edit.profiles = requests.profiles.clone().or(edit.profiles);
-    }
-    (edit != image::editable(image)).then_some(edit)
 }

@@ -7,9 +7,10 @@ use basalt_service::spec;
 use basalt_types::Map;
 use basalt_types::instance::Post;
 
+use super::{adapt, find_snapshot};
 use crate::call::Call;
 use crate::error::Error;
-use crate::routes::instance::{address, restore, snapshot, volatile};
+use crate::routes::instance::{address, volatile};
 
 /// Returns the instance to copy, the snapshot if one is named, and the spec to copy.
 pub(super) fn source(
@@ -41,7 +42,7 @@ pub(super) fn source(
             Ok((instance, None, spec))
         }
         Some(point) => {
-            let found = snapshot::find(call, &instance, point)?;
+            let found = find_snapshot::find(call, &instance, point)?;
             Ok((instance, Some(found.id), found.spec))
         }
     }
@@ -69,9 +70,9 @@ pub(super) fn spec(call: &Call, project: &ProjectName, body: &Post) -> Result<Sp
         None => from.profiles.iter().map(ToString::to_string).collect(),
     };
     // A snapshot may refer to what was deleted since. Clients send that back.
-    let lost = restore::lost_devices(&call.view, &instance.project, &from);
+    let lost = adapt::lost_devices(&call.view, &instance.project, &from);
     devices.retain(|name, properties| !lost.contains_key(name) || from.devices.get(name) != Some(properties));
-    let lost = restore::lost_profiles(&call.view, &instance.project, &from);
+    let lost = adapt::lost_profiles(&call.view, &instance.project, &from);
     let exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
     named.retain(|named| !lost.iter().any(|name| name.as_str() == named && !exists(name)));
     let alone = point.is_some() || body.source.instance_only || body.source.container_only;
@@ -89,7 +90,7 @@ pub(super) fn spec(call: &Call, project: &ProjectName, body: &Post) -> Result<Sp
         profiles: spec::profiles(&call.view, project, &named)?,
     };
     if call.view.root_disk(project, &spec).is_none() {
-        restore::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
+        adapt::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
     }
     Ok(spec::complete(&call.view, project, spec, Some(&from))?)
 }
@@ -100,8 +101,8 @@ pub(super) fn left_out(call: &Call, body: &Post) -> Result<Option<String>, Error
         return Ok(None);
     }
     let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
-    let profiles = restore::lost_profiles(&call.view, &project, &from);
-    let left_out = restore::told(&profiles, &restore::lost_devices(&call.view, &project, &from));
+    let profiles = adapt::lost_profiles(&call.view, &project, &from);
+    let left_out = adapt::told(&profiles, &adapt::lost_devices(&call.view, &project, &from));
     Ok((!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; "))))
 }
 

@@ -1,34 +1,28 @@
 //! `POST /1.0/instances`.
 
-use std::str::FromStr;
-
 use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::InstanceCommand;
-use basalt_model::image::{Alias, Image};
+use basalt_model::image::Image;
 use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
 use basalt_model::level::LEVEL_9;
-use basalt_model::target::Target;
-use basalt_model::{
-    AliasKey, AliasName, Command, Fingerprint, Generation, GroupName, ImageKey, InstanceId, InstanceName, MemberName,
-    ProjectName, Timestamp, keys, restriction,
-};
+use basalt_model::{Command, Generation, InstanceId, ProjectName, Timestamp, keys};
 use basalt_port::clock;
 use basalt_port::remote::RemoteImage;
 use basalt_service::operation::New;
-use basalt_service::pull::{self, ImageOptions};
-use basalt_service::{spec, wait};
+use basalt_service::{pull, spec, wait};
 use basalt_types::instance::{Post, Source};
-use basalt_types::operation::Class;
 use serde_json::Map;
 
+use super::image_source::{local, remote_copy, requests, source};
+use super::new_instance::{name, target};
 use crate::body::{MAX_JSON, parse_json, read_bytes};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route, is_file};
-use crate::routes::image::source;
-use crate::routes::instance::{copy, import, migrate, petname, refresh, shared_volumes, size, volatile};
+use crate::routes::instance::{copy, import, migrate, refresh, shared_volumes, size, volatile};
+use crate::routes::instance_resource::operation;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -97,56 +91,6 @@ fn command(call: &Call, instance: Instance) -> Command {
     })
 }
 
-/// Returns the parameters of an operation that makes an instance.
-pub(in crate::routes) fn operation(name: &InstanceName, project: &ProjectName) -> New {
-    New {
-        class: Class::Task,
-        description: "Creating instance",
-        project: Some(project.clone()),
-        // Without `?project=`: lxc takes everything after the last slash as the name.
-        resources: vec![
-            ("instances", format!("/1.0/instances/{name}")),
-            ("containers", format!("/1.0/containers/{name}")),
-        ],
-        ..New::default()
-    }
-}
-
-/// Returns the image of another server that a source names. If the image is already here, returns `None` and changes
-/// the source to name the local image.
-pub(super) fn remote_copy(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
-    let Some(wanted) = source::of_instance(call, source, kind)? else { return Ok(None) };
-    let project = call.image_project()?;
-    let here = pull::kept(&call.view, &project, &wanted).or_else(|| {
-        let named = Fingerprint::new(source.fingerprint.as_str()).ok();
-        named.filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
-    });
-    match here {
-        None => Ok(Some(wanted)),
-        Some(fingerprint) => {
-            *source = local(&fingerprint);
-            Ok(None)
-        }
-    }
-}
-
-/// Returns the options of an image that is downloaded for an instance.
-pub(super) fn requests(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
-    let keep = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
-    Ok(ImageOptions {
-        cached: true,
-        // An image named by its fingerprint never changes.
-        auto_update: keep && wanted.name == wanted.source.alias && Fingerprint::new(wanted.name.as_str()).is_err(),
-        source: Some(wanted.source.clone()),
-        ..ImageOptions::of(call.image_project()?)
-    })
-}
-
-/// Returns a source that names a local image by its fingerprint.
-pub(super) fn local(fingerprint: &Fingerprint) -> Source {
-    Source { kind: "image".into(), fingerprint: fingerprint.to_string(), ..Source::default() }
-}
-
 /// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the
 /// response.
 fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
@@ -207,87 +151,6 @@ fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
         project,
         spec,
     })
-}
-
-/// Returns the name in the request, or a free one.
-pub(super) fn name(call: &Call, project: &ProjectName, given: &str) -> Result<InstanceName, Error> {
-    let taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
-    match given.is_empty() {
-        true => InstanceName::new(petname::generate(taken)),
-        false => InstanceName::new(given),
-    }
-    .map_err(|e| Error::invalid("name", e))
-}
-
-/// Returns the target in `?target=member` or `?target=@group`, if the project allows it.
-pub(in crate::routes) fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
-    let wanted = named_target(call)?;
-    // Callers with full access may place instances anywhere.
-    let Some(project) = call.view.projects.get(project).filter(|_| !call.who.full()) else { return Ok(wanted) };
-    let open = match &wanted {
-        Target::Any => true,
-        Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
-        Target::Group(group) => restriction::groups(project).is_none_or(|groups| groups.contains(group)),
-    };
-    if open {
-        Ok(wanted)
-    } else {
-        Err(Error::Forbidden(format!("Project {:?} does not allow this target", project.name.as_str())))
-    }
-}
-
-fn named_target(call: &Call) -> Result<Target, Error> {
-    match call.query("target").map(|t| (t, t.strip_prefix('@'))) {
-        None => Ok(Target::Any),
-        Some((_, Some(group))) if call.view.means_everybody(group) => Ok(Target::Any),
-        Some((_, Some(group))) => {
-            let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
-            if call.view.groups.contains_key(&name) {
-                Ok(Target::Group(name))
-            } else {
-                Err(Error::NotFound(format!("Cluster group {group:?}")))
-            }
-        }
-        Some((member, None)) => {
-            let name = MemberName::from_str(member).map_err(|e| Error::invalid("target", e))?;
-            match call.view.member_named(&name) {
-                Some(_) => Ok(Target::Member(name)),
-                None => Err(Error::NotFound(format!("Cluster member {member:?}"))),
-            }
-        }
-    }
-}
-
-/// Returns the image that the source names; `None` for an empty root file system.
-pub(super) fn source(call: &Call, source: &Source) -> Result<Option<Image>, Error> {
-    match source.kind.as_str() {
-        "none" => Ok(None),
-        "image" => image(call, source).map(Some),
-        "" => Err(Error::invalid("source.type", "is missing: image, copy or none")),
-        other => Err(Error::invalid("source.type", format!("{other:?} is not one of image, copy, none"))),
-    }
-}
-
-fn image(call: &Call, source: &Source) -> Result<Image, Error> {
-    let (view, project) = (&call.view, call.image_project()?);
-    let found: Option<ImageKey> = if !source.fingerprint.is_empty() {
-        view.find_image(&project, &source.fingerprint)
-    } else if !source.alias.is_empty() {
-        let name = AliasName::new(source.alias.as_str()).map_err(|e| Error::invalid("source.alias", e))?;
-        view.aliases.get(&AliasKey { project, name }).map(Alias::image)
-    } else if !source.properties.is_empty() {
-        let fits = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
-        view.images_of(&project).filter(fits).max_by_key(|i| i.created_at).map(Image::id)
-    } else {
-        return Err(Error::invalid("source", "specify an image by alias, fingerprint or properties"));
-    };
-    match found.and_then(|id| view.images.get(&id)) {
-        Some(image) => Ok(image.clone()),
-        None => {
-            let text = if source.fingerprint.is_empty() { &source.alias } else { &source.fingerprint };
-            Err(Error::NotFound(format!("Image {text:?}")))
-        }
-    }
 }
 
 fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&Image>) -> Result<Spec, Error> {

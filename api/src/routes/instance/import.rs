@@ -15,8 +15,8 @@ use basalt_model::instance::{Instance, Kind, Placement, Run};
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
 use basalt_model::{
-    Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, SnapshotName,
-    StateView, Timestamp, device, keys, quota,
+    Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
+    device, keys, quota,
 };
 use basalt_port::backups::BackupFile;
 use basalt_port::clock;
@@ -25,7 +25,7 @@ use basalt_types::backup_file::Index;
 use basalt_types::instance as wire;
 
 use self::translate::{Foreign, Translated};
-use super::{create, shared_volumes};
+use super::{new_instance, shared_volumes};
 use crate::call::Call;
 use crate::dialect::name_header;
 use crate::error::Error;
@@ -33,6 +33,7 @@ use crate::reply::{self, Reply};
 use crate::routes::backup::receive::{Arrived, over, receive};
 use crate::routes::backup::restore::{Record, Restore};
 use crate::routes::backup::{moment, told};
+use crate::routes::migration::snapshot_name;
 
 /// What the request says besides the file.
 #[derive(Debug, Clone)]
@@ -48,7 +49,7 @@ pub(in crate::routes) struct Wanted {
 /// member.
 pub(super) async fn post(call: Call, request: Request) -> Reply {
     let project = call.project()?;
-    let target = create::target(&call, &project)?;
+    let target = new_instance::target(&call, &project)?;
     let (request, with_volumes) = match target {
         Target::Any => volumes::member(&call, &project, request).await,
         Target::Member(_) | Target::Group(_) => (request, None),
@@ -182,13 +183,6 @@ pub(in crate::routes) fn pool(
     found.ok_or_else(|| {
         Error::NotFound(if wanted.is_empty() { "Storage pool".into() } else { format!("Storage pool {wanted:?}") })
     })
-}
-
-/// Returns the name of a snapshot, with hyphens for what it cannot hold here.
-pub(in crate::routes) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
-    let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
-    let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();
-    SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
 }
 
 impl<'a> From<&'a wire::Instance> for Foreign<'a> {

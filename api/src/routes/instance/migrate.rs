@@ -21,10 +21,12 @@ use basalt_service::{spec, wait};
 use basalt_types::instance::Rename;
 use serde_json::{Map, json};
 
+use super::{adapt, new_instance};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::instance::{create, instance_resources, restore, stopped};
+use crate::routes::instance::stopped;
+use crate::routes::instance_resource::instance_resources;
 
 /// Whether the request does more than rename the instance.
 pub(super) fn is_move(call: &Call, body: &Rename) -> bool {
@@ -265,7 +267,7 @@ pub(super) fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<Mo
         text => InstanceName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
     let target = match call.query("target") {
-        Some(_) => create::target(call, &project)?,
+        Some(_) => new_instance::target(call, &project)?,
         None => instance.target.clone(),
     };
     let spec = planned_spec(call, instance, &project, body)?;
@@ -289,7 +291,7 @@ fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &
         ..present.clone()
     };
     if call.view.root_disk(project, &spec).is_none() {
-        restore::keep_root(&call.view, &instance.project, present, &mut spec);
+        adapt::keep_root(&call.view, &instance.project, present, &mut spec);
     }
     if !body.pool.is_empty() {
         let pool = PoolName::new(body.pool.as_str()).map_err(|e| Error::invalid("pool", e))?;

@@ -11,12 +11,13 @@ use basalt_service::{pull, wait};
 use basalt_types::instance::{Rebuild, Source, running};
 use serde_json::Map;
 
+use super::image_source;
 use crate::body::Json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::instance::{create, delete, stopped, volatile};
+use crate::routes::instance::{delete, stopped, volatile};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -40,7 +41,7 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
     if !matches!(source.kind.as_str(), "image" | "none") {
         return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
     }
-    let remote_copy = create::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
+    let remote_copy = image_source::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
     let Some(wanted) = remote_copy else {
         let spec = rebuilt(&call, &instance, &source)?;
         let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
@@ -50,7 +51,7 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
     if call.view.snapshots_of(instance.id).next().is_some() {
         return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
     }
-    let requests = create::requests(&call, &wanted)?;
+    let requests = image_source::requests(&call, &wanted)?;
     let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
     stopped::check(&call, &instance, &request(&instance, (empty, false)), running::REBUILD)?;
     let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
@@ -62,7 +63,7 @@ async fn rebuild(call: Call, Segment(name): Segment<String>, Json(body): Json<Re
         call.view = call.api.view();
         let instance = call.instance(&name)?;
         delete::may_be_replaced(&call, &instance)?;
-        let spec = rebuilt(&call, &instance, &create::local(&fingerprint))?;
+        let spec = rebuilt(&call, &instance, &image_source::local(&fingerprint))?;
         let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
         done(&call, &instance, epoch, &handle).await
     });
@@ -75,7 +76,7 @@ pub(super) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
 }
 
 fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {
-    let image = create::source(call, source)?;
+    let image = image_source::source(call, source)?;
     let mut spec = instance.spec.clone();
     if let Some(image) = image.as_ref().filter(|image| image.kind != spec.kind) {
         return Err(Error::invalid("source", format!("the image is for a {}", image.kind.as_str())));

@@ -1,24 +1,22 @@
 //! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
 //! been deleted since: it is left out, and the operation says so.
 
-use std::collections::BTreeMap;
-
 use basalt_model::command::InstanceCommand;
-use basalt_model::device::{self, Reference};
 use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
 use basalt_model::keys::instance as keys;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::volume::Volume;
-use basalt_model::{Command, InstanceId, ProfileName, ProjectName, StateView};
+use basalt_model::{Command, InstanceId, StateView};
 use basalt_port::clock;
 use basalt_service::operation::New;
 use basalt_service::wait;
 use serde_json::{Map, json};
 
+use super::adapt::{keep_root, lost_devices, lost_profiles, told};
+use super::find_snapshot;
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
-use crate::routes::instance::{delete, snapshot, volatile};
+use crate::routes::instance::{delete, volatile};
 
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const KILL: StopMode = StopMode { force: true, timeout_secs: None };
@@ -26,7 +24,7 @@ const KILL: StopMode = StopMode { force: true, timeout_secs: None };
 /// Handles `PUT` with `restore`: the name of a snapshot, with or without the instance name in front.
 pub(super) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Reply {
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
-    let wanted = snapshot::find(call, instance, short)?;
+    let wanted = find_snapshot::find(call, instance, short)?;
     delete::may_be_replaced(call, instance)?;
     if let Some(lost) = wait::lost_home(&call.view, instance) {
         return Err(lost.into());
@@ -102,52 +100,4 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
     let devices = lost_devices(view, project, &spec);
     spec.devices.retain(|name, _| !devices.contains_key(name));
     (spec, told(&profiles, &devices))
-}
-
-/// Returns the profiles of a snapshot that were deleted since.
-pub(super) fn lost_profiles(view: &StateView, project: &ProjectName, spec: &Spec) -> Vec<ProfileName> {
-    spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
-}
-
-/// Returns the devices of a snapshot that need something that was deleted since, each with what that is.
-pub(super) fn lost_devices(view: &StateView, project: &ProjectName, spec: &Spec) -> BTreeMap<String, String> {
-    let lost = |properties| {
-        let device = device::parse(properties).ok()?;
-        let missing = device.references().into_iter().find(|reference| !exists(view, project, *reference));
-        missing.map(|missing| missing.to_string())
-    };
-    spec.devices.iter().filter_map(|(name, properties)| Some((name.clone(), lost(properties)?))).collect()
-}
-
-/// Says what is left out.
-pub(super) fn told(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
-    let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
-    let devices = devices.iter().map(|(name, missing)| format!("device {name}, which needs {missing}"));
-    profiles.chain(devices).collect()
-}
-
-fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> bool {
-    match reference {
-        Reference::Pool(pool) => view.pools.contains_key(pool),
-        Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(Volume::is_ready),
-        Reference::Network(network) => view.network_of(project, network).is_some(),
-        Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
-        // Only their member can check these.
-        Reference::Bridge(_)
-        | Reference::Interface(_)
-        | Reference::Member
-        | Reference::Path(_)
-        | Reference::Hardware => true,
-    }
-}
-
-/// Gives `spec` the root disk of `present`: the instance has since moved to another pool, or `spec` does not have the
-/// profile that provided the disk.
-pub(super) fn keep_root(view: &StateView, project: &ProjectName, present: &Spec, spec: &mut Spec) {
-    if let Some((old, _)) = view.root_device(project, spec) {
-        spec.devices.remove(&old);
-    }
-    if let Some((name, properties)) = view.root_device(project, present) {
-        spec.devices.insert(name, properties);
-    }
 }

@@ -1,5 +1,6 @@
 //! Snapshots of an instance.
 
+use super::find_snapshot::find;
 use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::SnapshotCommand;
@@ -51,16 +52,6 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
-
-/// Finds a snapshot by name.
-///
-/// # Errors
-/// The instance has no snapshot of that name.
-pub(super) fn find(call: &Call, instance: &Instance, name: &str) -> Result<Snapshot, Error> {
-    let valid = SnapshotName::new(name).ok();
-    let found = valid.and_then(|name| call.view.snapshot_named(instance.id, &name).cloned());
-    found.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?} of instance {:?}", instance.name.as_str())))
-}
 
 fn url(instance: &Instance, name: &SnapshotName) -> String {
     format!("/1.0/instances/{}/snapshots/{name}", instance.name)

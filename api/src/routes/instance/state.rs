@@ -19,6 +19,7 @@ use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
 use crate::routes::instance::memory;
+use crate::routes::instance_resource;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -181,7 +182,7 @@ async fn bulk(call: Call, Json(body): Json<BulkState>) -> Reply {
         requested => Some(requested.map(|requested| (i.clone(), requested))),
     });
     let chosen: Vec<(Instance, StateChange)> = chosen.collect::<Result<_, _>>()?;
-    let resources = chosen.iter().flat_map(|(i, _)| crate::routes::instance::instance_resources(&i.name)).collect();
+    let resources = chosen.iter().flat_map(|(i, _)| instance_resource::instance_resources(&i.name)).collect();
     let new = New {
         class: Class::Task,
         description: "Updating instances",

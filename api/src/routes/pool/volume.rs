@@ -18,6 +18,7 @@ mod home;
 pub(in crate::routes) mod import;
 mod list;
 mod migrate;
+mod record;
 mod relocate;
 mod snapshot;
 mod state;
@@ -25,12 +26,9 @@ mod upload;
 
 use basalt_model::instance;
 use basalt_model::volume::Volume;
-use basalt_service::operation::New;
-use basalt_types::operation::Class;
 use basalt_types::volume as wire;
 use serde::Deserialize;
 
-use crate::call::Call;
 use crate::error::Error;
 use crate::etag;
 use crate::route::{Access, BYTES, Feature, Parameter, Route};
@@ -126,24 +124,7 @@ impl Place {
     }
 }
 
-/// Returns the URL of a volume without `?project=`: lxc takes everything after the last slash as the name.
-pub(in crate::routes) fn url(volume: &Volume) -> String {
-    format!("/1.0/storage-pools/{}/volumes/custom/{}", volume.pool, volume.name.in_url())
-}
-
 /// Returns the ETag of a volume, which covers what `PUT` may change.
 fn tag(volume: &Volume) -> String {
     etag::of(&(&volume.name, &volume.description, &volume.config))
-}
-
-/// Returns the parameters of an operation on a volume. It is in the project of the request, whose events the client follows:
-/// the volume may belong to the default project, which shares it.
-pub(in crate::routes) fn operation(call: &Call, description: &'static str, volume: &Volume) -> New {
-    New {
-        class: Class::Task,
-        description,
-        project: call.project().ok(),
-        resources: vec![("storage_volumes", url(volume))],
-        ..New::default()
-    }
 }

@@ -19,8 +19,7 @@ use basalt_storage::{Attached, Progress, Store};
 use tokio::io::DuplexStream;
 
 use super::VolumeRequest;
-use crate::volume::standby::Exporter;
-use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
+use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 
 /// Bytes buffered between sender and receiver.
 const BUFFER: usize = 1 << 20;
@@ -154,11 +153,6 @@ impl Library for VolumeSender {
 }
 
 impl VolumeSender {
-    /// Returns sessions in which this host's volumes can be had.
-    pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
-        Sessions::new(Arc::new(Exporter::new(self.clone())), self.scratch(), self.supervisor.clone())
-    }
-
     /// Returns the notes on snapshots that transfers take.
     pub fn scratch(&self) -> Scratch {
         Scratch::new(self.pools.host().state_dir.join("transfers"))

@@ -2,6 +2,7 @@
 //! and its receiver retries. Snapshots are taken and removed meanwhile: an initial copy may take longer than the
 //! snapshot interval.
 
+use crate::Sessions;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,17 @@ pub struct Exporter {
     turns: Turns,
 }
 
+impl VolumeSender {
+    /// Returns sessions in which this host's volumes can be had.
+    pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
+        Sessions::new(
+            Arc::new(Exporter { sender: self.clone(), turns: Turns::default() }),
+            self.scratch(),
+            self.supervisor.clone(),
+        )
+    }
+}
+
 #[async_trait]
 impl Library for Exporter {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
@@ -64,10 +76,6 @@ impl Library for Exporter {
 }
 
 impl Exporter {
-    pub(crate) fn new(sender: Arc<VolumeSender>) -> Self {
-        Exporter { sender, turns: Turns::default() }
-    }
-
     /// Adds the name of this member to a reason: the pool of the copy has the same name.
     fn named(&self, why: &StepError) -> String {
         let (view, me) = (self.sender.cluster.view(), self.sender.cluster.standing().me);

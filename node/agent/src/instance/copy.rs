@@ -1,5 +1,6 @@
 //! Root volumes that get the content of another instance's.
 
+use super::root::new_volume;
 use basalt_model::instance::{CopyOf, Instance, Intent};
 use basalt_model::{ClusterState, InstanceId, PoolName};
 use basalt_pools::layout;
@@ -8,7 +9,7 @@ use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{self, Source};
 
 use super::plan::Desired;
-use super::{execute, snapshot};
+use super::snapshot;
 use crate::Context;
 
 /// Creates the volume of a copy.
@@ -24,7 +25,7 @@ pub(crate) async fn make(
     let source = source(view, copy)?;
     tracing::info!(source = %source.volume, copy = %instance.name, home = %source.node, "copying");
     let _held = ctx.pools.lock(wanted.id).write().await;
-    let to = execute::new_volume(&store, view, instance, wanted, &root).await?;
+    let to = new_volume(&store, view, instance, wanted, &root).await?;
     fill(ctx, &source, (&store, &root.pool), (instance.id, &to), false).await
 }
 

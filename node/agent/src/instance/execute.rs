@@ -6,7 +6,6 @@
 //! ```
 
 mod host;
-mod root;
 
 use std::sync::Arc;
 
@@ -22,7 +21,6 @@ use super::{memory, observe, snapshot};
 use crate::{Agent, Context};
 
 pub(super) use host::destroy;
-pub(super) use root::new_volume;
 
 /// Reason why a pass ended before all steps were done.
 pub(crate) enum Stopped {

@@ -17,43 +17,11 @@ use std::time::Duration;
 
 use basalt_model::InstanceId;
 use nix::fcntl::{Flock, FlockArg};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::directory::{directory_error, load, open_wake, replace, slot_path};
-use super::slot::{Failure, Guest, Slot};
+use super::slot::{Failure, Guest, Op, Slot};
 use crate::{Error, Event, GuestStatus, State};
-
-/// Operations that can be counted, delayed and made to fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Op {
-    Prepare,
-    Start,
-    Stop,
-    Pause,
-    Resume,
-    Destroy,
-    Usage,
-    Exec,
-    Save,
-}
-
-impl Op {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Op::Prepare => "prepare",
-            Op::Start => "start",
-            Op::Stop => "stop",
-            Op::Pause => "pause",
-            Op::Resume => "resume",
-            Op::Destroy => "destroy",
-            Op::Usage => "usage",
-            Op::Exec => "exec",
-            Op::Save => "save",
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 struct Memory {

@@ -6,8 +6,7 @@ use async_trait::async_trait;
 use basalt_model::InstanceId;
 use uuid::Uuid;
 
-use super::host::Op;
-use super::slot::Guest;
+use super::slot::{Guest, Op};
 use super::{FakeDriver, FakeHost};
 use crate::host::record::ignore_missing;
 use crate::host::step;

@@ -7,7 +7,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::host::Op;
 use crate::{Error, GuestSpec, GuestStatus, State};
 
 /// One guest, running or not.
@@ -134,6 +133,37 @@ mod state_name {
             "running" => Ok(State::Running),
             "frozen" => Ok(State::Frozen),
             other => Err(serde::de::Error::custom(format!("no such state: {other}"))),
+        }
+    }
+}
+
+/// Operations that can be counted, delayed and made to fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Op {
+    Prepare,
+    Start,
+    Stop,
+    Pause,
+    Resume,
+    Destroy,
+    Usage,
+    Exec,
+    Save,
+}
+
+impl Op {
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Op::Prepare => "prepare",
+            Op::Start => "start",
+            Op::Stop => "stop",
+            Op::Pause => "pause",
+            Op::Resume => "resume",
+            Op::Destroy => "destroy",
+            Op::Usage => "usage",
+            Op::Exec => "exec",
+            Op::Save => "save",
         }
     }
 }

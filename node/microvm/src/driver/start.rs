@@ -233,8 +233,7 @@ impl MicroDriver {
             Source::File(file) => {
                 let restored =
                     monitor.ask_with::<()>("restore its saved memory", Request::Restore, Some(file.as_fd())).await;
-                restored
-                    .map_err(|error| Error::Host(format!("{}. {}", error.user_message(), super::stateful::REMEDY)))?;
+                restored.map_err(|error| Error::Host(format!("{}. {}", error.user_message(), REMEDY)))?;
             }
             Source::Move => {}
         }
@@ -267,3 +266,6 @@ impl MicroDriver {
         self.host.write_record(id, &Record { arrives: false, ..record })
     }
 }
+
+/// What to do if a VM cannot use its memory.
+pub(super) const REMEDY: &str = "`start --stateless` discards its saved memory";

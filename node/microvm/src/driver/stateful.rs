@@ -3,6 +3,7 @@
 //! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next one resumes it, and the
 //! file never counts. A VM that cannot use its file has not run, and keeps it.
 
+use super::start::REMEDY;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,9 +23,6 @@ use crate::hardware::Hardware;
 use crate::saved::{self, Description, Head};
 
 const SAVE: &str = "save its memory";
-/// What to do if a VM cannot use its memory.
-pub(super) const REMEDY: &str = "`start --stateless` discards its saved memory";
-
 async fn head(directory: &Path) -> std::io::Result<Option<Head>> {
     let directory = directory.to_owned();
     blocking(move || saved::head(&directory)).await

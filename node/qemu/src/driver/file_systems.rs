@@ -10,7 +10,7 @@ use basalt_model::InstanceId;
 use basalt_vm::agent::{Mount, run_script, write_mounts};
 
 use super::QemuDriver;
-use super::discover::VmRecord;
+use super::vm_record::VmRecord;
 use crate::hardware::{Device, FileSystem, guest_name};
 
 /// A script that takes longer is killed, and nothing repeats it. On a busy host, loading the guest's driver takes many seconds.

@@ -32,9 +32,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::net::UnixStream;
 
-use super::discover::VmRecord;
 use super::limits::{count_processors, has_grown};
 use super::recorded::READ;
+use super::vm_record::VmRecord;
 use super::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Drive, Processor, Recorded, guest_name};
 use crate::probe::{self, Version};

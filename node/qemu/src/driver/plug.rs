@@ -28,7 +28,7 @@ use basalt_vm::process::process_of;
 use basalt_vm::share;
 use serde_json::json;
 
-use super::discover::VmRecord;
+use super::vm_record::VmRecord;
 use super::{QemuDriver, qmp_error};
 use crate::hardware::{self, Device, Devices, FileSystem, Interface, Plugged, VHOST};
 use crate::passthrough::{self, HostDevice, Owner};

@@ -24,13 +24,13 @@ use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
 use basalt_vm::process::{process_of, started};
 use basalt_vm::share;
 
-use super::discover::VmRecord;
 use super::events::EventsSince;
 use super::file_systems::mounts;
 use super::limits::processor_limits;
 use super::plug::disks::limit;
 use super::plug::usb_filters;
 use super::recorded::{Hardware, READ};
+use super::vm_record::VmRecord;
 use super::{QemuDriver, agent_status, merge, qmp_error};
 use crate::firmware::Firmware;
 use crate::hardware::{self, Devices, FileSystem, Recorded, SCREEN_SOCKET, Setup};

@@ -10,8 +10,8 @@ use basalt_model::InstanceId;
 use basalt_vm::process::steal;
 
 use super::QemuDriver;
-use super::discover::VmRecord;
 use super::limits::memory_size;
+use super::vm_record::VmRecord;
 use crate::hardware::{Device, Devices};
 use crate::qmp::{BlockStats, Qmp, QmpError, QueryBlockstats};
 

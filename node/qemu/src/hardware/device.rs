@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::arguments::{Arguments, escape};
 use super::drive::ROOT;
-use super::place::Row;
 use super::{Drive, FileSystem, Interface, Setup};
 use crate::passthrough::{self, HostDevice, PciDevice, UsbDevice};
 use crate::virtiofs;
@@ -283,4 +282,17 @@ impl Plugged {
             out.device(function);
         }
     }
+}
+
+/// What places are counted in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Row {
+    /// PCIe ports.
+    Port,
+    /// Units of the SCSI controller.
+    Lun,
+    /// Ports of the USB controller.
+    Usb,
+    /// Ports of the SATA controller.
+    Sata,
 }

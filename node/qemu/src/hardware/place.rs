@@ -1,5 +1,6 @@
 //! Where devices are in a VM.
 
+use super::device::Row;
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::ops::RangeInclusive;
@@ -21,19 +22,6 @@ const LAST_PLACE: usize = 127;
 /// Revision of what VMs get if nobody asks for something else. They keep that of their first start. From 1 on, images
 /// whose names end in `.iso` are CDs, interfaces have a queue for each processor, and Windows has the time of the host's zone.
 const REVISION: u32 = 1;
-
-/// What places are counted in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Row {
-    /// PCIe ports.
-    Port,
-    /// Units of the SCSI controller.
-    Lun,
-    /// Ports of the USB controller.
-    Usb,
-    /// Ports of the SATA controller.
-    Sata,
-}
 
 /// Where a VM has its devices. They keep their places from one start to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

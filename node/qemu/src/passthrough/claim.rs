@@ -35,8 +35,7 @@ impl Claims {
     /// # Errors
     /// Names the VM that was first.
     pub(super) fn stake(&self, key: &str, owner: &Owner, change: impl FnOnce(&mut Claim)) -> Result<(), String> {
-        let taken =
-            |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
+        let taken = |claim: Claim| format!("instance {} has it: stop that instance, or remove its device", claim.name);
         let failed = |error: io::Error| format!("cannot write to {}: {error}", self.0.display());
         let present = self.read(key);
         let mut claim = match present.clone() {

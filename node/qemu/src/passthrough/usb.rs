@@ -4,25 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_model::device::UsbFilter;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::claim::Claims;
-use super::{Owner, SYSFS, attribute, check_unused, entries, file_name};
+use super::{Owner, SYSFS, UsbDevice, attribute, check_unused, entries, file_name};
 
 /// The class of hubs, which stay with the host.
 const HUB: &str = "09";
-
-/// A device, until it is unplugged from the host: it then comes back with another number.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct UsbDevice {
-    /// Name of the device in the instance's configuration.
-    pub(crate) name: String,
-    /// What the kernel calls its socket: `1-2.4`.
-    socket: String,
-    bus: u16,
-    number: u16,
-}
 
 impl UsbDevice {
     /// The device that matches. `None` if there is none, and the VM can do without it.

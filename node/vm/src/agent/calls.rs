@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_runtime::BoxError;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::server::WebPkiClientVerifier;
@@ -15,8 +16,6 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-
-use basalt_runtime::BoxError;
 
 use super::Agent;
 use super::client::certificate;
@@ -93,8 +92,8 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsConnector;
 
-    use super::super::client::NAME;
     use super::*;
+    use crate::agent::keys::NAME;
 
     fn keys() -> Keys {
         let directory = tempfile::tempdir().unwrap();

@@ -7,6 +7,7 @@
 //! ```
 //! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
 
+use super::keys::NAME;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,8 +39,6 @@ use super::error::Error;
 use super::keys::{Identity, Keys};
 use super::port::{PORT, connect_through_program, connect_through_socket};
 
-/// The host name in their certificates.
-pub(super) const NAME: &str = "unspecified";
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Largest answer in bytes; the longest is the state of a guest with many interfaces. A hostile guest can make it take many

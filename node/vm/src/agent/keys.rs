@@ -15,8 +15,6 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256,
 };
 
-use super::client::NAME;
-
 /// A certificate and its key, both PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
@@ -105,6 +103,9 @@ fn save(directory: &Path, name: &str, pair: &Identity) -> Result<(), KeysError> 
     }
     Ok(())
 }
+
+/// The host name in their certificates.
+pub(super) const NAME: &str = "unspecified";
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use crate::instance::Instance;
 use crate::keys::nic;
 use crate::network::nic::fixed;
 use crate::network::port::{self, Port};
-use crate::network::{Network, NetworkKind, NicAddress, check};
+use crate::network::{Network, NetworkKind, NicAddress, check, subnet};
 use crate::{ClusterState, InstanceId, InstanceName, NetworkKey, ProjectName, Rejected};
 
 type Holder = (InstanceId, String);
@@ -65,10 +65,10 @@ fn settled(port: &Port<'_>) -> NicAddress {
     let held = port.address.filter(|a| network.goes_by(&a.network));
     let ipv4 = network
         .subnet4()
-        .and_then(|subnet| port.fixed.0.or_else(|| held?.ipv4.filter(|ip| check::usable4(network, subnet, *ip))));
+        .and_then(|subnet| port.fixed.0.or_else(|| held?.ipv4.filter(|ip| subnet::usable4(network, subnet, *ip))));
     let ipv6 = network
         .subnet6()
-        .and_then(|subnet| port.fixed.1.or_else(|| held?.ipv6.filter(|ip| check::usable6(subnet, *ip))));
+        .and_then(|subnet| port.fixed.1.or_else(|| held?.ipv6.filter(|ip| subnet::usable6(subnet, *ip))));
     NicAddress { network: network.id(), ipv4, ipv6 }
 }
 
@@ -186,13 +186,13 @@ fn fits(port: &Port<'_>, ipv4: Option<Ipv4Addr>, ipv6: Option<Ipv6Addr>) -> Outc
     let stale = |ip: IpAddr| Rejected::Stale(format!("{ip} does not fit device {} any more", port.device));
     let network = port.network;
     if let Some(ip) = ipv4 {
-        let good = network.subnet4().is_some_and(|subnet| check::usable4(network, subnet, ip));
+        let good = network.subnet4().is_some_and(|subnet| subnet::usable4(network, subnet, ip));
         if !good || port.fixed.0.is_some_and(|fixed| fixed != ip) {
             return Err(stale(ip.into()));
         }
     }
     if let Some(ip) = ipv6 {
-        let good = network.subnet6().is_some_and(|subnet| check::usable6(subnet, ip));
+        let good = network.subnet6().is_some_and(|subnet| subnet::usable6(subnet, ip));
         if !good || port.fixed.1.is_some_and(|fixed| fixed != ip) {
             return Err(stale(ip.into()));
         }
@@ -214,30 +214,16 @@ pub(super) fn allocate_uplink(
         return Err(Rejected::Stale(format!("network {} has no uplink any more", id.name)));
     };
     if let Some(ip) = ipv4 {
-        check::router4(uplink, ip).map_err(Rejected::Stale)?;
+        subnet::router4(uplink, ip).map_err(Rejected::Stale)?;
     }
     if let Some(ip) = ipv6 {
-        check::router6(uplink, ip).map_err(Rejected::Stale)?;
+        subnet::router6(uplink, ip).map_err(Rejected::Stale)?;
     }
     for ip in ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)) {
         check::free_on_uplink(state, uplink, &network, ip).map_err(Rejected::Stale)?;
     }
     network.router = crate::network::RouterAddress { ipv4, ipv6 };
     state.networks.insert(id.clone(), network);
-    Ok(())
-}
-
-/// Updates interfaces after a change to their logical network. Addresses that still fit are kept.
-///
-/// # Errors
-/// Refuses the change if it invalidates an address that a user fixed.
-pub(super) fn resettle(state: &mut ClusterState, network: &Network) -> Outcome {
-    let on_it = |i: &&Instance| port::of(state, i).iter().any(|p| p.network.is(network));
-    let users: Vec<Instance> = state.instances.values().filter(on_it).cloned().collect();
-    for user in users {
-        super::spec::check_spec(state, &user.project, &user.spec)?;
-        settle(state, &user)?;
-    }
     Ok(())
 }
 
@@ -251,8 +237,8 @@ pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
             let (v4, v6) = (p.network.subnet4(), p.network.subnet6());
             p.device == *device
                 && p.network.goes_by(&address.network)
-                && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| check::usable4(p.network, net, ip)))
-                && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| check::usable6(net, ip)))
+                && address.ipv4.is_none_or(|ip| v4.is_some_and(|net| subnet::usable4(p.network, net, ip)))
+                && address.ipv6.is_none_or(|ip| v6.is_some_and(|net| subnet::usable6(net, ip)))
                 && p.fixed.0.is_none_or(|ip| address.ipv4 == Some(ip))
                 && p.fixed.1.is_none_or(|ip| address.ipv6 == Some(ip))
         });

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::instance::{add_tombstone, alive};
-use super::volume::available;
+use super::lookup::{add_tombstone, alive, available};
 use super::{Outcome, exists, not_found};
 use crate::backup::{Backup, Subject};
 use crate::change::{Change, Held, Scope};

@@ -1,13 +1,13 @@
 //! Copies of instances. The source must not be removed until the copy is complete or has failed.
 
-use super::{Outcome, invalid, not_found};
+use super::{Outcome, invalid, lookup, not_found};
 use crate::instance::{CopyOf, Instance, Origin};
 use crate::snapshot::{Snapshot, Stage};
 use crate::{ClusterState, InstanceId, Rejected, SnapshotId};
 
 /// Checks that `instance` can be created as a copy, and returns the snapshots to copy along.
 pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) -> Result<Vec<Snapshot>, Rejected> {
-    let source = super::instance::alive(state, copy.source)?;
+    let source = lookup::alive(state, copy.source)?;
     if source.spec.kind != instance.spec.kind {
         return Err(invalid("type", format!("the source is a {}", source.spec.kind.as_str())));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::relocate::open_member;
+use super::lookup::{self, open_member};
 use super::spec::check_spec;
 use super::{Outcome, exists, invalid, not_found};
 use crate::instance::{Instance, Intent, Origin, PendingWork, Placement, Run};
@@ -78,7 +78,7 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
         state.tombstones.remove(&instance.id);
     }
     // A recovered guest may already be running, and its owner counts its starts.
-    let mut fresh = super::instance::find(state, instance.id)?;
+    let mut fresh = lookup::find(state, instance.id)?;
     fresh.run.start = fresh.run.start.max(instance.run.start);
     Ok(())
 }

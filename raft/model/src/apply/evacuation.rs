@@ -1,10 +1,11 @@
 //! Steps of evacuations. The leader plans them; apply only checks that they match the state that they were planned for.
 
-use super::instance::{alive, find};
+use super::evacuation_mark::remark;
+use super::lookup::{alive, find};
 use super::run::set_run;
 use super::{Outcome, not_found};
 use crate::command::EvacuationStep;
-use crate::evacuation::{MARK, Order, Stage, Task};
+use crate::evacuation::{Order, Stage, Task};
 use crate::instance::Placement;
 use crate::member::Duty;
 use crate::{ClusterState, InstanceId, NodeId, Rejected, Timestamp};
@@ -54,20 +55,4 @@ pub(super) fn step(state: &mut ClusterState, id: InstanceId, step: &EvacuationSt
     instance.pending.evacuation = step.to.clone();
     drop(instance);
     remark(state, id)
-}
-
-/// Sets the `MARK` of the instance to match its evacuation, overwriting anything that a user wrote there.
-pub(super) fn remark(state: &mut ClusterState, id: InstanceId) -> Outcome {
-    let Some(present) = state.instances.get(&id) else { return find(state, id).map(drop) };
-    let origin = present.pending.evacuation.as_ref().and_then(|evacuation| state.members.get(&evacuation.origin));
-    let origin = origin.map(|member| member.name.to_string());
-    if present.spec.config.get(MARK) == origin.as_ref() {
-        return Ok(());
-    }
-    let mut instance = find(state, id)?;
-    match origin {
-        Some(name) => instance.spec.config.insert(MARK.into(), name),
-        None => instance.spec.config.remove(MARK),
-    };
-    Ok(())
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::evacuation::remark;
-use super::instance::{add_tombstone, alive, find, owned};
-use super::relocate::{arrive, open_member, under_way, volumes_are_there};
+use super::evacuation_mark::remark;
+use super::lookup::{add_tombstone, alive, find, open_member, owned};
+use super::relocate::{arrive, under_way, volumes_are_there};
 use super::{Outcome, not_found};
 use crate::change::{Change, Held, Scope};
 use crate::command::FailoverCommand;

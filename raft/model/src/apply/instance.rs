@@ -2,19 +2,16 @@
 
 mod invariant;
 
+use super::lookup::{alive, find, owned};
+use super::removal::remove;
 use super::run::{accept_report, set_run};
 use super::spec::replace_spec;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::InstanceCommand;
-use crate::instance::{Devices, Instance, InstanceMut, Intent, Live, Phase, Placement, Spec, StopMode};
-use crate::keys;
+use crate::instance::{Devices, Instance, Intent, Live, Phase, Placement, Spec, StopMode};
 use crate::level::LEVEL_9;
-use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, Table};
-
-/// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
-/// longer.
-const TOMBSTONES: u64 = 1024;
+use crate::{ClusterState, Epoch, Generation, InstanceId, InstanceName, NodeId, ProjectName, Rejected, keys};
 
 impl Change for InstanceCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -205,20 +202,6 @@ impl Change for InstanceCommand {
     }
 }
 
-pub(super) fn find(state: &mut ClusterState, id: InstanceId) -> Result<InstanceMut<'_>, Rejected> {
-    state.instances.get_mut(&id).ok_or_else(|| not_found("instance", id))
-}
-
-/// Returns the instance, if `epoch` is still its current one.
-pub(super) fn owned(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Result<InstanceMut<'_>, Rejected> {
-    let instance = find(state, id)?;
-    match instance.placement.home() {
-        Some((_, present)) if present == epoch => Ok(instance),
-        Some((_, present)) => Err(Rejected::Stale(format!("instance {id} is at epoch {present}, not {epoch}"))),
-        None => Err(Rejected::Stale(format!("instance {id} has no home"))),
-    }
-}
-
 fn create_on(state: &mut ClusterState, instance: &Instance, node: NodeId) -> Outcome {
     let is_repeated = state.instances.contains_key(&instance.id);
     super::create::create(state, instance)?;
@@ -248,18 +231,6 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
         Placement::On { .. } | Placement::Moving(_) => {
             Err(Rejected::Stale(format!("instance {} already has a home", instance.name)))
         }
-    }
-}
-
-/// Returns the instance, unless it is being deleted or moved.
-pub(super) fn alive(state: &ClusterState, id: InstanceId) -> Result<Instance, Rejected> {
-    let found = state.instances.get(&id).ok_or_else(|| not_found("instance", id))?;
-    if let Placement::Moving(to) = &found.placement {
-        return Err(to.busy(&found.name));
-    }
-    match found.run.intent {
-        Intent::Deleted => Err(Rejected::Busy(format!("instance {} is being deleted", found.name))),
-        Intent::Stopped | Intent::Running | Intent::Frozen => Ok(found.clone()),
     }
 }
 
@@ -306,30 +277,4 @@ fn forget(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Outcome {
     drop(instance);
     remove(state, id);
     Ok(())
-}
-
-/// Removes an instance permanently.
-pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
-    let Some(instance) = state.instances.get(&id).cloned() else { return };
-    state.instance_names.remove(&(instance.project, instance.name));
-    state.instances.remove(&id);
-    state.copies.remove(&id);
-    state.standbys.remove(&id);
-    super::address::release(state, id);
-    super::backup::remove(state, id.into());
-    let snapshots: Vec<_> = state.snapshots_of(id).map(|s| s.id).collect();
-    for snapshot in snapshots {
-        state.snapshots.remove(&(id, snapshot));
-    }
-    add_tombstone(&mut state.tombstones, &mut state.instances_removed, id);
-}
-
-/// Records that `id` was removed, and evicts the oldest tombstones to free space.
-pub(super) fn add_tombstone<K: Ord + Clone>(tombstones: &mut Table<K, u64>, removed: &mut u64, id: K) {
-    *removed += 1;
-    tombstones.insert(id, *removed);
-    let kept_from = removed.saturating_sub(TOMBSTONES);
-    if tombstones.len() as u64 > TOMBSTONES {
-        tombstones.retain(|_, at| *at > kept_from);
-    }
 }

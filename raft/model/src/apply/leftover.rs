@@ -1,7 +1,7 @@
 //! Instances that are deleted while their member is off. Their names and addresses are free at once, and the member removes
 //! their disks when it is back.
 
-use super::instance::remove;
+use super::removal::remove;
 use crate::instance::Intent;
 use crate::{ClusterState, InstanceId, NodeId};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Outcome, exists, not_found};
+use super::{Outcome, exists, not_found, removal};
 use crate::change::{Change, Held, Scope};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
@@ -197,7 +197,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     let kept = held.iter().filter(|i| i.run.intent != Intent::Deleted).map(|i| VolumeId::from(i.id));
     let kept: Vec<VolumeId> = kept.chain(volumes.iter().filter(|v| v.holds_name()).map(|v| v.id)).collect();
     for instance in held {
-        super::instance::remove(state, instance.id);
+        removal::remove(state, instance.id);
     }
     for volume in volumes {
         super::volume::remove(state, volume.id);

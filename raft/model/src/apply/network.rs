@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::{Outcome, address, exists, expect_generation, listen, not_found};
+use super::{Outcome, address, exists, expect_generation, listen, not_found, spec};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::NetworkCommand;
-use crate::keys;
 use crate::level::LEVEL_9;
-use crate::network::check::values;
-use crate::network::{Network, NetworkKind, RouterAddress, check, tunnel, zone};
-use crate::{ClusterState, Generation, NetworkKey, ProjectName, Rejected};
+use crate::network::check::{self, values};
+use crate::network::{Network, NetworkKind, RouterAddress, subnet, tunnel, zone};
+use crate::{ClusterState, Generation, NetworkKey, ProjectName, Rejected, keys};
 
 /// Network keys that members of level 1 do not check.
 const CHECKED_SINCE_2: [&str; 5] = [
@@ -200,7 +199,7 @@ fn update(state: &mut ClusterState, mut changed: Network) -> Outcome {
     let mut after = state.clone();
     after.networks.insert(id, changed.clone());
     match changed.kind {
-        NetworkKind::Ovn => address::resettle(&mut after, &changed)?,
+        NetworkKind::Ovn => spec::resettle(&mut after, &changed)?,
         NetworkKind::Bridge | NetworkKind::Physical => still_leads_out(&after, &changed)?,
     }
     *state = after;
@@ -215,10 +214,10 @@ fn still_leads_out(after: &ClusterState, uplink: &Network) -> Outcome {
         };
         check::network(after, network).map_err(|e| refused(e.to_string()))?;
         if let Some(ip) = network.router.ipv4 {
-            check::router4(uplink, ip).map_err(refused)?;
+            subnet::router4(uplink, ip).map_err(refused)?;
         }
         if let Some(ip) = network.router.ipv6 {
-            check::router6(uplink, ip).map_err(refused)?;
+            subnet::router6(uplink, ip).map_err(refused)?;
         }
     }
     Ok(())

@@ -11,15 +11,14 @@
 //! a rebuild fails.
 
 use super::create::coming;
-use super::instance::{add_tombstone, alive, find, owned};
+use super::lookup::{add_tombstone, alive, find, owned};
 use super::spec::{check_spec, keep_volatile};
-use super::{Outcome, expect_generation, invalid};
+use super::{Outcome, evacuation_mark, expect_generation, invalid};
 use crate::evacuation::Evacuation;
 use crate::instance::{FormerRoot, Instance, Intent, Origin, Phase, Placement, Report, Spec};
-use crate::keys;
 use crate::level::LEVEL_9;
 use crate::snapshot::Stage;
-use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, SnapshotId, Timestamp};
+use crate::{ClusterState, Epoch, Generation, InstanceId, Rejected, SnapshotId, Timestamp, keys};
 
 /// Key that records the base image. It is dropped along with that image.
 const BASE: &str = keys::instance::VOLATILE_BASE_IMAGE.name();
@@ -80,7 +79,7 @@ pub(super) fn begin(
     instance.run.intent = Intent::Stopped;
     instance.run.request += 1;
     drop(instance);
-    super::evacuation::remark(state, id)
+    evacuation_mark::remark(state, id)
 }
 
 /// Returns the root file system that stays until the new one is complete: the present one, or that which an earlier

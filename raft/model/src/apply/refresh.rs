@@ -6,7 +6,7 @@
 //! ```
 //! The owner reports completion as for every request. Its reports on earlier requests complete nothing.
 
-use super::instance::{alive, find};
+use super::lookup::{alive, find};
 use super::rebuild::{at_rest, bury, set_stage, stages};
 use super::{Outcome, exists, expect_generation, invalid};
 use crate::instance::{Config, CopyOf, Instance, Intent, Phase, Refresh, Spec};

@@ -6,14 +6,13 @@
 //! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is
 //! never used again. All of this also holds for the storage volumes that the instance carries.
 
-use super::evacuation::remark;
-use super::instance::{alive, find};
+use super::evacuation_mark::remark;
+use super::lookup::{alive, find, open_member};
 use super::spec::{check_spec, forget_interfaces, keep_volatile, same_nature};
 use super::volume::attached_move;
 use super::{Outcome, exists, expect_generation, not_found};
 use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placement, Report};
 use crate::level::LEVEL_9;
-use crate::member::Duty;
 use crate::snapshot::Stage;
 use crate::volume::Volume;
 use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp, VolumeId};
@@ -93,14 +92,6 @@ fn can_leave(state: &ClusterState, found: &Instance, live: bool) -> Outcome {
         return busy("is having a snapshot taken");
     }
     super::copy::not_a_source(state, found.id, None)
-}
-
-pub(super) fn open_member(state: &ClusterState, node: NodeId) -> Outcome {
-    let member = state.members.get(&node).ok_or_else(|| not_found("member", node))?;
-    match member.duty {
-        Duty::Active => Ok(()),
-        Duty::Evacuated => Err(Rejected::Stale(format!("member {} is evacuated", member.name))),
-    }
 }
 
 /// Checks that the instance can become what the plan says.

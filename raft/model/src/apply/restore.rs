@@ -7,7 +7,7 @@
 //! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration
 //! after a failed restore, and stays stopped.
 
-use super::instance::{alive, find};
+use super::lookup::{alive, find};
 use super::spec::replace_spec;
 use super::{Outcome, not_found};
 use crate::instance::{Config, Intent, Memory, Phase, Restore, Spec, StopMode};

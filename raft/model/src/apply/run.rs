@@ -1,7 +1,8 @@
 //! Requests to start and stop guests, and their owners' reports.
 
 use super::Outcome;
-use super::instance::{find, owned, remove};
+use super::lookup::{find, owned};
+use super::removal::remove;
 use crate::instance::{Intent, LiveStage, Memory, Move, Phase, Placement, Report, StopMode};
 use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::instance::{add_tombstone, alive, owned};
+use super::lookup::{add_tombstone, alive, owned};
 use super::{Outcome, backup, exists, not_found};
 use crate::change::{Change, Held, Scope};
 use crate::command::SnapshotCommand;

@@ -1,12 +1,13 @@
 //! Specs of instances, and the devices in them and in profiles.
 
-use super::instance::find;
-use super::{Outcome, invalid, not_found};
+use super::address::settle;
+use super::lookup::find;
+use super::{Outcome, evacuation_mark, invalid, not_found};
 use crate::device::{self, Reference};
 use crate::instance::{Devices, Instance, Spec};
 use crate::keys::{self, InvalidKey};
 use crate::level::LEVEL_9;
-use crate::network::nic;
+use crate::network::{Network, nic, port};
 use crate::{ClusterState, ProjectName};
 
 /// Checks that the profiles, networks and pools in the spec exist, and that there is one root disk: without it, the
@@ -130,13 +131,13 @@ pub(super) fn replace_spec(state: &mut ClusterState, found: &Instance, spec: &Sp
         }
         super::volume::usable(state, &changed, found.may_run())?;
         forget_interfaces(state, found, state, &mut changed);
-        super::address::settle(state, &changed)?;
+        settle(state, &changed)?;
     }
     let mut instance = find(state, found.id)?;
     instance.spec = changed.spec;
     instance.generation = instance.generation.next();
     drop(instance);
-    super::evacuation::remark(state, found.id)
+    evacuation_mark::remark(state, found.id)
 }
 
 /// Checks the objects that `devices` refer to, and returns the number of root disks.
@@ -160,6 +161,20 @@ pub(super) fn broken_devices(
         }
     }
     roots
+}
+
+/// Updates interfaces after a change to their logical network. Addresses that still fit are kept.
+///
+/// # Errors
+/// Refuses the change if it invalidates an address that a user fixed.
+pub(super) fn resettle(state: &mut ClusterState, network: &Network) -> Outcome {
+    let on_it = |i: &&Instance| port::of(state, i).iter().any(|p| p.network.is(network));
+    let users: Vec<Instance> = state.instances.values().filter(on_it).cloned().collect();
+    for user in users {
+        check_spec(state, &user.project, &user.spec)?;
+        settle(state, &user)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::instance::alive;
+use super::lookup::alive;
 use super::{Outcome, not_found};
 use crate::{ClusterState, InstanceId, NodeId, Rejected};
 

@@ -2,12 +2,13 @@
 
 pub(super) mod attached_move;
 mod copy;
+mod copy_source;
 mod job;
 mod report;
 mod snapshot;
 mod user;
 
-use super::instance::add_tombstone;
+use super::lookup::{add_tombstone, available};
 use super::{Outcome, exists, expect_generation, invalid, not_found};
 use crate::change::{Change, Held, Scope, Section};
 use crate::command::VolumeCommand;
@@ -113,21 +114,6 @@ fn key(volume: &Volume) -> (PoolName, ProjectName, VolumeName, NodeId) {
 
 fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut Volume, Rejected> {
     state.volumes.get_mut(&id).ok_or_else(|| not_found("storage volume", id))
-}
-
-/// Returns the volume, unless it is not there, or its content is about to change or to move away.
-pub(super) fn available(state: &ClusterState, id: VolumeId) -> Result<Volume, Rejected> {
-    let volume = state.volumes.get(&id).ok_or_else(|| not_found("storage volume", id))?;
-    let busy = |why: &str| Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
-    match &volume.stage {
-        Stage::Ready => match state.volume_fixed(volume) {
-            Some(why) => busy(why),
-            None => Ok(volume.clone()),
-        },
-        Stage::Pending => busy("is not there yet"),
-        Stage::Failed { reason } => busy(&format!("could not be made: {reason}")),
-        Stage::Deleting => busy("is being deleted"),
-    }
 }
 
 fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot]) -> Outcome {
@@ -255,7 +241,7 @@ fn delete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     if was_made && has_users() {
         return Err(Rejected::Busy("The storage volume is still in use".into()));
     }
-    copy::not_a_source(state, id, None)?;
+    copy_source::not_a_source(state, id, None)?;
     doom(state, id);
     Ok(())
 }

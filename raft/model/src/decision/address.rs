@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 use crate::command::{Allocation, NetworkCommand};
 use crate::keys::{self, bridge};
 use crate::network::port::{self, Port};
-use crate::network::{Network, NetworkKind, check, eui64, router_mac};
+use crate::network::{Network, NetworkKind, check, eui64, router_mac, subnet};
 use crate::{ClusterState, InstanceId, NetworkKey};
 
 /// Maximum number of addresses that one command assigns.
@@ -61,7 +61,7 @@ fn choose<'a>(
     let v4 = match (network.subnet4(), port.fixed.0, held.and_then(|a| a.ipv4)) {
         (None, ..) => None,
         (Some(_), Some(fixed), _) => Some(fixed),
-        (Some(subnet), None, Some(held)) if check::usable4(network, subnet, held) => Some(held),
+        (Some(subnet), None, Some(held)) if subnet::usable4(network, subnet, held) => Some(held),
         (Some(subnet), None, _) => free.entry(network.id()).or_insert_with(|| Free::new(state, network, subnet)).next(),
     };
     let holder = |address: Ipv6Addr| state.address_holders.get(&(network.id(), IpAddr::V6(address)));
@@ -106,7 +106,7 @@ impl<'a> Free<'a> {
     fn next(&mut self) -> Option<Ipv4Addr> {
         let (network, subnet, taken) = (self.network, self.subnet, &mut self.taken);
         let mut candidates = self.rest.by_ref().map(Ipv4Addr::from);
-        candidates.find(|ip| check::usable4(network, subnet, *ip) && taken.insert(*ip))
+        candidates.find(|ip| subnet::usable4(network, subnet, *ip) && taken.insert(*ip))
     }
 }
 
@@ -121,22 +121,22 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
         let free = |ip: IpAddr, given: &BTreeSet<(NetworkKey, IpAddr)>| {
             check::free_on_uplink(state, uplink, network, ip).is_ok() && !given.contains(&(uplink.id(), ip))
         };
-        if chosen.ipv4.is_none_or(|ip| check::router4(uplink, ip).is_err()) {
+        if chosen.ipv4.is_none_or(|ip| subnet::router4(uplink, ip).is_err()) {
             let all = uplink
                 .ranges(&bridge::IPV4_OVN_RANGES)
                 .into_iter()
                 .flat_map(|(a, b)| u32::from(a)..=u32::from(b))
                 .take(LOOK);
-            let fits = |ip: &Ipv4Addr| check::router4(uplink, *ip).is_ok() && free((*ip).into(), &given);
+            let fits = |ip: &Ipv4Addr| subnet::router4(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv4 = all.map(Ipv4Addr::from).find(fits);
         }
-        if chosen.ipv6.is_none_or(|ip| check::router6(uplink, ip).is_err()) {
+        if chosen.ipv6.is_none_or(|ip| subnet::router6(uplink, ip).is_err()) {
             let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
             let own = uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
             let own = own.filter(|_| ranges.is_empty());
             let all =
                 ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(LOOK).map(Ipv6Addr::from);
-            let fits = |ip: &Ipv6Addr| check::router6(uplink, *ip).is_ok() && free((*ip).into(), &given);
+            let fits = |ip: &Ipv6Addr| subnet::router6(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv6 = own.into_iter().chain(all).find(fits);
         }
         if chosen != network.router {

@@ -4,7 +4,6 @@ mod container;
 mod describe;
 mod level;
 mod lxc;
-mod names;
 mod network;
 mod seccomp;
 mod vm;

@@ -1,7 +1,7 @@
 //! Rows of the tables.
 
 use super::check::Check;
-use super::kinds::Kinds;
+use crate::kind::Kind;
 
 /// One row of a table: a key, or a family of keys if `name` holds a `*`.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +69,34 @@ impl Entry {
         match self.rest(name) {
             Some(rest) => !rest.is_empty() && !name.contains(char::is_control),
             None => self.name == name,
+        }
+    }
+}
+
+/// Types of instances that a key is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kinds {
+    All,
+    /// Instances of the other type refuse the key.
+    Only(Kind),
+    /// The key has no effect on the other type, which accepts it all the same: programs may set it on both.
+    Mainly(Kind),
+}
+
+impl Entry {
+    pub(super) const fn only(self, kind: Kind) -> Self {
+        Entry { kinds: Kinds::Only(kind), ..self }
+    }
+
+    pub(super) const fn mainly(self, kind: Kind) -> Self {
+        Entry { kinds: Kinds::Mainly(kind), ..self }
+    }
+
+    /// Returns the type of instance that the key has an effect on, if it is only one.
+    pub fn kind(&self) -> Option<Kind> {
+        match self.kinds {
+            Kinds::All => None,
+            Kinds::Only(kind) | Kinds::Mainly(kind) => Some(kind),
         }
     }
 }

@@ -1,36 +1,9 @@
 //! Keys that are for one type of instance only. Profiles hold the keys of both types, and each instance ignores those
 //! of the other one.
 
+use super::entry::Kinds;
 use super::{Config, Entry, InvalidKey, find, instance};
 use crate::kind::Kind;
-
-/// Types of instances that a key is for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kinds {
-    All,
-    /// Instances of the other type refuse the key.
-    Only(Kind),
-    /// The key has no effect on the other type, which accepts it all the same: programs may set it on both.
-    Mainly(Kind),
-}
-
-impl Entry {
-    pub(super) const fn only(self, kind: Kind) -> Self {
-        Entry { kinds: Kinds::Only(kind), ..self }
-    }
-
-    pub(super) const fn mainly(self, kind: Kind) -> Self {
-        Entry { kinds: Kinds::Mainly(kind), ..self }
-    }
-
-    /// Returns the type of instance that the key has an effect on, if it is only one.
-    pub fn kind(&self) -> Option<Kind> {
-        match self.kinds {
-            Kinds::All => None,
-            Kinds::Only(kind) | Kinds::Mainly(kind) => Some(kind),
-        }
-    }
-}
 
 /// Checks that an instance of this type can have all keys in `config`. Keys that users cannot change do not count:
 /// programs send them along with the rest, also those of another instance.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Network;
+use super::{Network, subnet};
 use crate::Generation;
 use crate::keys::parse::ports;
 use crate::keys::{self, InvalidKey, Key, balancer};
@@ -187,8 +187,8 @@ fn bad(key: impl Into<String>, why: impl Into<String>) -> InvalidKey {
 
 fn inside(network: &Network, listen: IpAddr, target: IpAddr, key: &str) -> Result<(), InvalidKey> {
     let within = match target {
-        IpAddr::V4(ip) => network.subnet4().is_some_and(|net| super::check::usable4(network, net, ip)),
-        IpAddr::V6(ip) => network.subnet6().is_some_and(|net| super::check::usable6(net, ip)),
+        IpAddr::V4(ip) => network.subnet4().is_some_and(|net| subnet::usable4(network, net, ip)),
+        IpAddr::V6(ip) => network.subnet6().is_some_and(|net| subnet::usable6(net, ip)),
     };
     match (listen.is_ipv4() == target.is_ipv4(), within) {
         (false, _) => Err(bad(key, format!("{target} is of another family than {listen}"))),

@@ -4,9 +4,9 @@
 mod routes;
 pub mod values;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use super::subnet::{checker4, subnet, usable4, usable6};
 
 pub(crate) use routes::member_in;
 
@@ -14,60 +14,13 @@ use super::peer::Peer;
 use super::{Network, NetworkKind, balance, listen, nat_key, own, zone};
 use crate::keys::{self, bridge, logical};
 use crate::rejected::{Outcome, invalid, not_found};
-use crate::{ClusterState, Rejected, ZoneName, acl};
+use crate::{ClusterState, ZoneName, acl};
 
 /// Cluster configuration key for the address of the northbound database.
 pub const NORTHBOUND: &str = keys::cluster::NETWORK_OVN_NORTHBOUND_CONNECTION.name();
 
 /// Reason why rules that refer to access control lists or `@` subjects are refused on a bridge.
 pub(crate) const BEYOND: &str = "only networks of type ovn know who has a list, what is inside, and what is outside";
-
-/// Returns the last usable address of a subnet. Health checks of load balancers are sent from it.
-pub fn checker4(subnet: Ipv4Net) -> Ipv4Addr {
-    Ipv4Addr::from(u32::from(subnet.broadcast()).saturating_sub(1))
-}
-
-/// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
-pub fn usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
-    let special = [subnet.network(), subnet.broadcast(), subnet.addr()];
-    subnet.contains(&ip) && !special.contains(&ip) && !(network.kind == NetworkKind::Ovn && ip == checker4(subnet))
-}
-
-/// Whether an interface may have this IPv6 address: in the subnet, not the gateway's, and not reserved.
-pub fn usable6(subnet: Ipv6Net, ip: Ipv6Addr) -> bool {
-    subnet.contains(&ip) && ip != subnet.network() && ip != subnet.addr()
-}
-
-fn within<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
-    ranges.iter().any(|(first, last)| *first <= ip && ip <= *last)
-}
-
-/// Whether a router may have this address on the uplink.
-///
-/// # Errors
-/// Gives the reason for the refusal.
-pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
-    let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
-    if within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
-        Ok(())
-    } else {
-        Err(format!("{ip} is not in ipv4.ovn.ranges of network {}", uplink.name))
-    }
-}
-
-/// Whether a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
-///
-/// # Errors
-/// Gives the reason for the refusal.
-pub fn router6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
-    let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
-    let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
-    if usable6(subnet, ip) && (ranges.is_empty() || within(&ranges, ip)) {
-        Ok(())
-    } else {
-        Err(format!("{ip} is not in ipv6.ovn.ranges of network {}", uplink.name))
-    }
-}
 
 /// Whether the router of `network` can have this address on the uplink: no other router has it, and no network listens
 /// on it.
@@ -133,19 +86,6 @@ fn no_overlap(state: &ClusterState, network: &Network) -> Outcome {
     Ok(())
 }
 
-fn subnet(network: &Network, v4: bool) -> Result<Option<IpNet>, Rejected> {
-    let key = network.gateway_key(v4);
-    match network.text(key) {
-        None => Ok(None),
-        Some(text) => text
-            .parse::<IpNet>()
-            .ok()
-            .filter(|net| net.addr().is_ipv4() == v4)
-            .map(|net| Some(net.trunc()))
-            .ok_or_else(|| invalid(key, format!("{text:?} is not an address with a prefix length"))),
-    }
-}
-
 fn check_bridge(state: &ClusterState, network: &Network) -> Outcome {
     lists(state, network)?;
     routes::apart(state, network)?;
@@ -209,7 +149,9 @@ fn ranges_within<T: Copy + std::fmt::Display>(
     subnet: impl std::fmt::Display,
 ) -> Outcome {
     match ranges.iter().find(|(first, last)| !usable(*first) || !usable(*last)) {
-        Some((first, last)) => Err(invalid(key, format!("{first}-{last} is not a range of host addresses in {subnet}"))),
+        Some((first, last)) => {
+            Err(invalid(key, format!("{first}-{last} is not a range of host addresses in {subnet}")))
+        }
         None => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::balance::{Forward, Transport};
-use super::{Network, NetworkKind, check, port};
+use super::{Network, NetworkKind, port, subnet};
 use crate::ClusterState;
 use crate::keys::uplink;
 
@@ -22,8 +22,8 @@ pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<()
     let Some(uplink) = state.networks.get(&id) else { return Err(format!("network {} does not exist", id.name)) };
     let name = &uplink.name;
     let given = match ip {
-        IpAddr::V4(ip) => check::router4(uplink, ip).is_ok(),
-        IpAddr::V6(ip) => check::router6(uplink, ip).is_ok(),
+        IpAddr::V4(ip) => subnet::router4(uplink, ip).is_ok(),
+        IpAddr::V6(ip) => subnet::router6(uplink, ip).is_ok(),
     };
     if !given && !uplink.routes().iter().any(|net| net.contains(&ip)) {
         return Err(format!("{ip} is neither in the ranges for routers nor in the routes of network {name}"));
@@ -96,8 +96,8 @@ pub(crate) fn free_for_bridge(state: &ClusterState, network: &Network, forward: 
     for other in state.networks.values().filter(|other| !other.is(network)) {
         let name = other.told_to(network);
         let routers = match ip {
-            IpAddr::V4(ip) => check::router4(other, ip).is_ok(),
-            IpAddr::V6(ip) => !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && check::router6(other, ip).is_ok(),
+            IpAddr::V4(ip) => subnet::router4(other, ip).is_ok(),
+            IpAddr::V6(ip) => !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::router6(other, ip).is_ok(),
         };
         match () {
             () if listens(other, ip) => return Err(format!("{ip} is listened on by {name}")),

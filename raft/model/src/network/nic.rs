@@ -8,7 +8,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::check::{BEYOND, usable4, usable6};
+use super::check::BEYOND;
+use super::subnet::{usable4, usable6};
 use super::{Network, NetworkKind, listen};
 use crate::acl::KEYS;
 use crate::device::{Logical, Nic, Parent};

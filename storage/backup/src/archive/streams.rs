@@ -14,7 +14,7 @@ use basalt_storage::image::archive::Entry;
 use basalt_storage::image::pack::dense;
 use basalt_storage::{Error, Native, Point, Progress, Store};
 
-use super::write::Out;
+use super::part::Out;
 use super::{BTRFS, CONFIG, Part};
 
 /// Bytes between the pool and the archive.

@@ -16,9 +16,10 @@ use basalt_storage::image::publish::output::{ChunkWriter, Compressor};
 use basalt_storage::image::rules::{METADATA, TEMPLATES};
 use basalt_storage::shift::Unshift;
 use basalt_storage::volume::ROOTFS;
-use basalt_storage::{Error, Point, Progress, Store, TreeView, disk};
+use basalt_storage::{Error, Progress, Store, TreeView, disk};
 use tokio::sync::mpsc;
 
+use super::part::{Out, Part};
 use super::{CONFIG, INDEX, Streams, Subject, WHOLE};
 
 /// Chunks that wait for the receiver.
@@ -27,17 +28,6 @@ const DEPTH: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Nobody can make a larger one. That of the hardware is much smaller.
 const MAX_METADATA: u64 = 4 << 20;
-
-/// A state of the volume in the file.
-#[derive(Debug, Clone)]
-pub struct Part {
-    /// The state.
-    pub point: Point,
-    /// Name of the snapshot; empty for the volume itself.
-    pub name: String,
-    /// Configuration at that time, for instances: LXD and Incus look for it next to the root.
-    pub config: Option<Vec<u8>>,
-}
 
 /// A backup file to be written.
 #[derive(Debug, Clone)]
@@ -57,8 +47,6 @@ pub struct Export {
     /// Compression of the file.
     pub compression: Compression,
 }
-
-pub(super) type Out = Archive<Compressor>;
 
 impl Export {
     /// Writes the file to `out`, chunk by chunk. Nobody may change the volume meanwhile, apart from what is written to its

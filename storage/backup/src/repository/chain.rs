@@ -15,8 +15,8 @@ use basalt_model::backup_target::Keep;
 use basalt_storage::{Error, Guid};
 use time::OffsetDateTime;
 
-use super::WHAT;
 use super::manifest::Saved;
+use crate::store::WHAT;
 
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;

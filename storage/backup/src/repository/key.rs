@@ -18,7 +18,8 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::parts::PART;
-use super::{HEAD, OTHER_KEY, WHAT};
+use super::{HEAD, OTHER_KEY};
+use crate::store::WHAT;
 
 const MAGIC: &[u8; 12] = b"basalt-vault";
 /// Raised when earlier versions can no longer read the objects.

@@ -8,8 +8,8 @@ use basalt_storage::{Error, Guid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::WHAT;
 use super::parts::Parts;
+use crate::store::WHAT;
 
 /// Format of new manifests. All lower ones can be read.
 const FORMAT: u32 = 1;

@@ -5,7 +5,8 @@ use basalt_storage::{Error, Progress};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::{Repository, WHAT};
+use super::Repository;
+use crate::store::WHAT;
 
 /// Bytes of the stream in one part.
 pub(super) const PART: usize = 8 << 20;

@@ -7,7 +7,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::manifest::{self, Saved};
 use super::save::{CHANGES, DESCRIPTION};
-use super::{Repository, WHAT, chain};
+use super::{Repository, chain};
+use crate::store::WHAT;
 
 const BUFFER: usize = 1 << 20;
 /// What a volume is restored to, in errors.

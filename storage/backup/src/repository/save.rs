@@ -5,10 +5,11 @@ use basalt_storage::delta::{self, Before, State};
 use basalt_storage::{Error, ErrorKind, Guid, Progress};
 use serde_json::Value;
 
+use super::Repository;
 use super::chain::{bases, chain};
 use super::manifest::{self, Manifest, Saved};
 use super::parts::Parts;
-use super::{Repository, WHAT};
+use crate::store::WHAT;
 
 /// Bytes between those who read the volume and those who store it.
 const BUFFER: usize = 1 << 20;

@@ -9,8 +9,7 @@ use basalt_storage::Error;
 use basalt_storage::confined::Tree;
 use bytes::Bytes;
 
-use super::{LARGEST, ObjectStore};
-use crate::repository::WHAT;
+use super::{LARGEST, ObjectStore, WHAT};
 
 /// Only the agent needs the files.
 const DIRECTORY_MODE: u32 = 0o700;

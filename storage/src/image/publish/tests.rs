@@ -6,9 +6,9 @@ use basalt_runtime::HostRunner;
 use super::super::pack::{MAX_RUNS, merged};
 use super::super::{ImageFiles, Limits, inspect, unpack};
 use super::*;
-use crate::ErrorKind;
 use crate::confined::{Node, NodeKind, Visit};
 use crate::shift::{self, IdMap};
+use crate::{ErrorKind, image};
 
 fn is_root() -> bool {
     let root = nix::unistd::geteuid().is_root();
@@ -99,7 +99,7 @@ async fn unpacked(store: &ImageStore, info: &ImageInfo, into: &Path) -> ImageFil
     let files = store.get(&info.fingerprint).await.unwrap().unwrap();
     std::fs::create_dir(into).unwrap();
     let (limits, progress) = (Limits::default(), Progress::new());
-    let job = unpack::Job { place: "test", files: &files, into, limits, progress: &progress };
+    let job = image::Job { place: "test", files: &files, into, limits, progress: &progress };
     unpack::unpack(&HostRunner, job).await.unwrap();
     files
 }

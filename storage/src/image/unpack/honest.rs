@@ -5,6 +5,7 @@ use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use super::super::{ImageFiles, ImageStore};
 use super::*;
 use crate::confined::{Node, Visit};
+use crate::image::Limits;
 
 /// What is packed, in `$PWD`. `old/` is no part of the image.
 const TREE: &str = r"

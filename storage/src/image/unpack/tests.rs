@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ErrorKind;
+use crate::image::Limits;
 
 /// Builds tar streams that the `tar` crate's builder would refuse to make.
 #[derive(Default)]

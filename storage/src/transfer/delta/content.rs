@@ -1,5 +1,6 @@
 //! The parts in which a file differs from what the receiver has under its name.
 
+use super::known::Sum;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -15,9 +16,6 @@ use crate::transfer::record::Run;
 pub(super) const PIECE: usize = 256 << 10;
 /// Number of equal bytes after which progress is reported to the receiver.
 const STRIDE: u64 = 16 << 20;
-
-/// Checksum of a piece.
-pub(super) type Sum = [u8; 16];
 
 pub(super) fn sum(piece: &[u8]) -> Sum {
     let digest = Sha256::digest(piece);

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::State;
 use super::content::{PIECE, is_zero, read, sum};
-use super::kept::{Kept, Version};
-use super::known::{attributes, is_apart};
+use super::kept::Kept;
+use super::known::{Version, attributes, is_apart};
 use crate::confined::{Attributes, Node, Tree, Visit};
 use crate::copy::next_data;
 use crate::shift::Unshift;

@@ -7,38 +7,11 @@
 use std::io;
 use std::path::Path;
 
-use super::known::{Description, attributes};
+use super::known::{Description, Version, attributes};
 use crate::confined::{Attributes, Tree};
 use crate::transfer::CHECKSUMS;
-use crate::transfer::block::{Reader, Writer};
-use crate::transfer::record::{Record, number, small};
-
-/// Which content a file has: its inode, and when anything about it was last changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Version {
-    inode: u64,
-    changed: (i64, u32),
-}
-
-impl Version {
-    /// Of a file whose content may still change without another time. No file has it.
-    pub(super) const UNKNOWN: Version = Version { inode: 0, changed: (0, 0) };
-
-    pub(super) fn of(found: &Attributes) -> Self {
-        Version { inode: found.identity.1, changed: found.changed }
-    }
-
-    pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {
-        out.put(&self.inode.to_le_bytes())?;
-        out.put(&self.changed.0.to_le_bytes())?;
-        out.put(&self.changed.1.to_le_bytes())
-    }
-
-    pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
-        let inode = number(input)?;
-        Ok(Version { inode, changed: (i64::from_le_bytes(number(input)?.to_le_bytes()), small(input)?) })
-    }
-}
+use crate::transfer::block::Reader;
+use crate::transfer::record::Record;
 
 /// The description beside the files of a volume, if there is a complete one.
 pub(super) struct Kept(Option<Description>);

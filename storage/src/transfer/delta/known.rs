@@ -8,14 +8,12 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 
 use super::State;
-use super::content::Sum;
-use super::kept::Version;
 use crate::confined::{Attributes, Node, NodeKind, Tree};
 use crate::disk;
 use crate::shift::Unshift;
 use crate::transfer::STAMPS;
 use crate::transfer::block::{Reader, Writer, bad};
-use crate::transfer::record::{Record, number};
+use crate::transfer::record::{Record, number, small};
 
 /// Longest path in bytes that a description may have: that of the deepest tree.
 const LONGEST: usize = 1 << 17;
@@ -246,4 +244,34 @@ impl Description {
 
 fn name(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
+}
+
+/// Checksum of a piece.
+pub(super) type Sum = [u8; 16];
+
+/// Which content a file has: its inode, and when anything about it was last changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Version {
+    inode: u64,
+    changed: (i64, u32),
+}
+
+impl Version {
+    /// Of a file whose content may still change without another time. No file has it.
+    pub(super) const UNKNOWN: Version = Version { inode: 0, changed: (0, 0) };
+
+    pub(super) fn of(found: &Attributes) -> Self {
+        Version { inode: found.identity.1, changed: found.changed }
+    }
+
+    pub(super) fn write(self, out: &mut Writer) -> io::Result<()> {
+        out.put(&self.inode.to_le_bytes())?;
+        out.put(&self.changed.0.to_le_bytes())?;
+        out.put(&self.changed.1.to_le_bytes())
+    }
+
+    pub(super) fn read(input: &mut Reader) -> io::Result<Self> {
+        let inode = number(input)?;
+        Ok(Version { inode, changed: (i64::from_le_bytes(number(input)?.to_le_bytes()), small(input)?) })
+    }
 }

@@ -11,6 +11,7 @@ mod export;
 mod file;
 mod info;
 mod list;
+mod location;
 mod snapshot;
 
 use std::str::FromStr;

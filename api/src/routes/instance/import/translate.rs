@@ -7,7 +7,7 @@ use basalt_service::spec;
 use basalt_types::Map;
 use uuid::Uuid;
 
-use crate::routes::instance::{address, restore, volatile};
+use crate::routes::instance::{adapt, address, volatile};
 
 /// Configuration in a backup file, of the instance or of a snapshot.
 #[derive(Debug, Clone, Copy)]
@@ -62,9 +62,9 @@ impl Place<'_> {
                 },
             }
         }
-        let lost = restore::lost_devices(self.view, self.project, &spec);
+        let lost = adapt::lost_devices(self.view, self.project, &spec);
         spec.devices.retain(|name, _| !lost.contains_key(name));
-        left_out.extend(restore::told(&[], &lost));
+        left_out.extend(adapt::told(&[], &lost));
         self.add_root(&mut spec, foreign, &mut left_out);
         Translated { spec, left_out }
     }

@@ -18,7 +18,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::routes::instance::import::home;
-use crate::routes::instance::{create, refresh};
+use crate::routes::instance::{new_instance, refresh};
 use crate::routes::migration::{self, Mode};
 
 /// The member that handles the request owns a new instance, so the whole request is forwarded if that should be another
@@ -29,7 +29,7 @@ pub(in crate::routes::instance) async fn post(call: Call, request: Request, mut 
         Some(old) => old.placement.home().map(|(home, _)| home),
         None => {
             let project = call.project()?;
-            Some(home::choose(&call, &project, &create::target(&call, &project)?)?)
+            Some(home::choose(&call, &project, &new_instance::target(&call, &project)?)?)
         }
     };
     let home = home.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;

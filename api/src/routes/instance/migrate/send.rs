@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::reply::Reply;
 use crate::routes::backup::Owner;
 use crate::routes::backup::index::describe;
-use crate::routes::instance::{home, snapshot};
+use crate::routes::instance::{find_snapshot, home};
 use crate::routes::migration;
 
 /// Whether a request is about another server, not about another member, pool or project.
@@ -53,7 +53,7 @@ pub(in crate::routes::instance) async fn snapshot(
         Ok((instance, _)) => instance,
         Err(answer) => return Ok(answer),
     };
-    let found = snapshot::find(&call, &instance, snapshot)?;
+    let found = find_snapshot::find(&call, &instance, snapshot)?;
     send(&call, instance, (Subject::Instance(Box::new(found.spec)), Some(found.id), true), body)
 }
 

@@ -14,10 +14,11 @@ use basalt_types::operation::Class;
 use basalt_types::volume::{Post, Source};
 use serde_json::Map;
 
-use super::{config, create, edit, find, snapshot, url};
+use super::{config, edit, find, record};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::{self, Reply};
+use crate::routes::volume_resource::url;
 
 pub(super) async fn post(call: Call, pool: &Pool, body: Post) -> Reply {
     let (source, point) = source(&call, pool, &body.source)?;
@@ -39,7 +40,7 @@ pub(super) async fn post(call: Call, pool: &Pool, body: Post) -> Reply {
         }
     }
     let config = config::copied(&call.view, &source, body.config)?;
-    let volume = create::record(&call, (&pool.name, &body.name), (source.content, Origin::Empty), config)?;
+    let volume = record::record(&call, (&pool.name, &body.name), (source.content, Origin::Empty), config)?;
     let with_snapshots = point.is_none() && !body.source.volume_only;
     let snapshots = if with_snapshots { copied(&call.view, &source, volume.id) } else { Vec::new() };
     let (copy, snapshots) = plan(source.id, point, snapshots);
@@ -85,7 +86,7 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<S
     match point {
         None => Ok((volume.clone(), None)),
         Some(point) => {
-            let point = snapshot::existing(call, volume, point)?;
+            let point = find::existing(call, volume, point)?;
             Ok((Volume { config: point.config, ..volume.clone() }, Some(point.id)))
         }
     }

@@ -2,23 +2,23 @@
 
 use axum::body::Body;
 use axum::extract::Request;
+use basalt_model::Command;
 use basalt_model::command::VolumeCommand;
-use basalt_model::instance::Config;
 use basalt_model::pool::Pool;
-use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
-use basalt_model::{Command, Epoch, Generation, PoolName, VolumeId, VolumeName};
-use basalt_port::clock;
+use basalt_model::volume::{Content, Origin, Volume};
 use basalt_service::spec::root_disk;
 use basalt_service::wait;
 use basalt_types::volume::Post;
 
-use super::{Place, config, copy, edit, home, migrate, upload, url};
+use super::record::record;
+use super::{Place, config, copy, edit, home, migrate, upload};
 use crate::await_applied::to_the_end;
 use crate::body::{MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::is_file;
+use crate::routes::volume_resource::url;
 
 /// Least size of a disk in bytes. Who asks for less has forgotten the unit.
 const LEAST_DISK: u64 = 1 << 20;
@@ -48,35 +48,6 @@ pub(super) async fn post(call: Call, Segment(place): Segment<Place>, request: Re
         "migration" => migrate::receive(call, &pool, Request::from_parts(parts, Body::from(bytes)), body).await,
         other => Err(Error::invalid("source.type", format!("{other:?} is neither copy nor migration"))),
     }
-}
-
-/// Returns the record of a new volume on this member.
-///
-/// # Errors
-/// The name is not valid, or the project may have no volumes.
-pub(super) fn record(
-    call: &Call,
-    (pool, name): (&PoolName, &str),
-    (content, origin): (Content, Origin),
-    config: Config,
-) -> Result<Volume, Error> {
-    Ok(Volume {
-        // Its beginning is the time, so volumes are listed in the order of their creation.
-        id: VolumeId(uuid::Uuid::now_v7()),
-        pool: pool.clone(),
-        project: call.volume_project()?,
-        name: VolumeName::new(name).map_err(|e| Error::invalid("name", e))?,
-        home: call.me(),
-        epoch: Epoch(1),
-        content,
-        origin,
-        description: String::new(),
-        config,
-        created_at: clock::now(),
-        generation: Generation(1),
-        stage: Stage::Pending,
-        job: Job::default(),
-    })
 }
 
 async fn empty(call: Call, pool: &Pool, body: Post) -> Reply {

@@ -12,12 +12,13 @@ use basalt_service::{spec, wait};
 use basalt_types::volume::Put;
 use tokio::time::timeout;
 
-use super::{Kind, Place, config, find, snapshot, tag, url};
+use super::{Kind, Place, config, find, tag};
 use crate::body::read_json;
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::etag;
 use crate::reply::{self, Reply};
+use crate::routes::volume_resource::url;
 
 /// How long the response to a deletion waits until the space is free again. The name is free at once.
 const REMOVAL: Duration = Duration::from_secs(30);
@@ -117,7 +118,7 @@ async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
 async fn restore(call: &Call, volume: &Volume, name: &str) -> Reply {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
-    let wanted = snapshot::existing(call, volume, short)?;
+    let wanted = find::existing(call, volume, short)?;
     if let Some(lost) = wait::volume::lost_home(&call.view, volume) {
         return Err(lost.into());
     }

@@ -7,11 +7,12 @@ use basalt_port::files::Tree;
 use http::Method;
 use http::header::UPGRADE;
 
-use super::{OWNER, Place, find, url};
+use super::{OWNER, Place, find};
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{BYTES, Parameter, Route};
+use crate::routes::volume_resource::url;
 use crate::stream::files;
 
 pub(super) fn routes() -> Vec<Route> {

@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use basalt_model::instance::{self, Instance};
 use basalt_model::volume::Volume;
+use basalt_model::volume::VolumeSnapshot;
 use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
 use basalt_service::wait::volume::lost_home;
 
@@ -109,6 +110,17 @@ pub(super) fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<
     let is_here =
         |i: &&Instance| i.spec.kind == kind && call.view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
     found.filter(is_here).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
+}
+
+/// Finds a snapshot by name.
+///
+/// # Errors
+/// The volume has no snapshot of that name.
+pub(super) fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
+    let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
+    let found = all.find(|snapshot| snapshot.name.as_str() == name);
+    let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));
+    found.cloned().ok_or_else(missing)
 }
 
 #[cfg(test)]

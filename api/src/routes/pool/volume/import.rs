@@ -11,7 +11,7 @@ use basalt_port::clock;
 use basalt_service::spec;
 use basalt_types::backup_file::Index;
 
-use super::{config, create, edit};
+use super::{config, edit, record};
 use crate::call::Call;
 use crate::dialect::name_header;
 use crate::error::Error;
@@ -19,7 +19,7 @@ use crate::reply::{self, Reply};
 use crate::routes::backup::receive::{Arrived, over, receive};
 use crate::routes::backup::restore::{Record, Restore};
 use crate::routes::backup::{moment, told};
-use crate::routes::instance::import::snapshot_name;
+use crate::routes::migration::snapshot_name;
 
 /// Creates a volume from a backup. This member is its owner.
 pub(super) async fn post(call: Call, pool: &Pool, request: Request) -> Reply {
@@ -91,7 +91,7 @@ pub(in crate::routes) fn record(
     let old_name = if found.name.is_empty() { &index.name } else { &found.name };
     let name = if name.is_empty() { old_name.as_str() } else { name };
     let config = config::new(&call.view, pool, content, own)?;
-    let made = create::record(call, (&pool.name, name), (content, Origin::External), config)?;
+    let made = record::record(call, (&pool.name, name), (content, Origin::External), config)?;
     let volume = Volume { description: found.description.clone(), ..made };
     let now = clock::now();
     let mut snapshots = Vec::new();

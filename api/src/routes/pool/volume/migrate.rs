@@ -10,13 +10,14 @@ use basalt_port::migration::{Payload, PayloadKind};
 use basalt_types::volume::{Post, Target};
 
 use self::wanted::Wanted;
-use super::{Place, find, operation, snapshot};
+use super::{Place, find};
 use crate::call::Call;
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::routes::backup::Owner;
 use crate::routes::backup::index::describe;
 use crate::routes::migration::{self, Mode};
+use crate::routes::volume_resource::operation;
 
 /// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
 /// was when the snapshot in the path was taken.
@@ -33,7 +34,7 @@ pub(super) async fn send(
     find::here(&call, &volume)?;
     let point = match place.snapshot.as_str() {
         "" => None,
-        name => Some(snapshot::existing(&call, &volume, name)?),
+        name => Some(find::existing(&call, &volume, name)?),
     };
     let (description, config) = match &point {
         Some(point) => (point.description.clone(), point.config.clone()),

@@ -10,11 +10,12 @@ use basalt_service::wait;
 use basalt_types::volume::Change;
 use serde_json::Map;
 
-use super::{Place, copy, find, home, migrate, operation, url};
+use super::{Place, copy, find, home, migrate};
 use crate::body::{MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
 use crate::reply::{self, Reply};
+use crate::routes::volume_resource::{operation, url};
 
 pub(super) async fn post(call: Call, Segment(place): Segment<Place>, request: Request) -> Reply {
     let (parts, body) = request.into_parts();

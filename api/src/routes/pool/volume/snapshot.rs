@@ -1,5 +1,6 @@
 //! Snapshots of volumes. Those of root volumes belong to the instances: here they are only listed.
 
+use super::find::existing;
 use axum::body::Body;
 use axum::extract::Request;
 use basalt_model::command::VolumeCommand;
@@ -12,7 +13,7 @@ use basalt_service::wait;
 use basalt_types::volume as wire;
 use serde_json::Map;
 
-use super::{Kind, OWNER, Place, find, migrate, operation, url};
+use super::{Kind, OWNER, Place, find, migrate};
 use crate::body::{Json, MAX_JSON, parse_json, read_bytes};
 use crate::call::{Call, Segment};
 use crate::error::Error;
@@ -20,6 +21,7 @@ use crate::etag;
 use crate::filter::Filter;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
+use crate::routes::volume_resource::{operation, url};
 
 pub(super) fn routes() -> Vec<Route> {
     const ALL: &str = "/{kind}/{volume}/snapshots";
@@ -47,17 +49,6 @@ pub(super) fn routes() -> Vec<Route> {
 
 /// Number of generated names to try if other requests take them first.
 const NAME_TRIES: usize = 20;
-
-/// Finds a snapshot by name.
-///
-/// # Errors
-/// The volume has no snapshot of that name.
-pub(super) fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
-    let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
-    let found = all.find(|snapshot| snapshot.name.as_str() == name);
-    let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));
-    found.cloned().ok_or_else(missing)
-}
 
 fn snapshot_url(volume: &Volume, name: &SnapshotName) -> String {
     format!("{}/snapshots/{name}", url(volume))

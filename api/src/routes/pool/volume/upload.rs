@@ -13,13 +13,14 @@ use futures_util::StreamExt;
 use http::header::CONTENT_LENGTH;
 use serde_json::Map;
 
-use super::{create, import, operation, url};
+use super::{import, record};
 use crate::await_applied::to_the_end;
 use crate::body::discard;
 use crate::call::Call;
 use crate::dialect::{header, name_header};
 use crate::error::Error;
 use crate::reply::{self, Reply};
+use crate::routes::volume_resource::{operation, url};
 
 /// Bytes of an image after which its project is checked again.
 const CHECK: u64 = 64 << 20;
@@ -52,7 +53,7 @@ async fn image(call: Call, pool: &Pool, request: Request) -> Reply {
 
 async fn made(call: Call, pool: &Pool, name: &str, body: &mut BodyDataStream) -> Reply {
     let origin = (Content::Iso, Origin::External);
-    let mut volume = create::record(&call, (&pool.name, name), origin, Default::default())?;
+    let mut volume = record::record(&call, (&pool.name, name), origin, Default::default())?;
     let mut upload = call.api.ports.volumes.receive(&volume).await?;
     receive(&call, &volume, body, upload.as_mut()).await?;
     let (length, content) = upload.finish().await?;

@@ -14,8 +14,8 @@ use basalt_pools::layout::{self, accounting};
 use basalt_step::StepError;
 use basalt_storage::Store;
 
-use super::root::new_volume;
 use crate::instance::plan::{Actual, Desired, HostStep, Leftover, SnapshotRequest, ended_before_boot};
+use crate::instance::root::new_volume;
 use crate::instance::spec::{self, Purpose};
 use crate::instance::{copy, desired, memory, observe, requirements, snapshot, templates};
 use crate::pause::while_paused;

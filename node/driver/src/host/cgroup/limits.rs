@@ -4,10 +4,9 @@ use std::io;
 
 use basalt_model::keys::{disk, instance};
 
-use crate::Limits;
-
-use super::weights::{DEFAULT_DISK_PRIORITY, DISK_WEIGHTS, disk_weights, priority_penalty, shares, weight};
+use super::weights::{DEFAULT_DISK_PRIORITY, DISK_WEIGHTS, priority_penalty, shares, weight};
 use super::{Layout, Version, throttle};
+use crate::Limits;
 
 /// One control file and its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -210,6 +209,20 @@ fn setting(limit: &Limit, version: Version, v1: String, v2: String) -> Option<Se
 
 fn cpu_list(set: &[u32]) -> String {
     set.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// A group without a priority has a weight of 100.
+pub(super) fn disk_weights(priority: u32, layout: &Layout) -> impl Iterator<Item = Setting> {
+    let weight = (100 * priority / DEFAULT_DISK_PRIORITY).max(1);
+    let has = move |(controller, version, _): &(&str, Version, &str)| layout.version(controller) == Some(*version);
+    DISK_WEIGHTS.into_iter().filter(has).map(move |(controller, version, file)| {
+        let value = match version {
+            Version::V1 => weight.to_string(),
+            // Such a file can also have weights for single disks.
+            Version::V2 => format!("default {weight}"),
+        };
+        Setting { controller, version, file, value }
+    })
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Weights of an instance against others: the kernel compares those of groups that lie side by side.
 
-use super::{Layout, Setting, Version};
+use super::Version;
 use crate::Limits;
 
 /// Weights for disks: those of the scheduler BFQ, and that of io.cost.
@@ -26,18 +26,4 @@ pub(super) fn shares(percent: u32, priority_penalty: u32) -> String {
 /// A group without a limit has a weight of 100.
 pub(super) fn weight(percent: u32, priority_penalty: u32) -> String {
     percent.saturating_sub(priority_penalty).clamp(1, 10_000).to_string()
-}
-
-/// A group without a priority has a weight of 100.
-pub(super) fn disk_weights(priority: u32, layout: &Layout) -> impl Iterator<Item = Setting> {
-    let weight = (100 * priority / DEFAULT_DISK_PRIORITY).max(1);
-    let has = move |(controller, version, _): &(&str, Version, &str)| layout.version(controller) == Some(*version);
-    DISK_WEIGHTS.into_iter().filter(has).map(move |(controller, version, file)| {
-        let value = match version {
-            Version::V1 => weight.to_string(),
-            // Such a file can also have weights for single disks.
-            Version::V2 => format!("default {weight}"),
-        };
-        Setting { controller, version, file, value }
-    })
 }

@@ -11,7 +11,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, chain};
 
 use crate::driver::QemuDriver;
-use crate::driver::discover::VmRecord;
+use crate::driver::vm_record::VmRecord;
 use crate::qmp::{DeviceAdd, ProcessorSlot, Qmp, QmpError, QueryHotpluggableCpus, QueryKvm};
 
 const LIMIT: &str = "apply limits.cpu";

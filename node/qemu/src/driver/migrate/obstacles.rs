@@ -78,7 +78,7 @@ fn other_vsock(there: &str, here: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::driver::discover::VmRecord;
+    use crate::driver::vm_record::VmRecord;
     use crate::hardware::Processor;
 
     fn processor(vendor: &str, flags: &str, bits: u32) -> Processor {

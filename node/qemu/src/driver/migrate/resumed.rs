@@ -48,7 +48,7 @@ mod tests {
     use basalt_model::{Epoch, Generation};
 
     use super::*;
-    use crate::driver::discover::VmRecord;
+    use crate::driver::vm_record::VmRecord;
 
     #[test]
     fn a_vm_goes_on_as_it_was_started() {

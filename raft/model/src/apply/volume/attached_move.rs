@@ -1,6 +1,7 @@
 //! Storage volumes that move to another member with their instance.
 
-use super::{available, copy, key};
+use super::{copy_source, key};
+use crate::apply::lookup::available;
 use crate::apply::{Outcome, backup, invalid};
 use crate::instance::Instance;
 use crate::snapshot::Stage;
@@ -11,7 +12,8 @@ use crate::{ClusterState, Epoch, NodeId, Rejected};
 pub(in crate::apply) fn can_leave(state: &ClusterState, volumes: &[&Volume]) -> Outcome {
     for Volume { id, name, .. } in volumes {
         available(state, *id)?;
-        copy::not_a_source(state, *id, None).map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
+        copy_source::not_a_source(state, *id, None)
+            .map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
         let backups = state.backups_of(*id).map(|backup| &backup.stage);
         if state
             .snapshots_of_volume(*id)

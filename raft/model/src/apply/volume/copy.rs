@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{available, doom, find, snapshot, user};
+use super::copy_source::not_a_source;
+use super::{doom, find, snapshot, user};
+use crate::apply::lookup::available;
 use crate::apply::{Outcome, backup_target, invalid, not_found};
 use crate::volume::{Content, CopyOf, Origin, Stage, Volume, VolumeSnapshot, size};
-use crate::{ClusterState, Rejected, SnapshotId, VolumeId};
+use crate::{ClusterState, Rejected, VolumeId};
 
 /// Checks that `volume` can get its content from the source of the copy, and that these are the snapshots that come along.
 pub(super) fn check(state: &ClusterState, volume: &Volume, copy: &CopyOf, snapshots: &[VolumeSnapshot]) -> Outcome {
@@ -61,19 +63,4 @@ pub(super) fn complete(state: &mut ClusterState, id: VolumeId) -> Outcome {
     doom(state, source.id);
     backup_target::follow(state, source.id, id);
     user::follow(state, &source, &volume)
-}
-
-/// Refuses changes that would remove data that a copy still needs: of the whole volume, or of one snapshot.
-pub(super) fn not_a_source(state: &ClusterState, id: VolumeId, snapshot: Option<SnapshotId>) -> Outcome {
-    let uses = |copy: &CopyOf| match snapshot {
-        None => true,
-        Some(one) => copy.point == Some(one) || copy.snapshots.iter().any(|(old, _)| *old == one),
-    };
-    match state.copies_of(id).find(|(_, copy)| uses(copy)) {
-        Some((copy, _)) => Err(Rejected::Busy(format!(
-            "it is being copied to storage volume {}: wait until that is done, or delete the copy",
-            copy.name
-        ))),
-        None => Ok(()),
-    }
 }

@@ -1,6 +1,7 @@
 //! Work that replaces the content of a storage volume.
 
-use super::{available, copy, find, snapshot, user};
+use super::{copy, copy_source, find, snapshot, user};
+use crate::apply::lookup::available;
 use crate::apply::{Outcome, invalid, not_found};
 use crate::snapshot::Stage;
 use crate::volume::{Job, VolumeSnapshot, Work};
@@ -10,7 +11,7 @@ pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapsho
     let found = available(state, id)?;
     let name = &found.name;
     user::at_rest(state, &found)?;
-    copy::not_a_source(state, id, None)?;
+    copy_source::not_a_source(state, id, None)?;
     if state.snapshots_of_volume(id).any(|s| s.stage == Stage::Pending) {
         return Err(Rejected::Busy(format!("a snapshot of storage volume {name} is being taken")));
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{available, copy};
-use crate::apply::instance::add_tombstone;
+use super::copy_source;
+use crate::apply::lookup::{add_tombstone, available};
 use crate::apply::{Outcome, backup, exists, invalid, not_found};
 use crate::snapshot::Stage;
 use crate::volume::{self, VolumeSnapshot, Work};
@@ -75,7 +75,7 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     }
     let restores = Some(Work::Restore(key.1));
     let is_restored = state.volumes.get(&key.0).is_some_and(|volume| volume.job.work == restores);
-    copy::not_a_source(state, key.0, Some(key.1))?;
+    copy_source::not_a_source(state, key.0, Some(key.1))?;
     if let Some(carrier) = state.carrier(key.0) {
         return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", carrier.name)));
     }

@@ -2,11 +2,10 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
-
 use basalt_types::operation::Operation;
 use basalt_types::volume::{Change, Post, SnapshotChange, Source, Target, Volume};
 
-use super::copy::{Members, Place};
+use super::location::{Members, Place};
 use crate::cmd::remote_copy;
 use crate::context::Context;
 use crate::target::split;

@@ -18,7 +18,8 @@ use basalt_types::instance as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::routes::instance::migrate::send;
-use crate::routes::instance::{create, delete, import, refresh, size, stopped};
+use crate::routes::instance::{delete, import, new_instance, refresh, size, stopped};
+use crate::routes::instance_resource;
 use crate::routes::migration::is_same;
 use crate::routes::migration::receive::{self, Begun, Delivery};
 
@@ -53,7 +54,7 @@ impl Wanted {
         }
         size::add(&mut body.config, &body.instance_type)?;
         let project = call.project()?;
-        let name = create::name(call, &project, &body.name)?;
+        let name = new_instance::name(call, &project, &body.name)?;
         if old.is_none() && call.view.instance(&project, &name).is_some() {
             return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
         }
@@ -71,7 +72,7 @@ impl Wanted {
         } else {
             body.architecture
         };
-        let target = create::target(call, &project)?;
+        let target = new_instance::target(call, &project)?;
         let place = import::Wanted { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
         let config = wire::Instance {
             name: name.to_string(),
@@ -161,7 +162,7 @@ impl receive::Wanted for Wanted {
     fn operation(&self, call: &Call) -> Result<New, Error> {
         Ok(match &self.old {
             Some(old) => call.instance_operation("Refreshing instance", old),
-            None => create::operation(&self.name, &self.place.project),
+            None => instance_resource::operation(&self.name, &self.place.project),
         })
     }
 

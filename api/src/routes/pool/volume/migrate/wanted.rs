@@ -19,10 +19,10 @@ use basalt_types::volume as wire;
 
 use crate::call::Call;
 use crate::error::Error;
-use crate::routes::instance::import::snapshot_name;
-use crate::routes::migration::is_same;
 use crate::routes::migration::receive::{self, Begun, Delivery};
-use crate::routes::pool::volume::{copy, edit, import, operation, url};
+use crate::routes::migration::{is_same, snapshot_name};
+use crate::routes::pool::volume::{copy, edit, import};
+use crate::routes::volume_resource::{operation, url};
 
 /// What a request asks for.
 pub(super) struct Wanted {

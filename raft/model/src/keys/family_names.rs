@@ -1,6 +1,6 @@
 //! Names in families of keys: users choose the part in place of the `*`, such as `PATH` in `environment.PATH`.
 
-use super::Check;
+use super::check::Check;
 use crate::keys::Entry;
 
 impl Entry {

@@ -1,0 +1,68 @@
+//! Records a new image with the aliases and profiles that the request names.
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::routes::image;
+use basalt_model::command::ImageCommand;
+use basalt_model::image::{Edit, Image, UpdateSource};
+use basalt_model::{AliasName, Command, Fingerprint};
+use basalt_port::clock;
+use basalt_service::pull::{self, ImageOptions};
+use basalt_service::spec;
+use basalt_types::image::Post;
+use serde_json::{Map, Value, json};
+
+/// Reads the image options from the body.
+pub(crate) fn requests(call: &Call, post: &Post, source: Option<&UpdateSource>) -> Result<ImageOptions, Error> {
+    spec::plain_text("properties", &post.properties)?;
+    let alias =
+        |a: &basalt_types::image::ImageAlias| AliasName::new(a.name.as_str()).map_err(|e| Error::invalid("aliases", e));
+    let expires_at =
+        post.expires_at.as_deref().map(clock::parse).transpose().map_err(|e| Error::invalid("expires_at", e))?;
+    Ok(ImageOptions {
+        filename: post.filename.clone(),
+        public: post.public,
+        auto_update: post.auto_update,
+        cached: false,
+        properties: post.properties.clone(),
+        aliases: post.aliases.iter().map(alias).collect::<Result<_, _>>()?,
+        profiles: image::profiles(call, post.profiles.as_deref())?,
+        expires_at: expires_at.filter(|at| *at != basalt_model::Timestamp::NEVER),
+        source: source.cloned(),
+        ..ImageOptions::of(call.image_project()?)
+    })
+}
+
+/// Gives an image that the project now has what the request says about it. Returns the metadata of the operation.
+pub(super) async fn added(
+    call: &Call,
+    fingerprint: &Fingerprint,
+    requests: &ImageOptions,
+) -> Result<Map<String, Value>, Error> {
+    let view = call.api.view();
+    let present = view.images.get(&requests.image(fingerprint)).ok_or_else(|| Error::NotFound("Image".into()))?;
+    // The project already had the image, perhaps only cached for an instance; now a user asks for the image itself.
+    if let Some(edit) = adopted(call, present, requests) {
+        let edit = ImageCommand::Edit { image: present.id(), edit: Box::new(edit) };
+        call.propose(Command::Image(edit)).await?;
+    }
+    pull::name(&call.api.tasks, fingerprint, requests).await?;
+    call.happened_in("image-created", pull::url(fingerprint), &requests.project);
+    let metadata = json!({"fingerprint": fingerprint, "size": present.size.to_string()});
+    Ok(metadata.as_object().cloned().unwrap_or_default())
+}
+
+/// Returns the changes that an import makes to an image that the project already has; `None` if there are none. A
+/// caller that may not change the image only clears its `cached` mark, so that it stays: another server could name any
+/// fingerprint.
+pub(super) fn adopted(call: &Call, image: &Image, requests: &ImageOptions) -> Option<Edit> {
+    let mut edit = Edit { cached: false, ..image::editable(image) };
+    if call.changes_images_of(&image.project) {
+        edit.properties.extend(requests.properties.clone());
+        edit.public |= requests.public;
+        edit.auto_update = requests.auto_update || (image.auto_update && !image.cached);
+        edit.expires_at = requests.expires_at.unwrap_or(image.expires_at);
+        edit.profiles = requests.profiles.clone().or(edit.profiles);
+    }
+    (edit != image::editable(image)).then_some(edit)
+}

@@ -1,0 +1,20 @@
+//! Removes an instance with its addresses and backups.
+
+use super::lookup::add_tombstone;
+use crate::{ClusterState, InstanceId};
+
+/// Removes an instance permanently.
+pub(super) fn remove(state: &mut ClusterState, id: InstanceId) {
+    let Some(instance) = state.instances.get(&id).cloned() else { return };
+    state.instance_names.remove(&(instance.project, instance.name));
+    state.instances.remove(&id);
+    state.copies.remove(&id);
+    state.standbys.remove(&id);
+    super::address::release(state, id);
+    super::backup::remove(state, id.into());
+    let snapshots: Vec<_> = state.snapshots_of(id).map(|s| s.id).collect();
+    for snapshot in snapshots {
+        state.snapshots.remove(&(id, snapshot));
+    }
+    add_tombstone(&mut state.tombstones, &mut state.instances_removed, id);
+}

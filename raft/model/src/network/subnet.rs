@@ -1,0 +1,68 @@
+//! The subnets of a network, and their usable and reserved addresses.
+
+use super::{Network, NetworkKind};
+use crate::Rejected;
+use crate::keys::{self, bridge};
+use crate::rejected::invalid;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+/// Returns the last usable address of a subnet. Health checks of load balancers are sent from it.
+pub fn checker4(subnet: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from(u32::from(subnet.broadcast()).saturating_sub(1))
+}
+
+/// Whether an interface may have this address: in the subnet, not the gateway's, and not reserved.
+pub fn usable4(network: &Network, subnet: Ipv4Net, ip: Ipv4Addr) -> bool {
+    let special = [subnet.network(), subnet.broadcast(), subnet.addr()];
+    subnet.contains(&ip) && !special.contains(&ip) && !(network.kind == NetworkKind::Ovn && ip == checker4(subnet))
+}
+
+/// Whether an interface may have this IPv6 address: in the subnet, not the gateway's, and not reserved.
+pub fn usable6(subnet: Ipv6Net, ip: Ipv6Addr) -> bool {
+    subnet.contains(&ip) && ip != subnet.network() && ip != subnet.addr()
+}
+
+pub(super) fn within<T: PartialOrd>(ranges: &[(T, T)], ip: T) -> bool {
+    ranges.iter().any(|(first, last)| *first <= ip && ip <= *last)
+}
+
+/// Whether a router may have this address on the uplink.
+///
+/// # Errors
+/// Gives the reason for the refusal.
+pub fn router4(uplink: &Network, ip: Ipv4Addr) -> Result<(), String> {
+    let Some(subnet) = uplink.subnet4() else { return Err(format!("network {} has no IPv4", uplink.name)) };
+    if within(&uplink.ranges(&bridge::IPV4_OVN_RANGES), ip) && usable4(uplink, subnet, ip) {
+        Ok(())
+    } else {
+        Err(format!("{ip} is not in ipv4.ovn.ranges of network {}", uplink.name))
+    }
+}
+
+/// Whether a router may have this IPv6 address on the uplink. Without ranges, the whole subnet is allowed.
+///
+/// # Errors
+/// Gives the reason for the refusal.
+pub fn router6(uplink: &Network, ip: Ipv6Addr) -> Result<(), String> {
+    let Some(subnet) = uplink.subnet6() else { return Err(format!("network {} has no IPv6", uplink.name)) };
+    let ranges = uplink.ranges(&keys::uplink::IPV6_OVN_RANGES);
+    if usable6(subnet, ip) && (ranges.is_empty() || within(&ranges, ip)) {
+        Ok(())
+    } else {
+        Err(format!("{ip} is not in ipv6.ovn.ranges of network {}", uplink.name))
+    }
+}
+
+pub(super) fn subnet(network: &Network, v4: bool) -> Result<Option<IpNet>, Rejected> {
+    let key = network.gateway_key(v4);
+    match network.text(key) {
+        None => Ok(None),
+        Some(text) => text
+            .parse::<IpNet>()
+            .ok()
+            .filter(|net| net.addr().is_ipv4() == v4)
+            .map(|net| Some(net.trunc()))
+            .ok_or_else(|| invalid(key, format!("{text:?} is not an address with a prefix length"))),
+    }
+}

@@ -1,0 +1,18 @@
+//! The parts of a backup file that is being written, and where they go.
+
+use basalt_storage::Point;
+use basalt_storage::image::archive::Archive;
+use basalt_storage::image::publish::output::Compressor;
+
+pub(super) type Out = Archive<Compressor>;
+
+/// A state of the volume in the file.
+#[derive(Debug, Clone)]
+pub struct Part {
+    /// The state.
+    pub point: Point,
+    /// Name of the snapshot; empty for the volume itself.
+    pub name: String,
+    /// Configuration at that time, for instances: LXD and Incus look for it next to the root.
+    pub config: Option<Vec<u8>>,
+}

@@ -1,0 +1,28 @@
+//! Errors for images that are malformed or refused.
+
+use crate::Error;
+use std::io;
+
+/// What the archives are called in errors.
+pub(super) const IMAGE: &str = "image";
+
+pub(super) fn refused(refusal: super::rules::Refusal) -> Error {
+    match refusal {
+        super::rules::Refusal::NoSpace(_) => Error::NoSpace {
+            place: "image".into(),
+            step: refusal.to_string(),
+            source: Box::new(io::Error::from(io::ErrorKind::StorageFull)),
+        },
+        super::rules::Refusal::Member { .. }
+        | super::rules::Refusal::TooMany(_)
+        | super::rules::Refusal::TooLarge(_) => Error::invalid("image refused", refusal.to_string()),
+    }
+}
+
+/// An error while reading an archive: the archive is at fault, unless the system reports an error. `what` it is.
+pub fn broken(what: &str, error: &io::Error) -> Error {
+    match error.raw_os_error() {
+        Some(code) => Error::io(what, "read archive", io::Error::from_raw_os_error(code)),
+        None => Error::invalid(what, format!("is corrupt, truncated or not supported: {error}")),
+    }
+}
