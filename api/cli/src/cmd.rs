@@ -108,17 +108,15 @@ pub(crate) enum Command {
     /// Manage scheduled, encrypted backups to external storage
     ///
     /// A target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
-    /// Instances and storage volumes go to the one that their key backups.target names. The
-    /// first backup of a month is whole, the others hold only what has changed.
+    /// Instances and storage volumes go to the one that their key backups.target names. The first backup of each month is full; the others are incremental.
     ///
-    /// To begin, create a key, and copy that file to all members and to a safe place. Without
-    /// it, nobody can restore the backups, not even you:
+    /// To begin, create a key, and copy that file to all members and to a safe place. Without it, the backups cannot be restored:
     ///
     ///     basalt backup key /etc/basalt/backup/nas.key
     ///     basalt backup target create nas dir path=/mnt/nas
     ///     basalt profile set default backups.target=nas
     ///
-    /// Now and then, look whether the backups are good:
+    /// Verify the backups regularly:
     ///
     ///     basalt backup verify nas
     #[command(subcommand, verbatim_doc_comment)]

@@ -31,7 +31,7 @@ pub(crate) enum Command {
     /// Create a backup encryption key
     ///
     /// `basaltd` looks for the key of a target in /etc/basalt/backup/TARGET.key, on each member. Keep a copy outside of the
-    /// cluster: whoever has lost the key has lost the backups.
+    /// cluster: backups cannot be restored without it.
     Key {
         /// Key file to create
         #[arg(value_name = "FILE")]
@@ -60,7 +60,7 @@ pub(crate) enum Command {
     },
     /// Create an instance or a volume from a backup
     ///
-    /// It is created in the current project. What it refers to and this cluster lacks, such as a network, is left out with a
+    /// It is created in the current project. References to objects that this cluster does not have, such as a network, are omitted with a
     /// warning. So are the storage volumes of an instance that gets a new name, or whose original still exists. After the loss
     /// of a whole cluster, create a new one, give it the key, and create the target again: the backups are still there.
     Restore {
@@ -79,7 +79,7 @@ pub(crate) enum Command {
     },
     /// Verify a backup by restoring it to a temporary instance, which is started and then deleted
     ///
-    /// The content is compared with what was saved. The instance gets no network and no other disks, so it reaches nobody. If
+    /// The content is compared with what was saved. The instance gets no network and no other disks, so it is isolated. If
     /// anything fails, a warning says so until a later trial succeeds; the metric basalt_backup_verified has the result, too.
     /// Run this from cron, for example each night: without a name, an instance or volume is picked at random.
     Verify {
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     },
     /// Delete backups before they expire
     ///
-    /// Backups on which others build can only be deleted after those.
+    /// A backup cannot be deleted while incremental backups are based on it.
     #[command(visible_alias = "rm")]
     Delete {
         #[arg(value_name = "TARGET")]

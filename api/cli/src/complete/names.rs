@@ -104,7 +104,7 @@ const OWN: [&str; 13] = [
     "listen_address",
     "file",
     "files",
-    "folder",
+    "directory",
     "paths",
 ];
 

@@ -48,6 +48,7 @@ fn bash_completes_remotes_and_names_after_them() {
     assert_eq!(completed(&running, "--remote p"), "prod");
     assert_eq!(completed(&running, "--remote=p"), "prod");
     assert_eq!(completed(&running, "file pull w"), "web/");
+    assert!(completed(&running, "file list w").starts_with("web"));
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub(crate) enum Command {
     /// S3 store, NAME.s3 beside it has the lines aws_access_key_id = ... and
     /// aws_secret_access_key = ...
     ///
-    /// A directory exists already, and belongs to this cluster alone:
+    /// The directory must exist, and must not be shared with another cluster:
     ///
     ///     basalt backup target create nas dir path=/mnt/nas --target node1
     ///     basalt backup target create far s3 s3.endpoint=https://s3.example.org s3.bucket=safe
