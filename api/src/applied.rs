@@ -2,7 +2,7 @@
 //! did for a client must be visible on the member that the client talks to.
 //!
 //! ```text
-//!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or home of the instance
+//!  client -- PATCH --> this member -- PATCH, asks for the version --> leader, or owner of the instance
 //!  client <-- 200 ---- has applied version 7 <-- 200, version 7 ----- has applied version 7
 //! ```
 //! Events of other members are preceded by a version in the same way. Clients never see these versions.

@@ -3,7 +3,7 @@
 //! ```text
 //!  committed --> pools, instances: what each member reports to the cluster
 //!           |--> networks, zones: each member is asked when it has applied this version of the state
-//!           |--> profiles: the homes of running guests that use it are asked the same
+//!           |--> profiles: the owners of running guests that use it are asked the same
 //!           '--> networks on OVN: the leader is asked when the northbound database holds this version
 //!                  |-- applied everywhere ----------------> success
 //!                  |-- a member is offline or too slow ---> success, with a `Warning` header that names it

@@ -3,7 +3,7 @@
 //! ```text
 //!   unix socket ---.                                     .--> basalt_service (propose, view, operations, images)
 //!   TLS :8443 -----+--> serve --> router --> routes/* ---+--> Guests, Files, Telemetry, Membership (this member)
-//!   cluster port --'     |          |                    '--> Peers          (the member that is the home)
+//!   cluster port --'     |          |                    '--> Peers          (the member that is the owner)
 //!                     Origin     auth, dialect, error
 //! ```
 //!

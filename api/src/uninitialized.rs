@@ -1,8 +1,8 @@
 //! A host that is not yet in a cluster, as the stock Incus client sees it.
 //!
-//! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and its
-//! first change creates a cluster with this machine as the only member. All other changes are refused until there is a
-//! cluster: a mistyped command must not keep the machine from joining one.
+//! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and
+//! its first change creates a cluster with this host as the only member. All other changes are refused until there is a
+//! cluster: a mistyped command must not prevent the host from joining one.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;

@@ -20,7 +20,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
     let (id, target_epoch) = (instance.id, moving.target_epoch);
     match moving.stage() {
         Some(LiveStage::Stopping) => {}
-        // While the VM is sent, its task leaves it alone: see `departure`.
+        // While the VM is sent, its task leaves it alone: see `vm`.
         Some(LiveStage::Paused) => {
             abort(ctx, OutgoingId { id, target_epoch }, "this member was restarted while sending the VM").await;
             return Pass::Again;

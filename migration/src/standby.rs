@@ -1,7 +1,7 @@
 //! Standby copies: root volumes of instances, with their snapshots, on members other than their owners.
 //!
 //! ```text
-//!  home                                              member that keeps a copy
+//!  owner                                             member that keeps a copy
 //!                                                    keep: the interval is over
 //!  send: locks the volume, takes a snapshot <-fetch- round: asks for what has changed since the last state
 //!        and keeps it until the next request ------> the copy has another state, all at once
@@ -13,9 +13,9 @@
 //! over all pools removes it once its member is not to keep it any more. A complete state is always there: pools replace the
 //! content of a volume in one step, or, on ZFS, have that state as a snapshot until all of the next one has come.
 //!
-//! **Failure.** A transfer that was cut off goes on, or begins again; until it is complete, the copy stays as it was, whoever
-//! is killed. Whatever keeps it from following is told by a warning once it is too old. The copy of an instance that was
-//! lost with its member stays.
+//! **Failure.** An interrupted transfer resumes or restarts; until it is complete, the copy is unchanged, whichever
+//! side is killed. Once the copy is too old, a warning reports what prevents its update. The copy of an instance that
+//! was lost with its member is kept.
 
 mod fetch;
 mod rewind;

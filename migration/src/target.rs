@@ -3,8 +3,8 @@
 //! `machine`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
 //! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
-//! epoch is the requested one, and gets what it may lack; any other is made again. If the volume cannot be fetched, the
-//! move is aborted, and the source remains the owner.
+//! epoch is the requested one, and receives anything that is missing; any other is recreated. If the volume cannot be
+//! fetched, the move is aborted, and the source remains the owner.
 
 mod vm;
 mod volumes;

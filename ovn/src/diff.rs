@@ -15,8 +15,8 @@
 //!   takes over a row that the other refers to.
 //! - Only columns of [`Table::columns`] are compared.
 //!
-//! **Failure.** Nothing here depends on the plan being carried out: if a transaction is refused or its reply is lost,
-//! the next plan starts from the actual rows again.
+//! **Failure.** Nothing here depends on the plan being executed: if a transaction is refused or its reply is lost, the
+//! next plan starts from the actual rows again.
 
 mod column;
 mod group;

@@ -1,7 +1,7 @@
 //! Diagnoses a logical network: compares what it should be with what is found in each component.
 //!
 //! ```text
-//!  state --wanted--> ports, homes, gateways, MTU ----.
+//!  state --wanted--> ports, owners, gateways, MTU ----.
 //!  state --topology--> rows ---- northbound rows ----+--> findings: component, problem, remedy
 //!  southbound: chassis, bindings, progress ----------+
 //!  switches of the hosts ----------------------------'

@@ -8,7 +8,8 @@
 //! that the old group can have reached: other members get a snapshot in place of their logs, however long these are.
 //!
 //! Terms alone would not protect the result. Members of the old group learn the new term from the first heartbeat, and
-//! could elect one of themselves with a higher one. Their messages are told by the distance, and never reach the engine.
+//! could elect one of themselves with a higher one. Their messages are identified by the size of the gap, and never
+//! reach the engine.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,7 +1,7 @@
 //! This member's identity: its id, its cluster, its key and certificates, in a directory of their own.
 //!
-//! The file with the ids is written last, after the log exists: a member with an identity has a log, and a machine
-//! without one is fresh, whatever other files it has.
+//! The file with the ids is written last, after the log exists: a member with an identity has a log, and a host without
+//! an identity is uninitialized, whatever other files it has.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};

@@ -10,7 +10,7 @@
 //!                          |
 //!                       openraft
 //!            /             |             \
-//!     store::Log     store::Machine    transport  <== mutual TLS ==>  other members
+//!     store::Log     StateMachine      transport  <== mutual TLS ==>  other members
 //!   (segments, CRC)  (apply, snapshot)
 //! ```
 //!
@@ -22,8 +22,7 @@
 //! **Failure.** On a full disk, commands are refused with that reason until there is space, except those that free it.
 //! Any other failed write stops the engine (after a failed fsync, the next one may report success for data that was
 //! never written), and commands are refused until the program is restarted. A lost leader is replaced in about half a
-//! second.
-//! A member that was removed is told so, and stops asking for votes. Without a majority nothing is committed, until an
+//! second. A removed member is notified, and stops requesting votes. Without a majority nothing is committed, until an
 //! operator makes one [`Replica`] the only voter.
 //!
 //! **Not here.** The meaning of commands, and a listener: the node mounts [`RaftCluster::service`] and

@@ -1,9 +1,9 @@
 //! Node-to-node traffic of the group, over mutual TLS on the cluster port: [`frames`] for entries and heartbeats, gRPC for
 //! the rest and for members of versions without frames.
 //!
-//! The consensus engine's messages travel as named MessagePack in a protobuf message ([`convert`]), a snapshot as a stream
-//! of chunks. A caller is identified twice: by the certificate of the connection ([`PeerCertificate`]) and by the node
-//! id in the message. Both must name the same member, and it must not have been removed.
+//! The consensus engine's messages are sent as named MessagePack in a protobuf message ([`convert`]), a snapshot as a
+//! stream of chunks. A caller is identified twice: by the connection's certificate ([`PeerCertificate`]) and by the
+//! node id in the message. Both must identify the same member, which must not have been removed.
 
 pub(crate) mod client;
 pub(crate) mod convert;

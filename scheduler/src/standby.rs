@@ -4,7 +4,7 @@
 //! A copy stays where it is for as long as it can, because another one begins with all data. One on a member that is
 //! offline is replaced after a while, if there is a place for another one.
 //!
-//! While the home of an instance is offline, its copies stay as they are: another one could not be made, and each may be
+//! While an instance's owner is offline, its copies are left unchanged: no new one could be created, and each may be
 //! the last.
 
 use std::collections::{BTreeMap, BTreeSet};

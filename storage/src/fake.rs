@@ -1,7 +1,7 @@
 //! A fake pool: volumes are records in memory and directories below a given one.
 //!
-//! It passes the conformance suite, except that volumes lack the content of their images: files that a test writes into
-//! a root appear in its snapshots, copies and streams. Faults can be injected.
+//! It passes the conformance suite, except that volumes do not contain the content of their images: files that a test
+//! writes into a root appear in its snapshots, copies and streams. Faults can be injected.
 
 mod build;
 mod snapshots;

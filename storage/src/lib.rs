@@ -16,10 +16,9 @@
 //!  every access to a tree that a guest or an image controls: beneath::Tree
 //! ```
 //!
-//! **Invariants.** A volume is complete, or it does not count: incomplete ones are found by `list` and made again. Each
-//! volume carries the instance's id and epoch, and a call with another epoch changes nothing. Nothing that an image or
-//! a guest controls can make the agent follow a link, leave the tree, or cross a mount. A refused image leaves no
-//! trace.
+//! **Invariants.** Only a complete volume is valid: incomplete ones are found by `list` and recreated. Each volume is
+//! stamped with the instance's id and epoch, and a call with another epoch changes nothing. Nothing that an image or a
+//! guest controls can make the agent follow a link, leave the tree, or cross a mount. A refused image leaves no trace.
 //!
 //! **Failure.** Every call may be repeated after a crash or an error. A full disk is [`Error::NoSpace`] with the pool's
 //! name. Host commands have deadlines; a command that failed may still have done its work, so drivers check.

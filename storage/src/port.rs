@@ -154,9 +154,9 @@ pub trait Images: Send + Sync + Debug {
 
 /// Creating volumes from other volumes, on this member or another one, and from any other content.
 ///
-/// All ways are idempotent like [`Volumes::ensure`]: a complete volume with this epoch is kept and nothing is read,
-/// one with another epoch is replaced or refused with [`Error::Epoch`], an incomplete one is made again. All or
-/// nothing: a volume that is to be replaced stays as it is until the new one is complete, even after a crash.
+/// All methods are idempotent like [`Volumes::ensure`]: a complete volume with this epoch is kept and nothing is read,
+/// one with another epoch is replaced or refused with [`Error::Epoch`], an incomplete one is recreated. Replacement is
+/// atomic: the old volume is unchanged until the new one is complete, even after a crash.
 #[async_trait]
 pub trait Streams: Send + Sync + Debug {
     /// Creates volume `to` from volume `from` of this pool, without copying data where the driver can. Snapshots keep

@@ -4,11 +4,11 @@
 //!  Done(map) --journal, mark--> Moving(from, to) --walk: owners, ACLs--> re-apply journal --mark--> Done(to)
 //! ```
 //!
-//! The state is in `idmap.json`, next to the root in the volume's own directory; no file means guest ids. **Invariant.**
-//! `from` and `to` never overlap, unless they begin with the same id, so each id tells by itself whether it was moved, and
-//! the walk can be repeated after a crash. A move between other overlapping maps goes through guest ids. Changing an
-//! owner clears set-uid bits and file capabilities; they are saved in `idmap.journal`, durably, before the first change,
-//! and restored at the end.
+//! The state is in `idmap.json`, next to the root in the volume's own directory; no file means guest ids.
+//! **Invariant.** `from` and `to` never overlap, unless they begin with the same id, so an id alone indicates whether
+//! it was shifted, and the walk can be repeated after a crash. A shift between other overlapping maps goes through
+//! guest ids. Changing an owner clears set-uid bits and file capabilities; they are saved durably in `idmap.journal`
+//! before the first change, and restored at the end.
 //!
 //! Guest ids beyond the map are on disk as they are, until a larger map includes them: the guest sees them as the
 //! overflow id, and the kernel ignores their set-uid bits. The guest must not run meanwhile. The state and the journal

@@ -1,8 +1,8 @@
 //! The name of a state directory on its host.
 //!
-//! Several agents may share a machine, so zpools and the stamps of pools name the state directory that they belong to. The
-//! name is stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases
-//! without that file used a digest of the path as written; their name is taken from the pools in the directory.
+//! Several agents may share a host, so zpools and pool stamps name the state directory that they belong to. The name is
+//! stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases without
+//! that file used a digest of the path as written; their name is taken from the pools in the directory.
 
 use std::fs::File;
 use std::io;

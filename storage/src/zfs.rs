@@ -26,9 +26,8 @@
 //! dataset. Volumes are `canmount=noauto`, have their mount point below the pool's directory, and are mounted on demand.
 //! Our zpools are in no cache file: after a reboot they are imported when the pool is opened, and by nothing else.
 //!
-//! Only commands and options are used that zfs-fuse 0.7 (of 2011) supports too, but for [`zvol`] and [`native`], which it
-//! lacks; [`Flavour`] covers the other differences.
-//! [`argv`] and [`parse`] are pure.
+//! Only commands and options that zfs-fuse 0.7 (2011) also supports are used, except in [`zvol`] and [`native`], which
+//! it does not support; [`Flavour`] covers the other differences. [`argv`] and [`parse`] are pure.
 
 mod argv;
 mod branches;

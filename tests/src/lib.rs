@@ -15,7 +15,7 @@
 //!        |                                                    monitor (microVMs without an agent)
 //!        |
 //!        v
-//!    host, wait (programs of the host; conditions with deadlines)        vm (a machine with another kernel)
+//!    host, wait (programs of the host; conditions with deadlines)        vm (a VM with another kernel)
 //! ```
 //!
 //! **Invariants.** A testbed touches nothing outside its namespaces, its directory and the cgroups of its instances. It

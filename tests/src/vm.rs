@@ -5,8 +5,8 @@
 //!  run() --disk of a job--> early.sh --> init.sh --> the job; what it prints comes over the serial console
 //! ```
 //!
-//! What a job writes to the machine's own disk is gone when it ends. Everything takes about ten times as long as
-//! outside.
+//! A job's writes to the VM's own disk are discarded when it ends. Everything takes about ten times as long as on the
+//! host.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Tokens that users copy from one host to another: base64 of a small JSON object.
 //!
-//! A join token lets one named machine join a cluster, a trust token adds one client. Both contain the addresses and
-//! the certificate fingerprint of the cluster, so that no server is trusted on first use.
+//! A join token lets one named host join a cluster; a trust token adds one client. Both contain the addresses and the
+//! certificate fingerprint of the cluster, so that no server is trusted on first use.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -3,7 +3,7 @@
 //! ```text
 //!  upload, backup, other server --> Arrival ------------------------.
 //!                                                                    +--> deliver: the agent makes the volume of it
-//!  handler --> Command (Origin::External, this member is the home) --'
+//!  handler --> Command (Origin::External, this member is the owner) --'
 //! ```
 //! What arrives is invisible until then, and discarded with its [`IncomingVolume`]. So a handler can read it first, and propose
 //! a record that says what it has found.

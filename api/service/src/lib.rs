@@ -14,8 +14,8 @@
 //! model. Operations live in the memory of one member; their ids contain its number.
 //!
 //! **Failure.** When a member dies, its operations are lost, but the changes that they proposed remain in the
-//! replicated state. A wait fails when the quorum has been lost for a minute and, except for moves, when the home of
-//! the instance is offline.
+//! replicated state. A wait fails when the quorum has been lost for a minute and, except for moves, when the instance's
+//! owner is offline.
 
 mod context;
 mod download;

@@ -3,7 +3,7 @@
 //! ```text
 //!  every second   order to the guard (see `lease::guard`), which kills them in time if this program cannot
 //!                 Guard { on }: from now on, others may take over
-//!  lease is over  the task of each stops its guest; later it starts it again, if the instance is still at home here
+//!  lease is over  the task of each stops its guest; later it starts it again, if the instance is still placed here
 //! ```
 //! That also holds for paused guests, which lose what they have in memory, as others do.
 

@@ -11,7 +11,7 @@
 //! The cluster's state has the longest lease that its leader may grant. A new leader waits for that long before it takes over
 //! anything.
 //!
-//! **Failure.** A member that was suspended with all its programs goes on with its guests for a moment when it wakes up: only a
+//! **Failure.** If a member is suspended with all its processes, its guests run briefly when it resumes: only a
 //! hardware watchdog prevents that.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Copies on ZFS that are rolled back before they are updated.
 //!
-//! Changes begin with a state that both members have. If the home has not kept the last one, because this member was away for
-//! long, that is an older snapshot, and the copy loses all later states before the changes come. So it is as old as that from
-//! then on, whatever becomes of the transfer.
+//! An incremental transfer starts from a state that both members have. If the owner has not kept the latest one,
+//! because this member was offline for a long time, that is an older snapshot, and the copy loses all later states
+//! before the changes arrive. From then on it is as old as that snapshot, whether or not the transfer succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Storage volumes that come with an instance. They are fetched like its root volume, under the epoch of its move.
 //!
-//! **Failure.** What has come of them stays for as long as the move goes on. After that, their own tasks remove it: see
+//! **Failure.** Received data is kept while the move is in progress. After that, the volumes' own tasks remove it: see
 //! `custom` in the agent.
 
 use std::collections::BTreeMap;

@@ -71,9 +71,9 @@ impl IncomingVolumes {
         self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Passes content to the agent for a volume that waits for it: one whose origin or work is to receive it. An
-    /// instance's root volume has the instance's id. Returns once the agent has created the volume; the cluster is
-    /// notified next. Dropping the future aborts the transfer, and the volume fails.
+    /// Passes content to the agent for a volume whose origin or work is waiting to receive it. An instance's root
+    /// volume has the instance's id. Returns once the agent has created the volume; the cluster is notified next.
+    /// Dropping the future aborts the transfer, and the volume fails.
     ///
     /// # Errors
     /// The content could not be stored, or nothing waits for it any more.

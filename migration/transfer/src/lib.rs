@@ -8,10 +8,11 @@
 //!                                        +--- Link::open              +--- Sessions::accept
 //! ```
 //!
-//! Only what the receiver lacks is sent. States are known by their [`Guid`](basalt_storage::Guid), which every copy
-//! keeps: a refresh begins with the newest one that both have, and each snapshot with the one before. Without a common
-//! state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends keep those of their
-//! volumes, and only read what has changed. Pools of the same kind use the streams of their file system.
+//! Only data that the receiver does not have is sent. States are identified by their [`Guid`](basalt_storage::Guid),
+//! which every copy keeps: a refresh is based on the newest common state, and each snapshot on the previous one.
+//! Without a common state, and where a snapshot is a copy, the receiver describes its files by checksums. Both ends
+//! cache the checksums of their volumes, and only read what has changed. Pools of the same kind use their file system's
+//! native streams.
 //!
 //! **Invariants.** Nothing of a volume is visible before all of it has come; a refresh never removes snapshots. Each chunk
 //! has a checksum, and what has arrived is never sent again. Each end keeps 16 MiB at most for the other one. Chunks are

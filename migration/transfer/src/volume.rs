@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   same pool ------------------------------------------> Streams::copy
-//!   another pool, or a refresh --migration::fetch--> Sessions of the home --VolumeSender: checks, locks--> states
-//!   below feature level 9 ------VolumeRequest (POST)--> home ------------- VolumeSender -----------------> one stream
+//!   another pool, or a refresh --migration::fetch--> Sessions of the owner --VolumeSender: checks, locks--> states
+//!   below feature level 9 ------VolumeRequest (POST)--> owner ------------- VolumeSender -----------------> one stream
 //! ```
 //! **Invariants.** A volume is not restored, resized or destroyed while it is being sent: see [`Pools::lock`]. During a
 //! move the guest is down and stays down, because the owner's view shows the move before the first byte is sent.

@@ -9,12 +9,12 @@
 //! the cluster refuses requests for that, and a guest that starts by itself waits. The lock of the volume decides who was
 //! first.
 //!
-//! **Unknown volumes.** A pool may hold volumes that the cluster does not know, as when its member was removed by force and
-//! comes back. They stay: they are data of users, and only a recovery can tell whose. Those that their users have deleted
-//! meanwhile go.
+//! **Unknown volumes.** A pool may hold volumes that are unknown to the cluster, for example when its member returns
+//! after a forced removal. They are kept: they contain user data, and only a recovery can determine whose. Those that
+//! their users have deleted in the meantime are removed.
 //!
-//! **Moves.** The task of an instance fetches the volumes that it carries here. Once its move has ended, the member that is not
-//! their home removes what it has of them.
+//! **Moves.** An instance's task fetches the volumes that move here along with it. Once the move has ended, the member
+//! that is not their owner removes its copies.
 
 mod execute;
 mod plan;

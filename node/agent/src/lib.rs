@@ -9,10 +9,10 @@
 //!     +------------------- reports -----------+
 //! ```
 //!
-//! **Invariants.** The loop only wakes tasks: it never waits for a disk, a program or another member. A wake-up carries
-//! no data: the task reads the view and the host each time. Each instance has one task, so its steps never overlap; a
-//! semaphore limits how many instances are worked on at once. Instances that the local view does not know are destroyed
-//! only after a linearizable read agrees. Shutting down the agent touches no guest.
+//! **Invariants.** The loop only wakes tasks: it never waits for a disk, a program or another member. A wake-up
+//! contains no data: the task reads the view and the host each time. Each instance has one task, so its steps never
+//! overlap; a semaphore limits how many instances are processed concurrently. Instances that are missing from the local
+//! view are destroyed only after a linearizable read confirms it. Shutting down the agent affects no guest.
 //!
 //! **Failure.** A failed step ends the pass and is reported, which settles the user's request. If the report fails (no
 //! quorum), the task retries with backoff. The agent may be killed at any instruction: its next start works from the

@@ -1,8 +1,8 @@
 //! VMs that are paused while one of their disks is copied: a copy of a changing disk contains a corrupt file system.
 //!
-//! A machine is paused for one disk after the other. Otherwise the first copy that ends would resume it in the middle of the
-//! next one. Its own task leaves it alone meanwhile: it would report that somebody has paused the machine. A file names each
-//! paused machine, so that the next agent resumes it if this one is killed.
+//! A VM is paused for one disk at a time. Otherwise the first copy to finish would resume it in the middle of the next
+//! one. Its own task skips it meanwhile: it would report that someone has paused the VM. Each paused VM is recorded in
+//! a file, so that the next agent resumes it if this one is killed.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! Requests scheduled backups of instances and storage volumes: `backups.target` and `backups.schedule`. The owner of
-//! each creates them: see `backup_target::sender`.
+//! each creates them: see `basalt_backup::sender`.
 //!
-//! **Invariants.** As for scheduled snapshots, the id of a backup is derived from the volume, the target and the minute, so
-//! there is only one. One that fails is requested again after an hour. One that was missed because no member led is made up
-//! for: otherwise a machine that is switched off each night would never have any. So is one that falls due while its instance
-//! is moved, or while the log takes no requests.
+//! **Invariants.** As with scheduled snapshots, a backup's id is derived from the volume, the target and the minute, so
+//! there are no duplicates. A failed backup is requested again after an hour. A backup that was missed because there
+//! was no leader runs later: otherwise a host that is powered off every night would never have any. So does one that is
+//! due while its instance is migrating, or while the log accepts no requests.
 //!
 //! Restricted projects are backed up, too: see [`are_blocked`].
 

@@ -7,8 +7,8 @@
 //! An instance that its owner does not guard may still be running there. No member takes it over until an operator
 //! declares that the owner is off: see `stranded`.
 //!
-//! **Failure.** If it is not known whether a decision was carried out, the lost members get no lease until another round has
-//! begun: decisions of the one before are refused from then on.
+//! **Failure.** If it is unknown whether a decision was applied, the lost members get no lease until another round has
+//! begun: from then on, decisions of the previous round are refused.
 
 mod attempts;
 mod stranded;

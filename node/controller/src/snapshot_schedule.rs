@@ -1,9 +1,9 @@
 //! Takes scheduled snapshots of instances and storage volumes: `snapshots.schedule`.
 //!
-//! **Invariants.** The id of a scheduled snapshot is derived from that of its object and the minute, so two leaders around a
-//! change of leadership, or a lost reply, create only one. A minute without a leader is skipped, as cron skips one
-//! while the machine is off. So is one while the home is offline: it would take all those snapshots at once when it returns.
-//! A snapshot that is refused because its object is busy is tried again each minute.
+//! **Invariants.** The id of a scheduled snapshot is derived from its object's id and the minute, so neither a leader
+//! change nor a lost reply creates a duplicate. A minute without a leader is skipped, as cron skips one while the host
+//! is off. So is a minute in which the owner is offline: it would take all those snapshots at once when it returns. A
+//! snapshot that is refused because its object is busy is retried every minute.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! In-memory driver with the same contract: no guests exist, but every answer is what a real host would return.
 //!
 //! ```text
-//!   FakeHost  (the machine: guests, scripted failures, counts)  survives FakeDriver; in a directory, survives the process
+//!   FakeHost  (the host: guests, scripted failures, counts)  survives FakeDriver; in a directory, survives the process
 //!      ^
 //!   FakeDriver (the agent's side: the port)                      made again by each "restarted agent"
 //! ```

@@ -10,10 +10,10 @@
 //!         <--Event----------- the same                     "look at this instance again"; carries no data
 //! ```
 //!
-//! **Invariants.** A driver holds no intent: it does what it is told and reports what is. Everything it knows can be
-//! found again on the host after its process is gone (`list`, `inspect`); guests outlive it. Every method may be called
-//! again after a crash at any instruction. Methods on one instance are never called concurrently (the agent has one
-//! serial task per instance), except for `inspect`, `pause` and `resume`; those of different instances are.
+//! **Invariants.** A driver holds no desired state: it executes calls and reports the actual state. All its state can
+//! be rediscovered on the host after its process exits (`list`, `inspect`); guests outlive it. Every method may be
+//! called again after a crash at any instruction. Methods on one instance are never called concurrently (the agent has
+//! one serial task per instance), except for `inspect`, `pause` and `resume`; methods on different instances are.
 //!
 //! **Failure.** [`Error`] names the operation and the instance; `destroy` of a missing instance succeeds.
 

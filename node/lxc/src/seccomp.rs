@@ -2,10 +2,10 @@
 //! architecture that the kernel runs.
 //!
 //! LXC has no setting for `security.syscalls.deny_compat`, and applies each rule to all architectures, whichever
-//! section of the profile it is in. But it asks the kernel for the machine (uname(2)). On a 32-bit one, it translates
-//! the profile only for the architecture that LXC itself is built for, and the kernel ends every process that makes a
-//! call of another one. So LXC's programs run as if on such a machine (personality(2)). The guest does not: `lxc.arch`
-//! sets its own.
+//! section of the profile it is in. But it queries the kernel for the host architecture (uname(2)). On a 32-bit host,
+//! it translates the profile only for the architecture that LXC itself is built for, and the kernel kills any process
+//! that makes a system call of another one. So LXC's programs run as if on such a host (personality(2)). The guest does
+//! not: `lxc.arch` sets its own personality.
 
 use std::path::Path;
 

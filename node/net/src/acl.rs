@@ -10,9 +10,9 @@
 //! Interfaces with lists of their own are matched by their addresses, which [`crate::PortRules`] enforce. Their own
 //! chains replace the network's rules.
 //!
-//! Each chain accepts replies to allowed traffic, then applies the rules that drop, reject and allow, in this order,
-//! then the default. Packets in a connection's original direction are checked against the rules one by one, so that a
-//! change also affects open connections. Replies pass while the connection carries the mark set by an allow rule.
+//! Each chain accepts replies to allowed traffic, then applies the drop, reject and allow rules, in this order, then
+//! the default. Packets in a connection's original direction are checked against the rules one by one, so that a change
+//! also affects open connections. Replies pass while the connection has the mark set by an allow rule.
 
 use std::net::IpAddr;
 

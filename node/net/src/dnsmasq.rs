@@ -1,10 +1,10 @@
 //! DHCP, DNS and router advertisements for bridges: one dnsmasq process each.
 //!
 //! dnsmasq daemonizes itself and outlives the agent. A running process is adopted if it is in our namespaces, its
-//! argument list is exactly the wanted one, and its environment carries the interface index and addresses that it was
-//! started for. Any other process with the same pid file is stopped and replaced. Static leases and names are in files
-//! that dnsmasq rereads on SIGHUP. When a static lease is gone, so is its client: what it had leased is released.
-//! `hosts.loaded` is written after both, so that after a crash in between they are repeated.
+//! argument list matches exactly, and its environment contains the interface index and addresses that it was started
+//! for. Any other process with the same pid file is stopped and replaced. Static leases and names are in files that
+//! dnsmasq rereads on SIGHUP. When a static lease is removed, its client is gone too, so the leased address is
+//! released. `hosts.loaded` is written after both steps, so that they are repeated after a crash in between.
 
 mod argv;
 mod hosts;

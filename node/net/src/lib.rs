@@ -11,10 +11,10 @@
 //! state_dir/NAME/               marker, leases, static hosts, what was loaded last
 //! ```
 //!
-//! Invariants: everything is reconciled from the actual state of the host, so `ensure_*` and `remove_*` can be
-//! repeated, and they repair whatever a crash left behind. A host that is already in the wanted state is not touched. A
-//! bridge is ours if it carries our alias (which contains our state directory) or has a directory there; any other
-//! interface is refused. The directory is created first and removed last.
+//! Invariants: everything is reconciled from the actual state of the host, so `ensure_*` and `remove_*` are idempotent
+//! and repair whatever a crash left behind. A host that is already in the desired state is not modified. A bridge is
+//! ours if it has our alias (which contains our state directory) or has a directory there; any other interface is
+//! refused. The directory is created first and removed last.
 //!
 //! On failure the error names the bridge and the step, and the next attempt does the rest. Names that reach a command
 //! line or a file are validated newtypes.

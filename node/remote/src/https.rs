@@ -1,5 +1,5 @@
 //! Opens connections for HTTP/1.1 over TLS, one per request. Callers decide which certificates to trust and which
-//! addresses to allow: see `peer::client` for members, `remote::fetch` for image servers.
+//! addresses to allow: see `peer::client` for members, `fetch` for image servers.
 
 use std::io;
 use std::sync::Arc;

@@ -8,9 +8,9 @@
 //!  6 Raft starts, empty; the leader finds the new member in the state and brings it up to date
 //! ```
 //!
-//! **Failure.** If the connection is lost before step 3, nothing happened and the joiner can try again. If it is lost
+//! **Failure.** If the connection is lost before step 3, nothing has changed and the joiner can retry. If it is lost
 //! after step 3, the joiner repeats the request with the key and token on its disk, and gets the same certificate and
-//! id. No other machine can get them, because only the joiner has the key.
+//! id. No other host can get them, because only the joiner has the key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

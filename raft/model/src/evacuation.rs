@@ -1,11 +1,11 @@
 //! Evacuation of a member for maintenance, and the return of its instances.
 //!
-//! An operator gives a member an [`Order`]; the leader carries it out, and clears it when nothing is left to do. Each
-//! instance's progress is stored in its [`Evacuation`], so the next leader can continue after any failure.
+//! An operator gives a member an [`Order`]; the leader executes it, and clears it when no work remains. Each instance's
+//! progress is stored in its [`Evacuation`], so the next leader can continue after any failure.
 //!
 //! ```text
 //!       Evacuate                                             Restore
-//! at home ----> Leaving: stop, move -> Arrived: start -> Idle ----> Returning: stop, move -> Arrived: start -> at home
+//! on owner ---> Leaving: stop, move -> Arrived: start -> Idle ----> Returning: stop, move -> Arrived: start -> on owner
 //!               (containers run on while they are moved)
 //!                  |                                      ^            |
 //!                  +-- stays on its member: stop ---------+            |

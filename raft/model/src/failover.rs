@@ -1,11 +1,11 @@
 //! Failover: another member takes over the instances of one that is lost, with their standby copies.
 //!
 //! ```text
-//!  home                          leader                            member with a copy
+//!  owner                         leader                            member with a copy
 //!  Guard: ends the guest with
 //!    the member's lease
 //!  lost . . . . . . . . . . . .  the lease is over: TakeOver ----> makes the root volume of the copy
-//!                                                    <--Complete-- is the home, and starts the guest
+//!                                                    <--Complete-- is the owner, and starts the guest
 //!  back: sets its volume aside
 //! ```
 //! Leases are granted and counted outside of the log: see `basalt_migration::lease::rules`. An operator who knows that a member is off

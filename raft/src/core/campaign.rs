@@ -1,8 +1,9 @@
 //! Starts an election as soon as the lease of a silent leader has ended.
 //!
-//! The engine waits for the lease and then for a random time of about the same length, so that voters do not campaign at
-//! once. Taking turns in the order of their ids does that in a tenth of the time. Each voter has one turn; if none wins,
-//! the engine's own timer takes over. A turn begins with a pre-vote, which members that still hear the leader refuse.
+//! The engine waits for the lease and then for a random time of about the same length, so that voters do not campaign
+//! simultaneously. Time slots in id order achieve that in a tenth of the time. Each voter has one slot; if none wins,
+//! the engine's own timer takes over. A slot begins with a pre-vote, which members that are still in contact with the
+//! leader reject.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Proposals and linearizable reads, from any member.
 //!
-//! A failed proposal must tell whether it may have happened. While it is certain that no log has it (no leader, no
-//! connection, refused), it is retried until `leader_wait`. Once a log may have it, it is never sent again: it ends
-//! with an answer or with `Unknown`.
+//! A failed proposal must indicate whether it may have taken effect. While it is certain that no log contains it (no
+//! leader, no connection, refused), it is retried until `leader_wait`. Once a log may contain it, it is never resent:
+//! it ends with a response or with `Unknown`.
 
 use std::error::Error as _;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Removing a member: it must have lost its vote before the removal enters the log ([`crate::membership`]).
 //!
-//! A leader that is to be removed transfers leadership first. The proposal then moves on to the next leader, and an
-//! answer may be lost on the way. Unlike other commands, a removal may be sent twice: ids are never reused.
+//! A leader transfers leadership before it is removed. The proposal is then forwarded to the next leader, and a
+//! response may be lost in transit. Unlike other commands, a removal may be sent twice: ids are never reused.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! The spare segment, allocated ahead of need, and the space that is left in the log.
 //!
-//! A thread fills the spare with zeros and syncs it, so that taking it is a rename, and writing it cannot fail on a
-//! full disk. While it cannot be created, commands are refused (`admit`) long before the current segment is full: the
-//! rest is reserved, first for commands that free space, then for votes, for the entries that a new leader must write,
-//! and for what is already on its way.
+//! A thread fills the spare with zeros and syncs it, so that using it takes only a rename, and writing to it cannot
+//! fail on a full disk. While it cannot be created, commands are refused (`admit`) long before the current segment is
+//! full: the rest is reserved, first for commands that free space, then for votes, for the entries that a new leader
+//! must write, and for entries already in flight.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

@@ -1,7 +1,7 @@
 //! The state machine: applies committed commands and publishes one snapshot of the state per batch.
 //!
 //! Applying never waits for I/O. [`Snapshots::prepare`] writes snapshots from a clone that shares structure with the
-//! live state, and openraft is only told once the file exists.
+//! live state, and openraft is notified only once the file exists.
 
 use std::io;
 use std::path::PathBuf;

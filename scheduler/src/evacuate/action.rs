@@ -56,7 +56,7 @@ pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Requ
         return Err(why);
     }
     let not = instance.placement.home().map(|(node, _)| node);
-    // As for the move itself: see `departure`.
+    // As for the move itself: see `basalt_migration::source::vm`.
     let near = view.standbys_of(instance.id).next();
     Ok(Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.carrying(&carried))
 }

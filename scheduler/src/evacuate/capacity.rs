@@ -1,8 +1,9 @@
 //! Finds members with capacity for the instances of an evacuated member.
 //!
-//! [`Destinations`] are chosen for all of them when the evacuation begins, each with the room that the earlier ones leave, as
-//! in its forecast. An instance goes there when it has its turn, unless that member cannot take it any more. A choice that was
-//! made only then would follow every change of the load, and all that leave at the same time would go to the same member.
+//! [`Destinations`] are chosen for all of them when the evacuation begins, each based on the capacity that the earlier
+//! ones leave, as in the forecast. When an instance is evacuated, it moves there unless that member can no longer
+//! accept it. Choosing only at that point would follow every load fluctuation, and all instances that leave at the same
+//! time would go to the same member.
 
 use std::collections::BTreeMap;
 

@@ -15,9 +15,9 @@
 //! retention keeps longest are those that others build on. States are known by their [`Guid`], which moves with a volume.
 //! A description is enough to find the changes, so no snapshot is kept in the pool between two backups.
 //!
-//! **Invariants.** A backup is whole, or it does not exist. What others build on is never removed before them. An object
-//! can only be opened with the key, and under its own name: altered, exchanged and missing ones are found. Every format
-//! carries a version.
+//! **Invariants.** A backup is either complete or does not exist. A backup is never removed before those that depend on
+//! it. An object can only be opened with the key, and under its own name: modified, swapped and missing objects are
+//! detected. Every format is versioned.
 //!
 //! **Failure.** Each call can be repeated. What a killed one has left is removed by the next one for the same series, of
 //! which only one may run at a time. An object that is lost or damaged harms the backups that consist of it, and no others: new

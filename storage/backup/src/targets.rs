@@ -9,7 +9,7 @@
 //! that a new login is in use at once, and never leave the member.
 //!
 //! **Failure.** What a killed member has left in a target is removed by the next run. A run that fails is reported with the
-//! reason, and the leader asks for another one: see `controller::backup_schedule`.
+//! reason, and the leader asks for another one: see `basalt_controller::backup_schedule`.
 
 mod secret;
 

@@ -16,8 +16,8 @@
 //! run     offset length data                 marked offsets come without data: see `Part`
 //! ```
 //!
-//! An entry carries only its own name: a path results from descending into directories. Everything that is read is limited
-//! and validated here, so that the other modules can rely on it: names are valid, modes and ids are in range.
+//! An entry contains only its own name: a path results from descending into directories. All input is bounded and
+//! validated here, so that the other modules can rely on it: names are valid, modes and ids are in range.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;

@@ -1,7 +1,7 @@
 //! Volumes that only follow another one.
 //!
-//! A refresh makes any other volume a clone of its former content, which has to stay below it. That would go on for ever
-//! here, so these volumes take on each state in place:
+//! A refresh makes any other volume a clone of its former content, which must be kept as its origin. Here that chain
+//! would grow without bound, so these volumes receive each state in place:
 //!
 //! ```text
 //!   <id>@snap-A --changes--> <id>@coming --all parts are there--> <id>@snap-B

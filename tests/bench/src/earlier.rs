@@ -1,7 +1,7 @@
 //! Today's programs beside those of the last release: nothing may become slower.
 //!
-//! Each side is a cluster of three members, and both get the same work in short turns: a shared host is faster in one
-//! minute than in the next. The idle side is not frozen, as it would elect a new leader before each turn.
+//! Each side is a cluster of three members, and both get the same work in short alternating runs: the speed of a shared
+//! host varies from minute to minute. The idle side is not frozen, as it would elect a new leader before each run.
 
 mod sides;
 

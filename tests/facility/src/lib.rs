@@ -1,7 +1,7 @@
 //! Handles tests whose requirements the host does not meet. Used by the tests of every crate, and by nothing else.
 //!
-//! Such a test fails, unless the user has asked to skip it (`BASALT_SKIP=1`) or the kernel lacks a feature, which no
-//! package can provide. Then it prints `skipped: TEST: WHY` and passes.
+//! Such a test fails, unless the user has asked to skip it (`BASALT_SKIP=1`) or a kernel feature is missing, which no
+//! package can provide. In those cases it prints `skipped: TEST: WHY` and passes.
 //!
 //! Test runners hide the output of a passed test, so the line is also added to the file that `BASALT_SKIPPED` names:
 //! `make test` prints it at the end.

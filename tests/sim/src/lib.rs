@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Real: the state machine, the scheduler, the planner and its input. Simulated: consensus (an append-only list with a
-//! changing leader), the host, and the few lines that carry out plans (they mirror `agent/{task,execute}`).
+//! changing leader), the host, and the few lines that execute plans (they mirror `agent/src/instance/{task,execute}`).
 //!
 //! **Faults.** Proposals get lost, or their response does, or they are committed long after their proposer has given
 //! up. Replicas lag, restart from a snapshot, or are cut off with a minority. Agents are killed between any two

@@ -7,8 +7,8 @@
 //!                                                               10.X.1.N
 //! ```
 //!
-//! The datapath is the userspace one, as the kernel may have none. It does its own tunnelling, so the tunnel's address
-//! is on a separate bridge. Each node's agent tells the switch which chassis it is (see [`Switch::config`]).
+//! The userspace datapath is used, as the kernel may have none. It does its own tunnelling, so the tunnel's address is
+//! on a separate bridge. Each node's agent sets the switch's chassis identity (see [`Switch::config`]).
 //!
 //! **Clean-up** is that of the testbed: all processes run in its namespaces, all files are in its directory.
 

@@ -1,7 +1,7 @@
 //! Moves of running instances with a fault in one of their phases: something is killed (`kill -9`) or cut off.
 //!
 //! ```text
-//!   8 phases  x  the agents of both homes, the leader, the guest's engine, the network between the homes  x  seeds
+//!   8 phases  x  the agents of both members, the leader, the guest's engine, the network between them  x  seeds
 //! ```
 //! Afterwards one copy runs, with everything that the guest had saved; no member keeps any leftovers; and the operation
 //! has reported where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each container phase

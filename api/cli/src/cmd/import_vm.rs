@@ -1,14 +1,15 @@
 //! `basalt import-vm`: make an instance of a virtual machine from VMware, VirtualBox, Hyper-V or Proxmox, or of a bare disk.
 //!
 //! ```text
-//!  file ──source──> Machine, disks ──plan──> instance, volumes ──> --plan prints them
+//!  file ──source──> Vm, disks ──plan──> instance, volumes ──> --plan prints them
 //!                             |                    |
 //!                             '──reader──> pack ───┴──> backup files, made while they are sent ──> any member
 //! ```
 //!
-//! Members import the disks like backups, so they need no new abilities, and there is no copy on this machine. **Invariants.**
-//! The files are untrusted: they name others only in their own directory or archive, and [`image`] decides what QEMU may open.
-//! **Failure.** An import that fails or is interrupted removes what it has made.
+//! Members import the disks like backups, so they need no new features, and no copy is made on this host.
+//! **Invariants.** The files are untrusted: they may only reference files in their own directory or archive, and
+//! [`image`] decides what QEMU may open. **Failure.** An import that fails or is interrupted removes what it has
+//! created.
 
 mod boot;
 mod image;

@@ -1,7 +1,7 @@
 //! Makes instances and storage volumes of backups: of files that clients send, and of what backup targets hold.
 //!
 //! ```text
-//!  import, restore, verify --checks--> Restore --propose--> record --deliver: the home's agent--> instance, volume
+//!  import, restore, verify --checks--> Restore --propose--> record --deliver: the owner's agent--> instance, volume
 //! ```
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};

@@ -1,7 +1,7 @@
 //! Evacuation of a member for maintenance, and its restore.
 //!
-//! The order is stored in the replicated state, and the leader carries it out (see `basalt_model::evacuation`). The
-//! operation here only watches: if its member or the leader dies, the order is still carried out.
+//! The order is stored in the replicated state, and the leader executes it (see `basalt_model::evacuation`). This
+//! operation only monitors it: if its member or the leader dies, the order is still executed.
 
 mod events;
 

@@ -2,8 +2,8 @@
 //! users see but change in other places.
 //!
 //! ```text
-//!  create, copy, edit, relocate, snapshot --> commands --> replicated state --> the home's agent does the work
-//!  upload, state, files --------------------------------> the home itself
+//!  create, copy, edit, relocate, snapshot --> commands --> replicated state --> the owner's agent does the work
+//!  upload, state, files --------------------------------> the owner itself
 //! ```
 //! Members can have volumes of the same name. A request then has to say which it means: `?target=`.
 

@@ -1,6 +1,7 @@
 //! Messages of the control socket: protobuf, one in each binary message.
 //!
-//! What the other servers need is always there, also where it means nothing here. What they send may lack anything.
+//! Fields that the other servers need are always sent, even if they have no meaning here. Any field may be missing from
+//! their messages.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Disks that are storage volumes.
 //!
-//! On disk, files have the owners that guests see, so that all containers and machines see the same ones: each mount
-//! translates them. Where the file system cannot do that, their owners are changed on disk: see [`Files`].
+//! On disk, files have the owners that guests see, so that all containers and VMs see the same ones: each mount maps
+//! them. If the file system does not support that, the owners are changed on disk: see [`Files`].
 
 use std::collections::BTreeMap;
 use std::io;

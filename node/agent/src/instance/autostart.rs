@@ -6,8 +6,9 @@
 //! does so for those that were paused, too, as no guest can start paused. If the agent is killed halfway, its next
 //! start queues the instances that still do not run, and continues.
 //!
-//! A guest that lacks something, such as a disk that is mounted late, does not hold up the next one: its task tries
-//! again until it runs. But all wait while the cluster answers no requests: no later start could be reported either.
+//! A guest with a missing dependency, such as a disk that is mounted late, does not delay the next one: its task
+//! retries until it runs. But all guests wait while the cluster is unresponsive: no later start could be reported
+//! either.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Saved memory of virtual machines. It lies beside the disk that it belongs to, and goes wherever that goes.
 //!
 //! ```text
-//!   stop, shutdown of the host   save, then end the machine       its name is that of the disk's history
+//!   stop, shutdown of the host   save, then end the VM            its name is that of the disk's history
 //!   snapshot                     save, take it, then go on        its name is that of the snapshot
 //!   start                        the engine goes on with it, if its name is known; any other is deleted
 //! ```
@@ -92,7 +92,7 @@ pub(super) async fn while_saved<T>(
         Ok(()) => work.await,
         Err(why) => Err(why),
     };
-    // If this agent is killed before that, the next one does it: see `departure`.
+    // If this agent is killed before that, the next one does it: see `basalt_migration::source::vm`.
     if let Err(error) = driver.resume(instance.id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {

@@ -1,8 +1,8 @@
 //! Shutdown of the host: guests stop cleanly before the system ends their processes.
 //!
-//! The cluster is not told of that, only that no other member is to take over. What ran still counts as running, so the
-//! agent starts it again after the boot. Call [`stop_guests`] only after all tasks of the agent have ended: they would start
-//! the guests again, or report them as stopped.
+//! The cluster is not notified of these stops, only that no other member should take over. The guests still count as
+//! running, so the agent restarts them after boot. Call [`stop_guests`] only after all tasks of the agent have ended:
+//! they would restart the guests, or report them as stopped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

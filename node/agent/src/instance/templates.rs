@@ -7,8 +7,8 @@
 //! ```
 //! With `volatile.apply_template`, a client asks once for those of another event, too.
 //!
-//! A file in the volume's own directory tells which start it is: it holds the ID of the instance that last completed its
-//! first start on this volume. It is written last, so that interrupted rendering is repeated.
+//! A file in the volume's own directory identifies a first start: it holds the ID of the instance that last completed
+//! its first start on this volume. It is written last, so that interrupted rendering is repeated.
 //!
 //! For a virtual machine, the agent in the guest writes the files: it finds them, and the image's metadata, in the
 //! directory `rendered`.

@@ -9,13 +9,13 @@
 //!                    the switch's database --> ovs-vswitchd, ovn-controller
 //! ```
 //!
-//! **Invariants.** A port is in the database before its guest starts, and until its guest has ended. A guest that
-//! reboots by itself is back on its network at once, even while no agent runs, because this needs no action by the
+//! **Invariants.** A port is in the database from before its guest starts until the guest has stopped. A guest that
+//! reboots by itself is back on its network immediately, even while no agent runs, because this needs no action by the
 //! agent. The kernel's datapath attaches an interface by name each time the interface appears. The userspace datapath
 //! does not notice that the interface was replaced, so the engine that creates the interface registers it again
 //! ([`Attachment::Userspace`]). A port is ours if its iface-id is the name of an instance's interface. Nothing else in
-//! the database is changed, except what the configuration names. A machine that is moved here while it runs has its ports
-//! from before it is paused, so that OVN knows them by the time it goes on.
+//! the database is changed, except what the configuration specifies. The ports of an incoming live migration are added
+//! before the VM is paused, so that OVN knows them by the time it resumes.
 //!
 //! **Failure.** Everything is checked again in each pass of an instance and on the timer, and at once for an instance
 //! whose ports were removed by another program (`lost_ports`). If the switch is unreachable, guests with such

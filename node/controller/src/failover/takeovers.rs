@@ -1,8 +1,8 @@
 //! Instances failing over from lost members to others. Clients get an event when a failover completes, and metrics
 //! report the downtime.
 //!
-//! **Failure.** The next leader goes on with those that are still on their way. Nobody tells of one that arrives while there is
-//! no leader.
+//! **Failure.** The next leader continues with the failovers that are still in progress. One that completes while there
+//! is no leader is not reported.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -8,8 +8,9 @@
 //! After a crash, a device that is in only one of the two configs may or may not be in the guest. Such a change is
 //! undone first.
 //!
-//! What fails stays as it was, also in `config`: a reboot from inside must not fail for what the guest could not get.
-//! So settings that wait for the next start are there, but not devices that do: only LXC can tell whether they work.
+//! A failed change is not recorded in `config` either: a reboot from inside the guest must not fail because of
+//! something that could not be applied. So the file contains settings that are deferred to the next start, but not
+//! deferred devices: only LXC can determine whether they work.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,8 @@
 //! The end of a process with a terminal whose background jobs run on.
 //!
-//! LXC copies between our terminal and the guest's until nobody in the guest holds the latter: a shell that has left a
-//! job behind would end only with that job. So LXC is told to detach once it has copied what the process wrote.
+//! LXC copies between our terminal and the guest's until no process in the guest has the latter open: a shell that
+//! leaves a background job would end only with that job. So LXC is instructed to detach once it has copied the
+//! process's output.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

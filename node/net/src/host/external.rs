@@ -1,7 +1,8 @@
 //! Interfaces of the host that are ports of a bridge.
 //!
-//! They are written down before they are attached, so that they can be released once the specification lacks them.
-//! Those that are created for a VLAN are then deleted, so none that exists already is written down as such.
+//! They are recorded before they are attached, so that they can be released once they are removed from the
+//! specification. Interfaces created for a VLAN are then deleted, so an existing interface is never recorded as
+//! created.
 
 use super::{failed, find};
 use crate::{

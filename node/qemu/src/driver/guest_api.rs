@@ -1,7 +1,7 @@
 //! Calls from guests to their host, through their agents.
 //!
-//! A program that carries vsock(7) for one guest passes them to a socket of that guest. The kernel has one socket for all,
-//! and tells guests by their addresses.
+//! A program that implements vsock(7) for one guest forwards them to that guest's socket. The kernel has one socket for
+//! all guests, and distinguishes them by address.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -7,10 +7,10 @@
 //! Memory modules would need slots, could only be removed whole, and would count towards the balloon before the guest
 //! uses them. The device is also the same on every owner of a VM, however much the guest has taken.
 //!
-//! Emulated VMs lack it. When their memory is sent or saved, QEMU 10 looks for changes of the additional part in the wrong
-//! place, and ends.
+//! Emulated VMs have no headroom. When their memory is migrated or saved, QEMU 10 looks for dirty pages of the
+//! additional memory in the wrong place, and exits.
 //!
-//! Machines whose hardware was recorded without headroom have none.
+//! VMs whose hardware was recorded without headroom have none.
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! Processors as VMs see them.
 //!
 //! With KVM, a VM sees the processor of its host. On another host, it keeps the model that it was first started on, and
-//! sees nothing that this one lacked: its system stays activated, and the VM can go back while it runs. What the
-//! other host lacks, it misses there.
+//! sees no features beyond that model's: its operating system stays activated, and the VM can be live-migrated back.
+//! Features that the other host does not support are unavailable there.
 
 use std::collections::BTreeSet;
 

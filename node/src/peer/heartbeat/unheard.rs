@@ -1,7 +1,7 @@
 //! A leader that the others cannot call hands its leadership over.
 //!
-//! Entries travel on connections that the leader opens. So if its cluster port is closed, no voter misses it, and none
-//! stands for election; but their writes and heartbeats do not arrive, and their leases would end.
+//! Entries are sent over connections that the leader opens. So if its cluster port is closed, no voter times out or
+//! starts an election; but their writes and heartbeats do not arrive, and their leases would expire.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Streams of vsock(7) (VIRTIO 1.2, section 5.10), which are Unix sockets on the host: see [`crate::protocol::VSOCK_DIRECTORY`].
 //!
-//! A guest that goes on in another monitor is told that each of its connections was reset.
+//! A guest that resumes in another monitor is notified that all its connections were reset.
 
 mod connection;
 mod packet;

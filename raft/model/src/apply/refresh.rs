@@ -1,7 +1,7 @@
 //! Refreshes of instances in place: only what has changed at the source is sent.
 //!
 //! ```text
-//!   Refresh --> its home brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
+//!   Refresh --> its owner brings the volume up to date --> new content, new snapshots ready, obsolete ones deleted
 //!                         '--- it cannot ---------------> old content, all old snapshots
 //! ```
 //! The owner reports completion as for every request. Its reports on earlier requests complete nothing.

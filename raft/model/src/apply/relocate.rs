@@ -3,8 +3,8 @@
 //!
 //! The only commit point is `CommitMove`, which the target proposes once it holds a complete volume under the move's
 //! own epoch. Until then the source remains the owner; afterwards it sees that it no longer is, and removes its data.
-//! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is
-//! never used again. All of this also holds for the storage volumes that the instance carries.
+//! An aborted move leaves the source unchanged; anything that the target created is stamped with an epoch that is never
+//! reused. The same applies to storage volumes that move along with the instance.
 
 use super::evacuation_mark::remark;
 use super::lookup::{alive, find, open_member};

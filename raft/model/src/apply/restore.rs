@@ -1,7 +1,7 @@
 //! Restores of instances: their content and their configuration become those of a snapshot.
 //!
 //! ```text
-//!   Restore: new configuration --> its home replaces the content --> the guest starts again if it ran
+//!   Restore: new configuration --> its owner replaces the content --> the guest starts again if it ran
 //!                                        '--- it cannot -----------> former configuration --^
 //! ```
 //! The owner reports completion as for every request. Below feature level 9, an instance keeps the new configuration

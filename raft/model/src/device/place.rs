@@ -1,9 +1,9 @@
 //! Paths at which a container can have a directory or file of its member.
 //!
-//! LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and at last cgroups and terminals. A disk in place of
-//! one of the former would break the container, and one in place of the latter would be out of sight. In `/dev`,
-//! anything else can be added. In `/proc` and `/sys` nobody can create a file or directory: a disk has to cover one of
-//! the kernel's.
+//! LXC mounts `/dev`, `/proc` and `/sys` first, then the disks, and finally cgroups and terminals. A disk in place of
+//! one of the former would break the container, and one in place of the latter would be hidden. In `/dev`, anything
+//! else can be added. In `/proc` and `/sys`, no file or directory can be created: a disk must be mounted over an
+//! existing one.
 
 /// Files and directories that kernels have in `/proc`. Others may stand in for them, as those of lxcfs do, or hide them.
 #[rustfmt::skip] // a list of words

@@ -5,16 +5,16 @@
 //!  fetches the volume, then what has changed     Copying         the guest runs
 //!    the rest is small ------AdvanceMove------>  Stopping        stops the guest
 //!                                                Stopped  <--AdvanceMove-- it is down
-//!  fetches the last changes --CommitMove------>  at home there   removes its copy
+//!  fetches the last changes --CommitMove------>  is the owner    removes its copy
 //!  starts the guest
 //! ```
 //! A VM continues with its memory intact. The source sends the memory while the VM runs:
 //!
 //! ```text
-//!  fetches the volume, then takes the memory     Copying         the machine runs
+//!  fetches the volume, then takes the memory     Copying         the VM runs
 //!                                                Paused   <--AdvanceMove-- it is paused, and little is left to send
 //!                                                Sent     <--AdvanceMove-- the target has everything
-//!  resumes the machine -------CommitMove------>  at home there   removes its copy
+//!  resumes the VM -------CommitMove------>  is the owner    removes its copy
 //! ```
 //! If the guest stops by itself during the copy, the move continues as that of a stopped instance. If the move is
 //! aborted later, the source starts or resumes the guest, unless it is still running.

@@ -1,8 +1,8 @@
 //! Which format a disk has, and what QEMU may open to read it.
 //!
-//! A disk can name other files as the source of its content, and QEMU follows such names anywhere. So its header is read
-//! here first, and QEMU is told each file and its format: it never has to guess. Only a VMDK of several files may name
-//! others, and these must lie beside it.
+//! A disk can reference other files as the source of its content, and QEMU follows such references anywhere. So its
+//! header is read here first, and QEMU is given each file and its format: it never has to probe. Only a multi-file VMDK
+//! may reference other files, which must be in the same directory.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;

@@ -8,8 +8,8 @@
 //!  [before-upgrade]                                             a snapshot, with the configuration of that time
 //! ```
 //!
-//! **Invariant.** Each line and option is carried over, says what holds here anyway, or is listed as left out. Values of
-//! unknown lines are not repeated: they may be passwords.
+//! **Invariant.** Each line and option is translated, matches the behaviour here anyway, or is listed as omitted.
+//! Values of unknown lines are not printed: they may be passwords.
 
 mod devices;
 mod file;

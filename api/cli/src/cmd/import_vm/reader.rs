@@ -1,7 +1,7 @@
 //! Reads a disk of any format in place, through QEMU's own programs.
 //!
 //! ```text
-//!  disk ──qemu-nbd──> socket in a directory of our own ──NBD──> Reader        content, as the machine saw it
+//!  disk ──qemu-nbd──> socket in a directory of our own ──NBD──> Reader        content, as the VM saw it
 //!  disk ──qemu-img map──> Runs                                             where that is no zeros
 //! ```
 //! So there is never an unpacked copy. `qemu-nbd` ends with the connection, whatever happens to this program.

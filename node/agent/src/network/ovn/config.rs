@@ -1,7 +1,7 @@
 //! `[ovn]`: this host as an OVN chassis.
 //!
-//! Every key is optional. Keys that are not set leave the machine's own setup unchanged: Debian's packages give a
-//! switch its `system-id`, and an administrator may have set the rest with `ovs-vsctl`.
+//! Every key is optional. Unset keys leave the host's own setup unchanged: Debian's packages give a switch its
+//! `system-id`, and an administrator may have set the rest with `ovs-vsctl`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

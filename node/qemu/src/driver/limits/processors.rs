@@ -1,7 +1,7 @@
 //! The number of processors of a running VM.
 //!
-//! QEMU knows the slots, and what is in them. The last processor goes first: so those of a VM are always in the first
-//! slots, and its next home only needs to know how many there are.
+//! QEMU tracks the slots and their contents. The last processor is removed first, so a VM's processors always occupy
+//! the first slots, and its next owner only needs their count.
 
 use std::time::{Duration, Instant};
 
