@@ -30,7 +30,7 @@ pub(super) fn info(bed: &Bed) {
     let engines = bed.json(&["query", "/1.0"])["environment"]["driver"].clone();
     assert!(engines == "lxc | qemu" || engines == "lxc | qemu | micro", "{engines}");
     let error = bed.refused(&["config", "device", "set", "v2", "root", "size=32MiB"]);
-    assert!(error.contains("it has 64 MiB") && error.contains("not saved"), "{error}");
+    assert!(error.contains("it is 64 MiB") && error.contains("not saved"), "{error}");
     assert_eq!(bed.line(&["config", "device", "get", "v2", "root", "size"]), "64MiB");
     if engines == "lxc | qemu" {
         no_microvms(bed);
