@@ -35,10 +35,11 @@ fn commands_work_with_containers_and_a_vm() {
     page = page.replace("/mnt/nas", nas.to_str().unwrap());
     for (index, node) in bed.nodes.iter().enumerate() {
         page = page.replace(&format!("192.0.2.{}:8443", index + 1), &node.api_address());
+        page = page.replace(&format!("node{}", index + 1), &node.name);
     }
     let (mut lines, mut previous, mut checked) = (page.lines().peekable(), String::new(), 0);
     while let Some(line) = lines.next() {
-        if line == "<!-- test: cut the power of node1 -->" {
+        if line.starts_with("<!-- test: cut the power") {
             travel::wait_for_copy(&bed.nodes[0].api(), "web").unwrap();
             travel::wait_for_guard(&bed.nodes[0]).unwrap();
             bed.nodes[0].lose_power().unwrap();

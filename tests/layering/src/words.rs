@@ -32,6 +32,9 @@ const EXEMPT: &[&str] = &[
     ":!node/lxc/src/seccomp.rs",
 ];
 
+/// A product name, and rows of the table of clients that `tests/tests/pylxd/walk.py` names.
+const ALLOWED: &[&str] = &["Ansible Vault", "exec: user, group, folder", "file: folders"];
+
 #[test]
 fn retired_words_are_not_used() {
     let mut errors = Vec::new();
@@ -42,7 +45,7 @@ fn retired_words_are_not_used() {
         let output = grep.output().expect("git can be run");
         assert!(output.stderr.is_empty(), "git grep: {}", String::from_utf8_lossy(&output.stderr));
         let found = String::from_utf8_lossy(&output.stdout);
-        let lines = found.lines().filter(|line| !line.contains("Ansible Vault"));
+        let lines = found.lines().filter(|line| !ALLOWED.iter().any(|allowed| line.contains(allowed)));
         errors.extend(lines.map(|line| format!("write {replacement:?}: {line}")));
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));

@@ -13,7 +13,7 @@ use super::Bed;
 pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("exec: pipes", || pipes(bed));
     rows.row("exec: exit codes", || codes(bed));
-    rows.row("exec: user, group, directory, environment", || identity(bed));
+    rows.row("exec: user, group, folder, environment", || identity(bed));
     rows.row("exec: terminal, size, resize, Ctrl-C", || terminal(bed));
     rows.row("exec: modes by option", || modes(bed));
     rows.row("exec: signals", || signals(bed));

@@ -10,7 +10,7 @@ use super::{Bed, TIMEOUT};
 
 pub(crate) fn rows(rows: &mut Rows, bed: &Bed) {
     rows.row("file: push, pull, mode, owner", || push_pull(bed));
-    rows.row("file: directories", || directories(bed));
+    rows.row("file: folders", || directories(bed));
     rows.row("file: edit", || edit(bed));
     rows.row("file: delete", || delete(bed));
     if !bed.lxc() {
