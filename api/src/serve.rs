@@ -226,7 +226,7 @@ pub async fn serve_tls(
     serve_tcp(listener, reception.into(), Listener::new(router, limits, shutdown), Speaks::Http1, origin).await;
 }
 
-/// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router`]. The TLS settings must
+/// Serves the cluster port. `router` holds the Raft service, internal routes and [`crate::router()`]. The TLS settings must
 /// require certificates of the cluster's CA; a connection without one is closed.
 pub async fn serve_cluster(
     listener: TcpListener,

@@ -177,7 +177,7 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
 
-/// Connections to the SFTP servers inside guests; see [`basalt_sftp::client::ServedFiles`].
+/// Connections to the SFTP servers inside guests; see `basalt_sftp::client::ServedFiles`.
 #[async_trait]
 pub trait FileServers: Send + Sync {
     /// Opens a new stream to the server that has these files.

@@ -11,7 +11,7 @@
 //! **Failure.** Nothing of a volume is visible before all of it has come. What a transfer takes for itself is noted in the
 //! state directory, and removed by the next run if this one is killed.
 //!
-//! [`Pools::lock`]: crate::pool::Pools::lock
+//! [`Pools::lock`]: basalt_pools::Pools::lock
 
 mod request;
 mod sender;

@@ -1,5 +1,5 @@
-//! Other servers: the only third-party hosts that a node connects to. They provide images, or instances and storage
-//! volumes to copy ([`migrate`]), or store backups ([`s3`]).
+//! Outbound HTTPS, and the image servers that it reaches. Copies between servers (`basalt_lxd_migration`) and S3 stores
+//! (`basalt_backup`) use the same connections.
 //!
 //! ```text
 //!   look  --> streams (simplestreams) | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
