@@ -68,7 +68,7 @@ async fn the_life_of_a_volume() {
         (json!({"colour": "red"}), "colour"),
         (json!({"size": "1KiB"}), "config.size: is less than the 4096 bytes"),
         (json!({"initial.uid": "5"}), "config.initial.uid"),
-        (json!({"snapshots.schedule": "@startup"}), "snapshots.schedule: @startup applies only to"),
+        (json!({"snapshots.schedule": "@startup"}), "snapshots.schedule: @startup is for"),
     ] {
         let refused = client.patch(DATA, json!({"config": config})).await.error(400);
         assert!(refused.contains(why), "{refused}");

@@ -3,6 +3,10 @@
 //! A release has one level, however many features it adds, because the leader raises the cluster directly to the lowest
 //! level that a member announces. Release 5699558 has level 2, and 05a1929 has level 9. No release has a level between
 //! them. The next release that adds a feature has level 10.
+//!
+//! Apply stores the text of a refusal when a move, a restore or a volume copy fails its final check. Replicas of all
+//! releases must store the same bytes, so the messages of the checks on keys, devices, addresses, volumes and project
+//! restrictions can be reworded only under a new level.
 
 /// Feature level of this build.
 pub const FEATURE_LEVEL: u32 = LEVEL_9;

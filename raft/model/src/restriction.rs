@@ -77,7 +77,7 @@ pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
 pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
     let Some(project) = state.projects.get(project) else { return Ok(()) };
     match devices::against_host_owners(project) {
-        Some(key) => Err(format!("{key} keeps virtual machines of this project from directories of their member")),
+        Some(key) => Err(format!("{key} keeps virtual machines of this project from folders of their member")),
         None => Ok(()),
     }
 }

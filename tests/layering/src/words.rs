@@ -32,8 +32,17 @@ const EXEMPT: &[&str] = &[
     ":!node/lxc/src/seccomp.rs",
 ];
 
-/// A product name, and rows of the table of clients that `tests/tests/pylxd/walk.py` names.
-const ALLOWED: &[&str] = &["Ansible Vault", "exec: user, group, folder", "file: folders"];
+const ALLOWED: &[&str] = &[
+    "Ansible Vault",
+    // Rows of the table of clients that `tests/tests/pylxd/walk.py` names.
+    "exec: user, group, folder",
+    "file: folders",
+    // Refusals that apply may store: see `raft/model/src/level.rs`.
+    "has no folders of its own",
+    "for folders that a container mounts",
+    "for folders of the member",
+    "from folders of their member",
+];
 
 #[test]
 fn retired_words_are_not_used() {

@@ -29,9 +29,7 @@ impl MountOptions {
         };
         let is_mounted = PATH.text(properties).is_some_and(|path| path != "/");
         match options.first_key().filter(|_| !is_mounted) {
-            Some(key) => {
-                Err(bad(key, "is only for directories that a container mounts: they have a path other than /"))
-            }
+            Some(key) => Err(bad(key, "is only for folders that a container mounts: they have a path other than /")),
             None => Ok(options),
         }
     }

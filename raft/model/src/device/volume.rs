@@ -38,13 +38,10 @@ pub(super) fn parse(
         return Err(bad(SOURCE.name(), "must be free of .."));
     }
     if options.shift {
-        return Err(bad(
-            SHIFT.name(),
-            "is for directories of the member: all containers see the same owners in a volume",
-        ));
+        return Err(bad(SHIFT.name(), "is for folders of the member: all containers see the same owners in a volume"));
     }
     if RECURSIVE.text(properties).is_some() && RECURSIVE.checked(properties)? {
-        return Err(bad(RECURSIVE.name(), "is for directories of the member: nothing is mounted below a volume"));
+        return Err(bad(RECURSIVE.name(), "is for folders of the member: nothing is mounted below a volume"));
     }
     Ok(Device::Volume(VolumeDisk {
         pool,

@@ -298,7 +298,7 @@ impl Check {
                 if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() {
                     Ok(())
                 } else {
-                    Err(format!("{value:?} is neither an address nor auto or none"))
+                    Err(format!("{value:?} is neither auto, nor none, nor an address"))
                 }
             }
             Check::Addresses => addresses(value),
@@ -323,8 +323,8 @@ impl Check {
             Check::Span => parse_span(value).map(|_| ()),
             Check::Schedule => Schedule::parse(value).map(|_| ()),
             Check::Times => match Schedule::parse(value)? {
-                found if found.at_start => Err("@startup applies only to instance snapshots".into()),
-                found if !found.has_times() => Err(format!("{value:?} specifies no time: unset the key instead")),
+                found if found.at_start => Err("@startup is for snapshots of instances".into()),
+                found if !found.has_times() => Err(format!("{value:?} names no time: unset the key instead")),
                 _ => Ok(()),
             },
             Check::SnapshotPattern => check_snapshot_pattern(value),
@@ -345,7 +345,7 @@ fn rlimit(value: &str) -> Result<(), String> {
     match value.split_once(':') {
         None => number(value).map(|_| ()),
         Some((soft, hard)) if number(soft)? <= number(hard)? => Ok(()),
-        Some(_) => Err(format!("{value:?}: the soft limit exceeds the hard limit")),
+        Some(_) => Err(format!("{value:?}: the soft limit is above the hard one")),
     }
 }
 

@@ -9,7 +9,7 @@ impl Entry {
         let Some(chosen) = self.rest(name).filter(|_| self.checked_since <= level) else { return Ok(()) };
         let in_sysctl = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
         if self.check == Check::Variable && chosen.contains('=') {
-            return Err(format!("{chosen:?} is not a valid variable name: it contains ="));
+            return Err(format!("{chosen:?} is not the name of a variable: it contains ="));
         }
         if self.check == Check::Sysctl && (!chosen.chars().all(in_sysctl) || chosen.contains("..")) {
             return Err(format!("{chosen:?} is not the name of a setting such as net.ipv4.ip_forward"));

@@ -59,9 +59,7 @@ fn date_layout(expression: &str) -> Result<&str, String> {
 pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
     // A layout is itself a date in that layout.
     let name = fill_dates(pattern, str::to_owned)?.replacen("%d", "0", 1);
-    SnapshotName::new(name)
-        .map(|_| ())
-        .map_err(|e| format!("produces the snapshot name {:?}, which {}", e.given, e.why))
+    SnapshotName::new(name).map(|_| ()).map_err(|e| format!("gives the snapshot name {:?}, which {}", e.given, e.why))
 }
 
 /// Parses a [`Check::Expiry`](super::check::Check::Expiry) value into seconds.
@@ -69,7 +67,7 @@ pub(super) fn check_snapshot_pattern(pattern: &str) -> Result<(), String> {
 /// # Errors
 /// Describes what is wrong with `text`.
 pub fn parse_expiry(text: &str) -> Result<u64, String> {
-    let bad = || format!("{text:?} is not a duration such as 30M (minutes), 3H (hours) or 1d (days)");
+    let bad = || format!("{text:?} is not a time such as 30M (minutes), 3H (hours) or 1d (days)");
     let unit = text.chars().last().ok_or_else(bad)?;
     let count: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| bad())?;
     let factor = match unit {
@@ -96,7 +94,7 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
         return Ok(INFINITE);
     }
     let seconds = text.parse::<u64>().or_else(|_| parse_expiry(&text.replace('m', "M")));
-    let bad = |_| format!("{text:?} is neither a duration such as 3600 (seconds), 45m, 1h or 7d, nor infinite");
+    let bad = |_| format!("{text:?} is neither a time such as 3600 (seconds), 45m, 1h or 7d, nor infinite");
     seconds.map(|seconds| seconds.min(INFINITE)).map_err(bad)
 }
 
@@ -106,7 +104,7 @@ pub fn parse_lease(text: &str) -> Result<u64, String> {
 /// Describes what is wrong with `text`.
 pub fn parse_interval(text: &str) -> Result<u64, String> {
     let seconds = parse_expiry(&text.replace('m', "M")).ok().filter(|seconds| (1..=86_400).contains(seconds));
-    seconds.ok_or_else(|| format!("{text:?} is not a duration from a second to a day, such as 5s, 1m or 2h"))
+    seconds.ok_or_else(|| format!("{text:?} is not a time from a second to a day, such as 5s, 1m or 2h"))
 }
 
 /// A calendar duration, as in `snapshots.expiry`.
@@ -128,7 +126,7 @@ pub struct Span {
 /// Describes what is wrong with `text`.
 pub fn parse_span(text: &str) -> Result<Span, String> {
     let bad =
-        || format!("{text:?} is not a duration such as 1M 2H 3d 4w 5m 6y (minutes, hours, days, weeks, months, years)");
+        || format!("{text:?} is not a time such as 1M 2H 3d 4w 5m 6y (minutes, hours, days, weeks, months, years)");
     let mut span = Span::default();
     let mut any = false;
     for word in text.split_whitespace() {

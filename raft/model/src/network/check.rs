@@ -149,9 +149,7 @@ fn ranges_within<T: Copy + std::fmt::Display>(
     subnet: impl std::fmt::Display,
 ) -> Outcome {
     match ranges.iter().find(|(first, last)| !usable(*first) || !usable(*last)) {
-        Some((first, last)) => {
-            Err(invalid(key, format!("{first}-{last} is not a range of host addresses in {subnet}")))
-        }
+        Some((first, last)) => Err(invalid(key, format!("{first}-{last} is not a range of machines in {subnet}"))),
         None => Ok(()),
     }
 }

@@ -90,7 +90,7 @@ impl ClusterState {
             let volume = self.volume_on(home, &instance.project, &device.1)?;
             let name = &volume.name;
             if volume.content == Content::Files {
-                return Some(format!("storage volume {name} holds files, which a running VM cannot take along"));
+                return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
             }
             let is_same = carried.contains(&volume) && planned.contains(device);
             (!is_same).then(|| format!("it would not keep storage volume {name} as it has it now"))

@@ -28,7 +28,7 @@ fn fit(volume: &Volume, disk: &VolumeDisk) -> Result<(), InvalidKey> {
             Err(wrong(PATH.name(), format!("is for file systems: virtual machines have volume {name} as a disk")))
         }
         (Content::Block | Content::Iso, None) if !disk.within.is_empty() => {
-            Err(wrong(SOURCE.name(), format!("volume {name} has no directories of its own: leave out the path in it")))
+            Err(wrong(SOURCE.name(), format!("volume {name} has no folders of its own: leave out the path in it")))
         }
         (Content::Block | Content::Iso, None) => Ok(()),
     }

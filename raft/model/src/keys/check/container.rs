@@ -54,7 +54,7 @@ impl Format {
             Format::IdRanges => "comma-separated IDs and ranges (`1000,2000-2010`)",
             Format::Modules => "comma-separated modules (`nfs,overlay`)",
             Format::MountFlags => "comma-separated options of mount(8) (`noexec,nosuid`)",
-            Format::Seccomp => "an LXC seccomp profile, version 2",
+            Format::Seccomp => "a seccomp profile of LXC, version 2",
             Format::Syscalls => "lines such as `keyctl errno 38`",
         }
     }
@@ -66,7 +66,7 @@ fn modules(text: &str) -> Result<Vec<String>, String> {
         if plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             Ok(text.to_owned())
         } else {
-            Err(format!("{text:?} is not a kernel module name"))
+            Err(format!("{text:?} is not the name of a module of the kernel"))
         }
     };
     text.split(',').map(str::trim).map(name).collect()

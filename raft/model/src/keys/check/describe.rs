@@ -15,15 +15,15 @@ impl Check {
             Check::Number(min, max) => format!("a whole number from {min} to {max}"),
             Check::OneOf(words) => words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", "),
             Check::Cpu => "a count (`2`) or a set (`0-3`, `0,2`)".into(),
-            Check::Allowance => "a percentage (`50%`) or a quota (`25ms/100ms`)".into(),
-            Check::Memory => "a size (`512MiB`) or a percentage (`50%`)".into(),
+            Check::Allowance => "a share (`50%`) or a quota (`25ms/100ms`)".into(),
+            Check::Memory => "a size (`512MiB`) or a share (`50%`)".into(),
             Check::Size => "a size (`10GiB`)".into(),
             Check::Rate => "bits per second (`100Mbit`)".into(),
             Check::DiskRate => "bytes per second (`30MB`) or requests per second (`500iops`)".into(),
             Check::Subnet4 => "an address with prefix length (`10.0.0.1/24`), `auto` or `none`".into(),
             Check::Subnet6 => "an address with prefix length (`fd42::1/64`), `auto` or `none`".into(),
-            Check::Ranges4 => "comma-separated address ranges (`10.0.0.10-10.0.0.99`)".into(),
-            Check::Ranges6 => "comma-separated address ranges (`fd42::10-fd42::99`)".into(),
+            Check::Ranges4 => "comma-separated ranges of addresses (`10.0.0.10-10.0.0.99`)".into(),
+            Check::Ranges6 => "comma-separated ranges of addresses (`fd42::10-fd42::99`)".into(),
             Check::Gateway4 => "an address with prefix length (`192.0.2.1/24`), or `none`".into(),
             Check::Gateway6 => "an address with prefix length (`2001:db8::1/64`), or `none`".into(),
             Check::Address => "an address (`192.0.2.1`, `2001:db8::1`)".into(),
@@ -43,15 +43,15 @@ impl Check {
             Check::Proxy => "the URL of an HTTP proxy (`http://proxy.example.org:3128`)".into(),
             Check::Rlimit => "a number, `unlimited`, or a soft and a hard limit (`1024:4096`)".into(),
             Check::Expiry => "a time: `30M` (minutes), `3H` (hours), `1d` (days), `2w` (weeks)".into(),
-            Check::Lease => "seconds (`3600`), a duration (`45m`, `1h`, `7d`, `2w`) or `infinite`".into(),
-            Check::Interval => "a duration from a second to a day: `5s`, `1m`, `2h`".into(),
+            Check::Lease => "seconds (`3600`), a time (`45m`, `1h`, `7d`, `2w`) or `infinite`".into(),
+            Check::Interval => "a time from a second to a day: `5s`, `1m`, `2h`".into(),
             Check::Schedule | Check::Times => {
-                "a schedule in UTC: `minute hour day month weekday` as in cron, or `@hourly`, `@daily`; separate \
-                 multiple schedules with a comma and a space"
+                "when, in UTC: `minute hour day month weekday` as in cron, or `@hourly`, `@daily`; several are \
+                 separated by a comma and a space"
                     .into()
             }
-            Check::SnapshotPattern => "a snapshot name that contains `%d` or `{{ creation_date }}`".into(),
-            Check::Span => "a calendar duration: `1M 2H 3d 4w 5m 6y`".into(),
+            Check::SnapshotPattern => "the name of a snapshot, with `%d` or `{{ creation_date }}` in it".into(),
+            Check::Span => "a time by the calendar: `1M 2H 3d 4w 5m 6y`".into(),
             Check::Mode => "permissions in octal (`0660`)".into(),
             Check::Architecture => "an architecture (`x86_64`, `aarch64`)".into(),
             Check::SshKey => "`USER:` and a public key, or an account to import keys from (`root:gh:NAME`)".into(),

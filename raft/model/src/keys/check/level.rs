@@ -13,7 +13,7 @@ impl Check {
     pub(in crate::keys) fn is_known(self, value: &str, level: u32) -> Result<(), String> {
         // Earlier releases accepted it, so it may be stored.
         if self == Check::Span && level >= LEVEL_9 && parse_span(value) == Ok(Span::default()) {
-            return Err(format!("{value:?} would delete each snapshot immediately: unset the key to keep them"));
+            return Err(format!("{value:?} would delete each snapshot at once: unset the key to keep them"));
         }
         // A leader of an earlier release takes no snapshots at all by a schedule that it cannot read.
         let is_new = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)

@@ -42,7 +42,7 @@ pub(super) fn addresses(value: &str) -> Result<(), String> {
 
 pub(super) fn family(value: &str, v4: bool) -> Result<(), String> {
     match parse_networks(value)?.into_iter().find(|net| net.addr().is_ipv4() != v4) {
-        Some(net) => Err(format!("{net} is not an IPv{} subnet", if v4 { 4 } else { 6 })),
+        Some(net) => Err(format!("{net} is not of IPv{}", if v4 { 4 } else { 6 })),
         None => Ok(()),
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn profile(text: &str) -> Result<String, String> {
     }
     let section_or_rule = |line: &str| match line.starts_with('[') {
         true if SECTIONS.contains(&line) => Ok(()),
-        true => Err(format!("unknown LXC architecture {line}")),
+        true => Err(format!("LXC knows no architecture {line}")),
         false => check_rule(line),
     };
     Ok(format!("2\n{policy}\n{}", lines(rest, 3, section_or_rule)?))
