@@ -1,6 +1,6 @@
 //! Target of an instance move: fetches the volume and commits the move. Only then is it the owner. The volume of a
 //! running guest is copied repeatedly, until the remainder is small enough to stop or pause the guest for it: see
-//! `machine`. Its storage volumes are transferred in the same steps: see `volumes`.
+//! `vm`. Its storage volumes are transferred in the same steps: see `volumes`.
 //!
 //! **Failure.** If the agent is killed at any point, it starts over: a volume that is complete under the move's own
 //! epoch is the requested one, and receives anything that is missing; any other is recreated. If the volume cannot be
@@ -110,7 +110,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
     let mut carried = Carried::find(&**agent, view, (instance, moving)).await?;
     if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
         // The guest would be down for all that time.
-        return Err("this member was restarted, and would have to copy everything again".into());
+        return Err(Move::TARGET_RESTARTED.into());
     }
     carried.check_room().await?;
     tracing::info!(instance = %instance.name, from = %moving.from, "moving here");

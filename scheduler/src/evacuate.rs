@@ -12,7 +12,7 @@ mod next;
 
 use basalt_model::command::{EvacuationStep, InstanceCommand};
 use basalt_model::evacuation::{Evacuation, Stage, Task};
-use basalt_model::instance::{Instance, Intent, LiveStage, MovePlan, Phase, Placement, StopMode};
+use basalt_model::instance::{Instance, Intent, LiveStage, Move, MovePlan, Phase, Placement, StopMode};
 use basalt_model::keys;
 use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
@@ -77,6 +77,12 @@ impl Planner<'_> {
         match evacuation.stage {
             Stage::Idle if !self.view.members.contains_key(&evacuation.origin) => Some(self.step(instance, None)),
             Stage::Idle => None,
+            // The guest is starting again on the source, so that the next attempt can be a live migration, too.
+            Stage::Leaving { .. } | Stage::Returning
+                if was_interrupted(instance) && !instance.settled() && self.view.online(node) =>
+            {
+                None
+            }
             Stage::Leaving { from, moves: true } if node == from && evacuation.starts && has_ended(instance) => {
                 Some(self.stay_down(instance, evacuation))
             }
@@ -214,9 +220,10 @@ impl Planner<'_> {
         StopMode { force, timeout_secs: Some(timeout).filter(|_| !force) }
     }
 
-    /// Begins the move, unless it has already failed.
+    /// Begins the move, unless it has already failed for a reason that would recur.
     fn depart(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
-        if let Some(why) = &instance.pending.move_failed {
+        let retries = was_interrupted(instance) && runs_on(self.view, instance);
+        if let Some(why) = instance.pending.move_failed.as_ref().filter(|_| !retries) {
             return stuck(instance, evacuation, why, self.now);
         }
         let plan = MovePlan {
@@ -258,6 +265,11 @@ fn has_ended(instance: &Instance) -> bool {
     let is_to_run = instance.run.intent == Intent::Running && instance.settled();
     let report = instance.current_report().filter(|_| is_to_run && instance.pending.move_failed.is_none());
     report.is_some_and(|report| !report.phase.runs() && !report.starts_by_itself())
+}
+
+/// Whether the last move was aborted only because the agent of its target restarted.
+fn was_interrupted(instance: &Instance) -> bool {
+    instance.pending.move_failed.as_deref() == Some(Move::TARGET_RESTARTED)
 }
 
 /// Whether a guest runs, or is about to.

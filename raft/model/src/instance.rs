@@ -212,6 +212,9 @@ pub struct Move {
 }
 
 impl Move {
+    /// The reason of an abort after which the same move may succeed. Members of earlier releases send this text, too.
+    pub const TARGET_RESTARTED: &str = "this member was restarted, and would have to copy everything again";
+
     /// What happens to the guest, if it was running when the move began.
     pub fn stage(&self) -> Option<LiveStage> {
         self.live.map(|live| live.stage)

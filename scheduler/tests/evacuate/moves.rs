@@ -120,6 +120,19 @@ fn what_cannot_move_runs_on_when_it_was_to_move_and_is_named() {
 }
 
 #[test]
+fn a_move_is_repeated_if_its_target_restarts_in_the_cutover() {
+    let mut world = World::new();
+    world.add("interrupted", 1, true, no(), no());
+    for (task, is_back, epoch) in [(Task::Evacuate(Mode::Migrate), false, 3), (Task::Restore, true, 5)] {
+        world.order(1, task);
+        world.work();
+        let (member, runs) = world.at("interrupted");
+        assert_eq!((member == 1, runs, world.failed("interrupted")), (is_back, true, None), "{task:?}");
+        assert_eq!(world.get("interrupted").placement.home().unwrap().1.0, epoch, "two attempts");
+    }
+}
+
+#[test]
 fn what_had_ended_by_itself_stays_so() {
     let mut world = World::new();
     for (name, way) in [("kept", "stop"), ("moved", "migrate")] {

@@ -2,7 +2,7 @@
 
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, MemberCommand, PoolCommand, VolumeCommand};
 use basalt_model::evacuation::{Mode, Order, Task};
-use basalt_model::instance::{Instance, Intent, LiveStage, Phase, Placement, Report, StopMode};
+use basalt_model::instance::{Instance, Intent, LiveStage, Move, Phase, Placement, Report, StopMode};
 use basalt_model::member::{Health, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
@@ -104,7 +104,8 @@ impl World {
     }
 
     /// Each owner executes its requests; instances named `stubborn` stop only by force, `lost…` cannot be moved,
-    /// `unstartable` ones start only on `node1`, and `stiff` ones stay paused elsewhere.
+    /// `unstartable` ones start only on `node1`, and `stiff` ones stay paused elsewhere. The target of
+    /// `interrupted` restarts in the cutover of every other move.
     pub(crate) fn homes(&mut self) {
         let all: Vec<Instance> = self.0.instances.values().cloned().collect();
         let is_up = |instance: &Instance| instance.placement.home().is_none_or(|(node, _)| self.0.online(node));
@@ -114,6 +115,14 @@ impl World {
             let command = match &instance.placement {
                 Placement::Moving(m) if name.starts_with("lost") => {
                     InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: "no space".into() }
+                }
+                Placement::Moving(m)
+                    if name == "interrupted"
+                        && m.stage() == Some(LiveStage::Stopped)
+                        && m.target_epoch.0.is_multiple_of(2) =>
+                {
+                    let reason = Move::TARGET_RESTARTED.into();
+                    InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason }
                 }
                 Placement::Moving(m) => match m.to {
                     Some(_) => match m.stage().filter(|stage| !stage.is_last()) {
