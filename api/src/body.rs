@@ -1,9 +1,11 @@
 //! Reads request bodies, with limits on size and time.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
-use axum::extract::{FromRequest, Request};
+use axum::extract::Request;
+use bytes::Bytes;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -18,19 +20,7 @@ const MAX_DROPPED: usize = 256 << 20;
 /// Time that a JSON body may take to arrive.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(30);
 
-/// JSON body. The content type is ignored; an empty body and `null` count as `{}`.
-#[derive(Debug)]
-pub(crate) struct Json<T>(pub(crate) T);
-
-impl<T: DeserializeOwned, S: Sync> FromRequest<S> for Json<T> {
-    type Rejection = Error;
-
-    async fn from_request(request: Request, _state: &S) -> Result<Self, Error> {
-        read_json(request.into_body()).await.map(Json)
-    }
-}
-
-/// Reads a JSON body.
+/// Reads a JSON body. The content type is ignored; an empty body and `null` count as `{}`.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Error> {
     parse_json(&read_bytes(body, MAX_JSON).await?)
 }
@@ -116,10 +106,38 @@ fn in_plain_words(error: &str) -> String {
     format!("must be {wanted}")
 }
 
+/// A request that stays available for forwarding until a handler takes it.
+#[derive(Debug, Clone)]
+pub(crate) struct HeldRequest(Arc<Mutex<Option<Request>>>);
+
+impl HeldRequest {
+    pub(crate) fn new(request: Request) -> Self {
+        HeldRequest(Arc::new(Mutex::new(Some(request))))
+    }
+
+    pub(crate) fn take(&self) -> Result<Request, Error> {
+        let request = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        request.ok_or_else(|| Error::Internal("the request was already consumed".into()))
+    }
+
+    pub(crate) fn put(&self, request: Request) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(request);
+    }
+
+    /// Returns a body of at most [`MAX_JSON`] bytes, and leaves a copy in the request.
+    pub(crate) async fn body(&self) -> Result<Bytes, Error> {
+        let (parts, body) = self.take()?.into_parts();
+        let bytes = Bytes::from(read_bytes(body, MAX_JSON).await?);
+        self.put(Request::from_parts(parts, Body::from(bytes.clone())));
+        Ok(bytes)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
     use basalt_types::instance::Post;
+
+    use super::*;
 
     #[test]
     fn names_the_field_at_fault() {

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
+use basalt_service::identity::Identity;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::auth::Identity;
 use crate::body::{BODY_DEADLINE, MAX_JSON, read_bytes};
 use crate::error::Error;
 
@@ -93,8 +93,9 @@ impl Bodies {
 
 #[cfg(test)]
 mod tests {
+    use basalt_service::identity::Trust;
+
     use super::*;
-    use crate::auth::Trust;
 
     fn request(size: usize) -> Request {
         Request::new(Body::from(vec![b' '; size]))

@@ -1,25 +1,30 @@
 //! Request as handlers see it: caller, state and query.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{FromRequestParts, Path, Query};
-use basalt_model::{Applied, Command, NodeId, ProjectName, ReadError, StateView};
-use basalt_service::event::Happening;
+use axum::extract::{Query, Request};
+use basalt_model::instance::Kind;
+use basalt_model::keys::parse::is_true;
+use basalt_model::{NodeId, StateView};
+use basalt_service::call::Parameters;
+use basalt_service::identity::Identity;
+use basalt_service::{Call, bootstrap};
+use http::header::{IF_MATCH, UPGRADE};
 use http::request::Parts;
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
-use crate::auth::{Identity, Lease};
+use crate::body::{HeldRequest, parse_json};
 use crate::dialect::{self, Dialect};
 use crate::error::Error;
-use crate::route::{Access, Consistency, Feature, Rules};
-use crate::uninitialized;
+use crate::reply::Reply;
+use crate::rules::{Access, Consistency, Feature, Rules};
 
-/// Time that a quorum may take to confirm the state.
-const READ_DEADLINE: Duration = Duration::from_secs(10);
 /// Time that a member without a vote waits for the leader, before it answers from its own copy.
 const CATCH_UP: Duration = Duration::from_millis(250);
 /// Time that a member with an old state waits for a newer list of certificates, before it lets a caller act in a guest.
@@ -29,47 +34,62 @@ const TRUST_CHECK: Duration = Duration::from_secs(2);
 /// Parts of an instance's state that callers can leave out.
 const STATE_FIELDS: [&str; 2] = ["state.disk", "state.network"];
 
-/// Request as handlers see it.
+/// A [`Call`] with the HTTP request that it was made from.
 #[derive(Debug, Clone)]
-pub(crate) struct Call {
+pub(crate) struct HttpCall {
+    call: Call,
     pub(crate) api: Arc<Api>,
-    pub(crate) who: Identity,
     pub(crate) dialect: Dialect,
-    /// State when the request arrived.
-    pub(crate) view: StateView,
     pub(crate) headers: HeaderMap,
     pub(crate) method: Method,
     pub(crate) path: String,
+    pub(crate) request: HeldRequest,
     query: BTreeMap<String, String>,
 }
 
-impl FromRequestParts<Arc<Api>> for Call {
-    type Rejection = Error;
+impl Deref for HttpCall {
+    type Target = Call;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, Error> {
-        // Set by `router::admit`, which handles every request first.
-        let who = parts.extensions.get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
-        let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
-        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
-            .map_err(|e| Error::invalid("query", e.body_text()))?;
-        let view = view_for(api, parts, &who, rules.consistency).await?;
-        let query = pairs.0.into_iter().filter(|(name, value)| !dialect::means_no_member(&view, name, value)).collect();
-        let mut call = Call {
-            api: api.clone(),
-            who,
-            dialect: Dialect::of(&parts.headers),
-            view,
-            headers: parts.headers.clone(),
-            method: parts.method.clone(),
-            path: parts.uri.path().to_owned(),
-            query,
-        };
-        call.wait_for_project().await;
-        if let Access::Owner(feature) = rules.access {
-            call.owns(feature)?;
-        }
-        Ok(call)
+    fn deref(&self) -> &Call {
+        &self.call
     }
+}
+
+impl DerefMut for HttpCall {
+    fn deref_mut(&mut self) -> &mut Call {
+        &mut self.call
+    }
+}
+
+impl From<HttpCall> for Call {
+    fn from(http: HttpCall) -> Self {
+        http.call
+    }
+}
+
+fn parameters(parts: &Parts, query: &BTreeMap<String, String>) -> Parameters {
+    let text = |name: &str| query.get(name).filter(|value| !value.is_empty()).cloned();
+    let flag = |name: &str| query.get(name).is_some_and(|value| is_true(value));
+    Parameters {
+        project: text("project"),
+        all_projects: flag("all-projects"),
+        target: text("target"),
+        force: flag("force"),
+        secret: text("secret"),
+        kind: match parts.uri.path().split('/').nth(2) {
+            Some("containers") => Some(Kind::Container),
+            Some("virtual-machines") => Some(Kind::VirtualMachine),
+            Some(_) | None => None,
+        },
+        writes: !matches!(parts.method, Method::GET | Method::HEAD) || parts.headers.contains_key(UPGRADE),
+        tag: if_match(&parts.headers),
+        conditional: parts.method == Method::PATCH || parts.headers.contains_key(IF_MATCH),
+    }
+}
+
+/// Returns the ETag in the `If-Match` header.
+fn if_match(headers: &HeaderMap) -> Option<String> {
+    Some(headers.get(IF_MATCH)?.to_str().ok()?.trim().trim_start_matches("W/").trim_matches('"').to_owned())
 }
 
 /// Marks a request to answer from the confirmed state, because this member's copy was not sufficient.
@@ -78,7 +98,7 @@ pub(crate) struct Confirmed;
 
 /// Returns the state to answer from. The caller was admitted by this member's copy, and is checked again in a newer one.
 async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consistency) -> Result<StateView, Error> {
-    let local = api.view();
+    let local = api.latest();
     let enough = match consistency {
         Consistency::Local => true,
         // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
@@ -86,9 +106,9 @@ async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consist
         Consistency::Confirmed | Consistency::Merged | Consistency::InTurn(_) => false,
     };
     let newer = match local.initialised() {
-        false => return Ok(uninitialized::state(&local)),
+        false => return Ok(bootstrap::state(&local)),
         true if enough => caught_up(api, who, &parts.method).await,
-        true => Some(confirmed(api).await?),
+        true => Some(api.confirmed().await?),
     };
     let Some(newer) = newer else { return Ok(local) };
     who.check_again(&newer)?;
@@ -107,22 +127,55 @@ async fn caught_up(api: &Api, who: &Identity, method: &Method) -> Option<StateVi
     tokio::time::timeout(limit, api.tasks.cluster.linearizable()).await.ok()?.ok()
 }
 
-/// Returns the state as confirmed by a quorum.
-async fn confirmed(api: &Api) -> Result<StateView, Error> {
-    match tokio::time::timeout(READ_DEADLINE, api.tasks.cluster.linearizable()).await {
-        Ok(view) => Ok(view?),
-        Err(_) => Err(ReadError("no answer in time".into()).into()),
+impl HttpCall {
+    /// Reads the caller and the parameters, and checks the access rules that depend on the project.
+    pub(crate) async fn of(api: &Arc<Api>, request: Request) -> Result<Self, Error> {
+        let (parts, body) = request.into_parts();
+        // Set by `router::admit`, which handles every request first.
+        let who = parts.extensions.get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
+        let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
+        let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
+            .map_err(|e| Error::invalid("query", e.body_text()))?;
+        let view = view_for(api, &parts, &who, rules.consistency).await?;
+        let query = pairs.0.into_iter().filter(|(name, value)| !dialect::means_no_member(&view, name, value)).collect();
+        let mut call = HttpCall {
+            call: Call { service: api.service.clone(), who, view, parameters: parameters(&parts, &query) },
+            api: api.clone(),
+            dialect: Dialect::of(&parts.headers),
+            headers: parts.headers.clone(),
+            method: parts.method.clone(),
+            path: parts.uri.path().to_owned(),
+            query,
+            request: HeldRequest::new(Request::from_parts(parts, body)),
+        };
+        call.wait_for_project().await;
+        if let Access::Owner(feature) = rules.access {
+            call.owns(feature)?;
+        }
+        Ok(call)
     }
-}
 
-impl Call {
-    /// Replaces the view with the state that a quorum confirms now.
-    ///
-    /// # Errors
-    /// There is no quorum.
-    pub(crate) async fn confirm(&mut self) -> Result<(), Error> {
-        self.view = confirmed(&self.api).await?;
-        Ok(())
+    /// Reads the body as JSON.
+    pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        parse_json(&self.request.body().await?)
+    }
+
+    /// Reads the body of a route that also takes files into memory, as the router does for other routes.
+    pub(crate) async fn buffer(&self) -> Result<Option<OwnedSemaphorePermit>, Error> {
+        let (request, space) = self.api.bodies.read(&self.who, self.request.take()?).await?;
+        self.request.put(request);
+        Ok(space)
+    }
+
+    /// Forwards the request to `node` with the caller's identity.
+    pub(crate) async fn forward(&self, node: NodeId) -> Reply {
+        self.api.forwarder.send(&self.who, node, self.request.take()?).await
+    }
+
+    /// Forwards a request that reads an operation. The response may say that the operation has ended, so its result must
+    /// be visible here.
+    pub(crate) async fn forward_to_operation(&self, node: NodeId) -> Reply {
+        self.api.forwarder.send_and_catch_up(&self.who, node, self.request.take()?).await
     }
 
     /// Returns a query parameter; an empty one counts as absent.
@@ -132,7 +185,7 @@ impl Call {
 
     /// Whether a query parameter is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.query(name).is_some_and(basalt_model::keys::parse::is_true)
+        self.query(name).is_some_and(is_true)
     }
 
     /// Returns `recursion`; an invalid number counts as 0.
@@ -158,21 +211,6 @@ impl Call {
         }
     }
 
-    /// Returns the project of the request.
-    ///
-    /// # Errors
-    /// The project does not exist, or the caller may not see it. The error is the same in both cases.
-    pub(crate) fn project(&self) -> Result<ProjectName, Error> {
-        let given = self.query.get("project").map(String::as_str).unwrap_or_default();
-        let missing = || Error::NotFound(format!("Project {given:?}"));
-        let name = match ProjectName::new(given) {
-            Ok(name) if self.view.projects.contains_key(&name) => name,
-            Ok(_) | Err(_) if dialect::means_default(given) => ProjectName::default_project(),
-            Ok(_) | Err(_) => return Err(missing()),
-        };
-        if self.who.sees(&name) { Ok(name) } else { Err(Error::NotFound(format!("Project {:?}", name.as_str()))) }
-    }
-
     /// Waits for a project that another member may have created a moment ago. It is no error if there is none: clients
     /// name their project in every request, also before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
@@ -181,43 +219,6 @@ impl Call {
             // Without a quorum, this member's state decides.
             let _ = self.confirm().await;
         }
-    }
-
-    /// Returns the project whose networks, access control lists and address sets the request uses.
-    ///
-    /// # Errors
-    /// Same as [`Call::project`].
-    pub(crate) fn network_project(&self) -> Result<ProjectName, Error> {
-        Ok(self.view.network_project(&self.project()?))
-    }
-
-    /// Returns the project whose profiles the request uses.
-    ///
-    /// # Errors
-    /// Same as [`Call::project`].
-    pub(crate) fn profile_project(&self) -> Result<ProjectName, Error> {
-        Ok(self.view.profile_project(&self.project()?))
-    }
-
-    /// Returns the project whose storage volumes the request uses.
-    ///
-    /// # Errors
-    /// Same as [`Call::project`].
-    pub(crate) fn volume_project(&self) -> Result<ProjectName, Error> {
-        Ok(self.view.volume_project(&self.project()?))
-    }
-
-    /// Returns the project whose images the request uses.
-    ///
-    /// # Errors
-    /// Same as [`Call::project`].
-    pub(crate) fn image_project(&self) -> Result<ProjectName, Error> {
-        Ok(self.view.image_project(&self.project()?))
-    }
-
-    /// Whether the caller, who already has access to the images of `project`, may change them.
-    pub(crate) fn changes_images_of(&self, project: &ProjectName) -> bool {
-        self.who.full() || !project.is_default()
     }
 
     /// Checks that the caller may change objects of this kind in the request's project. Restricted clients may not if
@@ -239,106 +240,16 @@ impl Call {
         };
         if own { Ok(()) } else { Err(Error::Forbidden(format!("not allowed to modify {what} of this project"))) }
     }
-
-    /// Returns the projects whose access control lists and address sets a list request covers.
-    ///
-    /// # Errors
-    /// Same as [`Call::projects`].
-    pub(crate) fn network_projects(&self) -> Result<BTreeSet<ProjectName>, Error> {
-        Ok(self.projects()?.iter().map(|project| self.view.network_project(project)).collect())
-    }
-
-    /// Returns the projects that a list request covers.
-    ///
-    /// # Errors
-    /// `all-projects` and `project` contradict each other.
-    pub(crate) fn projects(&self) -> Result<Vec<ProjectName>, Error> {
-        if !self.flag("all-projects") {
-            return self.project().map(|name| vec![name]);
-        }
-        if self.query("project").is_some() {
-            return Err(Error::invalid("project", "cannot be combined with all-projects"));
-        }
-        Ok(self.view.projects.keys().filter(|p| self.who.sees(p)).cloned().collect())
-    }
-
-    /// Keeps only the URLs of objects whose project the caller may see.
-    pub(crate) fn seen(&self, urls: Vec<String>) -> Vec<String> {
-        let sees = |url: &String| match url.split_once("?project=") {
-            Some((_, project)) => ProjectName::new(project).is_ok_and(|project| self.who.sees(&project)),
-            None => self.who.sees(&ProjectName::default_project()),
-        };
-        urls.into_iter().filter(sees).collect()
-    }
-
-    /// Returns this member's id, if it has one.
-    pub(crate) fn me(&self) -> NodeId {
-        self.api.tasks.cluster.standing().me
-    }
-
-    /// Returns this member's name, or the host name if it is not in the member list.
-    pub(crate) fn my_name(&self) -> String {
-        let me = self.me();
-        match self.view.members.get(&me) {
-            Some(member) => member.name.to_string(),
-            None => self.api.ports.membership.host().hostname,
-        }
-    }
-
-    /// Returns the member named by `target=`, unless it is this one.
-    ///
-    /// # Errors
-    /// The member does not exist.
-    pub(crate) fn other_target(&self) -> Result<Option<NodeId>, Error> {
-        let Some(name) = self.query("target") else { return Ok(None) };
-        let found = self.view.members.values().find(|m| m.name.as_str() == name);
-        let member = found.ok_or_else(|| Error::NotFound(format!("Cluster member {name:?}")))?;
-        Ok(Some(member.id).filter(|id| *id != self.me()))
-    }
-
-    /// Returns the rights that a stream of this caller depends on.
-    pub(crate) fn lease(&self) -> Lease {
-        Lease::new(self.api.tasks.cluster.clone(), self.who.seen.clone())
-    }
-
-    /// Proposes a command and waits for its outcome.
-    ///
-    /// # Errors
-    /// The command was refused, did not reach a quorum, or has an unknown outcome.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Applied, Error> {
-        Ok(self.api.tasks.propose(command).await?)
-    }
-
-    /// Publishes a lifecycle event for objects that a project can own: images, and networks with their parts. Events of
-    /// the default project concern all projects.
-    pub(crate) fn happened_in(&self, action: &str, source: String, project: &ProjectName) {
-        self.happened(action, source, Some(project).filter(|project| !project.is_default()));
-    }
-
-    /// Publishes a lifecycle event.
-    pub(crate) fn happened(&self, action: &str, source: String, project: Option<&ProjectName>) {
-        let name = source.rsplit('/').next().unwrap_or_default().to_owned();
-        self.api.tasks.events.lifecycle(Happening {
-            action: action.into(),
-            source,
-            name,
-            project: project.cloned(),
-            requestor: Some(self.who.requestor()),
-            context: serde_json::Map::new(),
-        });
-    }
 }
 
-/// Path segments, decoded once.
-#[derive(Debug)]
-pub(crate) struct Segment<T>(pub(crate) T);
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl<T: DeserializeOwned + Send> FromRequestParts<Arc<Api>> for Segment<T> {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, api: &Arc<Api>) -> Result<Self, Error> {
-        let Path(value) =
-            Path::<T>::from_request_parts(parts, api).await.map_err(|e| Error::invalid("path", e.body_text()))?;
-        Ok(Segment(value))
+    #[test]
+    fn if_match_may_have_quotes() {
+        for value in ["a", "\"a\"", "W/\"a\""] {
+            assert_eq!(if_match(&HeaderMap::from_iter([(IF_MATCH, value.parse().unwrap())])).unwrap(), "a");
+        }
     }
 }

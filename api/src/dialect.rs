@@ -63,11 +63,6 @@ pub(crate) fn name_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<&'a 
     std::str::from_utf8(bytes).map_err(|_| Error::invalid(name, "is not in UTF-8"))
 }
 
-/// Whether a `?project=` value means the default project. Some tools send their language's null value.
-pub(crate) fn means_default(project: &str) -> bool {
-    matches!(project, "" | "None")
-}
-
 /// Whether a query parameter is a target that means no member: clients of a lone server send back where its objects are.
 /// Where there are several members, it is a name like any other.
 pub(crate) fn means_no_member(view: &StateView, parameter: &str, value: &str) -> bool {

@@ -18,11 +18,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Config, Instance, Kind};
 use basalt_model::keys::instance as keys;
-use basalt_model::{Command, Fingerprint, InstanceId, StateView, cloud_init};
-use basalt_service::event::Happening;
+use basalt_model::{Fingerprint, InstanceId, StateView, cloud_init};
+use basalt_service::guest::is_marked_ready;
 use basalt_types::unescaped;
 use http::StatusCode;
 use hyper::body::Incoming;
@@ -30,13 +29,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
 use crate::body::{parse_json, read_bytes};
-use crate::error::Error;
+use crate::error::{Error, HttpError};
 use crate::reply;
 use crate::routes::image::export;
 
@@ -48,8 +47,6 @@ const IDLE: Duration = Duration::from_secs(30);
 const MAX_HEAD: usize = 16 * 1024;
 /// Largest body of a request, in bytes.
 const MAX_BODY: usize = 4 * 1024;
-/// How long a guest waits when it takes back that it is ready: each change goes through the whole cluster.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves a connection from a guest until it ends. `place` is held for as long.
 pub async fn serve<S>(api: Arc<Api>, id: InstanceId, place: OwnedSemaphorePermit, stream: S)
@@ -69,10 +66,10 @@ where
 }
 
 async fn answer(api: &Arc<Api>, id: InstanceId, place: &Arc<OwnedSemaphorePermit>, request: Request) -> Response {
-    let view = api.view();
+    let view = api.latest();
     let Some(instance) = view.instances.get(&id) else {
         // After a start, this member may not have the current state yet.
-        return Error::Unavailable("the host does not know this instance".into()).into_response();
+        return reply::error(Error::Unavailable("the host does not know this instance".into()));
     };
     let config = view.expanded_config(&instance.project, &instance.spec);
     let guest = Guest { api, view: &view, instance, config, place };
@@ -91,10 +88,6 @@ enum Answer {
 struct Status {
     #[serde(default)]
     state: String,
-}
-
-fn is_marked_ready(instance: &Instance) -> bool {
-    keys::VOLATILE_LAST_STATE_READY.of(&instance.spec.config)
 }
 
 /// The guest that asks.
@@ -151,7 +144,6 @@ impl Guest<'_> {
         value.map(Answer::Text).ok_or_else(|| Error::NotFound("Key".into()))
     }
 
-    /// Records whether the guest is ready, and notifies waiting clients.
     async fn set_status(&self, body: Body) -> Result<Answer, Error> {
         let Status { state } = parse_json(&read_bytes(body, MAX_BODY).await?)?;
         let is_ready = match state.as_str() {
@@ -159,31 +151,8 @@ impl Guest<'_> {
             "Started" => false,
             _ => return Err(Error::invalid("state", "must be Ready or Started")),
         };
-        let done = Ok(Answer::Text(String::new()));
-        let Instance { id, name, project, placement, .. } = self.instance;
-        // On its other connections, the guest may ask for the same or the opposite.
-        let _turn = self.api.turns.take(format!("status of {id}")).await?;
-        if self.api.view().instances.get(id).is_none_or(|now| is_ready == is_marked_ready(now)) {
-            return done;
-        }
-        if !is_ready {
-            tokio::time::sleep(PAUSE).await;
-        }
-        let (_, epoch) =
-            placement.home().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
-        let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
-        self.api.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
-        if is_ready {
-            self.api.tasks.events.lifecycle(Happening {
-                action: "instance-ready".into(),
-                source: format!("/1.0/instances/{name}"),
-                name: name.to_string(),
-                project: Some(project.clone()),
-                requestor: None,
-                context: Map::new(),
-            });
-        }
-        done
+        basalt_service::guest::set_ready(self.api, self.instance, is_ready).await?;
+        Ok(Answer::Text(String::new()))
     }
 
     /// Returns an image that anybody may have, or that was downloaded for an instance.
@@ -211,10 +180,10 @@ impl Guest<'_> {
             (Ok(Answer::Stream(response)), _) => response,
             (Ok(Answer::Json(value)), Kind::Container) => reply::json(StatusCode::OK, &value),
             (Ok(Answer::Text(text)), Kind::Container) => reply::raw("application/octet-stream", text),
-            (Ok(Answer::Json(value)), Kind::VirtualMachine) => reply::sync(value).into_response(),
-            (Ok(Answer::Text(text)), Kind::VirtualMachine) => reply::sync(text).into_response(),
+            (Ok(Answer::Json(value)), Kind::VirtualMachine) => reply::or_error(reply::sync(value)),
+            (Ok(Answer::Text(text)), Kind::VirtualMachine) => reply::or_error(reply::sync(text)),
             (Err(error), Kind::Container) => (error.code(), error.to_string()).into_response(),
-            (Err(error), Kind::VirtualMachine) => error.into_response(),
+            (Err(error), Kind::VirtualMachine) => reply::error(error),
         }
     }
 }

@@ -8,38 +8,28 @@
 //!  object without one          the leader's handlers, one at a time: read -> merge -> propose
 //! ```
 //!
-//! Most handlers use only [`Call::bound_to`]. A client that sends `If-Match` wants to know about other changes, and
+//! Most handlers use only `Call::bound_to`. A client that sends `If-Match` wants to know about other changes, and
 //! gets an error when there was one.
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
-use basalt_model::Generation;
+use basalt_service::identity::Identity;
+use http::StatusCode;
 use http::header::IF_MATCH;
-use http::{Method, StatusCode};
 
 use crate::api::Api;
-use crate::auth::Identity;
 use crate::body::{MAX_JSON, read_bytes};
-use crate::call::{Call, Confirmed};
+use crate::call::Confirmed;
 use crate::error::Error;
-use crate::forward;
 use crate::reply::Reply;
-use crate::route::{Consistency, Rules};
+use crate::rules::{Consistency, Rules};
 
 /// Maximum attempts to merge a change. Clients of one member are serialized, so a merge competes only with other
 /// members.
 const TRIES: usize = 20;
 /// Name of the lock for changes to members.
 pub(crate) const MEMBERS: &str = "members";
-
-impl Call {
-    /// Returns the generation that a change requires: the one that a `PATCH` was merged into, or that `If-Match` names.
-    /// Any other change replaces whatever is there.
-    pub(crate) fn bound_to(&self, present: Generation) -> Option<Generation> {
-        (self.method == Method::PATCH || self.headers.contains_key(IF_MATCH)).then_some(present)
-    }
-}
 
 /// Runs the handler of a request: repeatedly if other changes conflict, or on the leader.
 ///
@@ -61,7 +51,7 @@ async fn again(api: &Api, request: Request, next: Next) -> Reply {
     let body = bytes::Bytes::from(read_bytes(body, MAX_JSON).await?);
     // Forwarded requests use a separate lock: two members that forward requests to each other must not both wait.
     let sent_on = head.extensions.get::<Identity>().is_some_and(|who| who.from_member);
-    let _turn = api.turns.take(format!("{path} {sent_on}")).await?;
+    let _lock = api.locks.take(format!("{path} {sent_on}")).await?;
     let tagged = head.headers.contains_key(IF_MATCH);
     let mut confirmed = false;
     for _ in 0..TRIES {
@@ -92,8 +82,8 @@ where
     let who = request.extensions().get::<Identity>().cloned().ok_or(Error::NotTrusted)?;
     let standing = api.tasks.cluster.standing();
     if let Some(leader) = standing.leader.filter(|leader| *leader != standing.me && !who.from_member) {
-        return forward::send(api, &who, leader, request).await;
+        return api.forwarder.send(&who, leader, request).await;
     }
-    let _turn = api.turns.take(collection.to_owned()).await?;
+    let _lock = api.locks.take(collection.to_owned()).await?;
     next(request).await
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use basalt_model::keys::{Entry, OBJECTS};
+use basalt_types::metadata as wire;
 
 use crate::reply::{self, Reply};
-use basalt_types::metadata as wire;
 
 /// Returns the group of a key, under the names used by LXD and Incus. Most objects have only one group.
 fn group(object: &str, key: &Entry) -> &'static str {
@@ -50,7 +50,7 @@ fn configuration() -> wire::Configuration {
 }
 
 /// Handles `GET /1.0/metadata/configuration`, which is open to every caller, as in LXD and Incus.
-pub(crate) async fn get() -> Reply {
+pub(crate) async fn get(_: crate::call::HttpCall) -> Reply {
     reply::sync(configuration())
 }
 

@@ -3,14 +3,15 @@
 use std::cell::Cell;
 
 use axum::body::Body;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
+use basalt_service::outcome::{Done, Effect};
+use basalt_types::envelope::Envelope;
 use http::header::{CONTENT_TYPE, ETAG, LOCATION, WARNING};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::error::Error;
-use basalt_types::envelope::Envelope;
+use crate::error::{Error, HttpError};
 
 /// Result of a handler.
 pub(crate) type Reply = Result<Response, Error>;
@@ -58,7 +59,7 @@ pub(crate) fn empty() -> Reply {
 }
 
 /// Adds warnings for users to a successful response. They may hold any text, such as the reason of another program.
-pub(crate) fn warned(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
+fn warned(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Reply {
     let mut response = reply?;
     for warning in warnings {
         let text = warning.replace(char::is_control, " ").replace('\\', r"\\").replace('"', r#"\""#);
@@ -70,7 +71,7 @@ pub(crate) fn warned(reply: Reply, warnings: impl IntoIterator<Item = String>) -
 }
 
 /// Returns a 201 response with the location of the new object.
-pub(crate) fn created(location: &str) -> Reply {
+fn created(location: &str) -> Reply {
     let mut response = json(StatusCode::CREATED, &Envelope::<()>::sync(None));
     locate(&mut response, location)?;
     Ok(response)
@@ -98,14 +99,27 @@ pub(crate) fn raw(content_type: &'static str, body: impl Into<Body>) -> Response
     response
 }
 
-impl IntoResponse for Error {
-    fn into_response(self) -> Response {
-        let code = self.code();
-        if code.is_server_error() {
-            tracing::warn!(code = code.as_u16(), error = %self, "request failed");
-        }
-        json(code, &Envelope::<()>::error(code.as_u16(), self.to_string()))
+/// Returns the response for an error.
+pub(crate) fn error(error: Error) -> Response {
+    let code = error.code();
+    if code.is_server_error() {
+        tracing::warn!(code = code.as_u16(), %error, "request failed");
     }
+    json(code, &Envelope::<()>::error(code.as_u16(), error.to_string()))
+}
+
+pub(crate) fn or_error(reply: Reply) -> Response {
+    reply.unwrap_or_else(error)
+}
+
+/// Returns the response for a change.
+pub(crate) fn done(done: Done) -> Reply {
+    let reply = match &done.effect {
+        Effect::Completed => empty(),
+        Effect::Created(location) => created(location),
+        Effect::Started(started) => operation(started),
+    };
+    warned(reply, done.warnings)
 }
 
 #[cfg(test)]

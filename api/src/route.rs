@@ -8,25 +8,21 @@
 //! ```
 //! A route without an access rule does not compile. [`Consistency`] follows from the verb unless the entry sets it.
 
-mod access;
-mod consistency;
 mod description;
 
 use std::sync::Arc;
 
-use axum::extract::Request;
-use axum::handler::Handler;
-use axum::response::Response;
 use axum::routing::{self, MethodRouter};
-use futures_util::future::BoxFuture;
 
-pub(crate) use access::{Access, Feature};
-pub(crate) use consistency::Consistency;
+use crate::api::Api;
+use crate::handler::{Erased, Handler};
+use crate::rules::{Consistency, Rules, WithoutCluster};
+
+pub(crate) use crate::rules::{Access, Feature};
+
 #[cfg(test)]
 pub(crate) use description::Answer;
 pub(crate) use description::{BYTES, Description, Parameter, is_file};
-
-use crate::api::Api;
 
 /// HTTP methods of a path. The handler of `GET` also answers `HEAD`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,24 +34,6 @@ pub(crate) enum Verb {
     Delete,
 }
 
-/// Callers that are served before this host is part of a cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WithoutCluster {
-    /// Only the stock client of Incus: see `crate::fresh`.
-    Refused,
-    /// Callers on the unix socket, for `init` and `join`.
-    UnixSocket,
-    Everybody,
-}
-
-/// Rules that apply to a request before its handler runs.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Rules {
-    pub(crate) access: Access,
-    pub(crate) consistency: Consistency,
-    pub(crate) without_cluster: WithoutCluster,
-}
-
 /// Path and verb with their handler.
 #[derive(Debug)]
 pub(crate) struct Route {
@@ -65,34 +43,13 @@ pub(crate) struct Route {
     pub(crate) description: Description,
 }
 
-/// A handler of any type. Axum generates several kilobytes of code for each type of handler that it is given.
-#[derive(Clone)]
-struct Erased(Arc<dyn Fn(Request, Arc<Api>) -> Responding + Send + Sync>);
-
-type Responding = BoxFuture<'static, Response>;
-
-impl Erased {
-    fn new<H: Handler<T, Arc<Api>>, T: 'static>(handler: H) -> Self {
-        Erased(Arc::new(move |request, api| Box::pin(handler.clone().call(request, api))))
-    }
-}
-
-impl Handler<Erased, Arc<Api>> for Erased {
-    type Future = Responding;
-
-    fn call(self, request: Request, api: Arc<Api>) -> Responding {
-        self.0(request, api)
-    }
-}
-
 macro_rules! verbs {
     ($($name:ident $verb:ident $consistency:expr),* $(,)?) => {
         impl Route {
             $(
                 pub(crate) fn $name<H, T>(path: &str, access: Access, handler: H, summary: &'static str) -> Self
                 where
-                    H: Handler<T, Arc<Api>>,
-                    T: 'static,
+                    H: Handler<T>,
                 {
                     Route {
                         path: path.to_owned(),

@@ -10,23 +10,23 @@ use std::time::Instant;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use basalt_model::keys;
+use basalt_service::bootstrap;
+use basalt_service::identity::Identity;
+use basalt_service::identity::lease::Lease;
+use basalt_types::envelope::Envelope;
 use http::header::{WARNING, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, StatusCode};
 use tower_http::catch_panic::CatchPanicLayer;
 
 use crate::api::Api;
 use crate::applied::APPLIED;
-use crate::auth::{Identity, Lease, Origin};
-use crate::body_buffer;
+use crate::auth::Origin;
 use crate::error::Error;
-use crate::gzip;
-use crate::merge;
-use crate::reply::Reply;
-use crate::route::{Access, Consistency, Rules, WithoutCluster};
-use crate::routes;
-use crate::uninitialized;
+use crate::route::Access;
+use crate::rules::{Consistency, Rules, WithoutCluster};
+use crate::{body_buffer, gzip, merge, reply, routes, uninitialized};
 
 /// Rules for unknown paths. Untrusted callers do not learn whether a path exists.
 const UNKNOWN: Rules =
@@ -44,7 +44,7 @@ pub fn router(api: &Arc<Api>) -> Router {
         .fallback(unknown_path)
         .method_not_allowed_fallback(unknown_method)
         .layer(CatchPanicLayer::custom(|_| {
-            Error::Internal("the request handler crashed; see the log".into()).into_response()
+            reply::error(Error::Internal("the request handler crashed; see the log".into()))
         }))
         .layer(from_fn_with_state(api.clone(), finish))
         // Bodies are limited where they are read: only images may be large.
@@ -57,30 +57,31 @@ async fn enter(State((api, rules, files)): State<(Arc<Api>, Rules, bool)>, reque
         let (who, request) = admit(&api, rules, request).await?;
         let (request, _room) = if files { (request, None) } else { api.bodies.read(&who, request).await? };
         let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
-        if changes && rules.without_cluster == WithoutCluster::Refused && !api.view().initialised() {
-            uninitialized::begin(&api, None).await?;
+        if changes && rules.without_cluster == WithoutCluster::Refused && !api.latest().initialised() {
+            bootstrap::begin(&api, None).await?;
         }
         merge::run(&api, rules, request, next).await
     };
-    entered.await.unwrap_or_else(Error::into_response)
+    reply::or_error(entered.await)
 }
 
-async fn unknown_path(State(api): State<Arc<Api>>, request: Request) -> Reply {
-    admit(&api, UNKNOWN, request).await?;
-    Err(Error::NotFound("The requested path".into()))
+async fn unknown_path(State(api): State<Arc<Api>>, request: Request) -> Response {
+    reply::error(admit(&api, UNKNOWN, request).await.err().unwrap_or(Error::NotFound("The requested path".into())))
 }
 
-async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Request) -> Reply {
-    admit(&api, UNKNOWN, request).await?;
-    Err(Error::NoSuchMethod(method.to_string()))
+async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Request) -> Response {
+    // Stock servers return 501 here. No client checks this, and a 5xx is reserved for server faults.
+    let code = StatusCode::METHOD_NOT_ALLOWED;
+    let refusal = Envelope::<()>::error(code.as_u16(), format!("method {method} is not allowed on this path"));
+    reply::or_error(admit(&api, UNKNOWN, request).await.map(|_| reply::json(code, &refusal)))
 }
 
 /// Identifies the caller. Refuses callers without access, and requests that need a cluster before there is one.
 async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, Request), Error> {
     let mut request = body_buffer::whole(request).await?;
-    let view = api.view();
+    let view = api.latest();
     let origin = request.extensions().get::<Origin>();
-    let who = Identity::of(origin, request.headers(), &view)?;
+    let who = crate::auth::identify(origin, request.headers(), &view)?;
     let open_metrics = !keys::cluster::CORE_METRICS_AUTHENTICATION.of(&view.config);
     if !rules.access.permits(&who, open_metrics) {
         return Err(who.refusal());
@@ -108,7 +109,7 @@ async fn finish(State(api): State<Arc<Api>>, request: Request, next: Next) -> Re
     let member_asks = matches!(origin, Some(Origin::Cluster { .. })) && request.headers().contains_key(APPLIED);
     // Before the handler takes its view: the member may catch up while it answers from the old one.
     let reads = matches!(method, Method::GET | Method::HEAD);
-    let stale = reads && api.view().initialised() && api.tasks.cluster.standing().stale;
+    let stale = reads && api.latest().initialised() && api.tasks.cluster.standing().stale;
     let mut response = next.run(request).await;
     if gzip {
         response = gzip::encoded(response).await;
@@ -117,7 +118,7 @@ async fn finish(State(api): State<Arc<Api>>, request: Request, next: Next) -> Re
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if member_asks {
-        headers.insert(APPLIED, HeaderValue::from(api.view().version.0));
+        headers.insert(APPLIED, HeaderValue::from(api.latest().version.0));
     }
     if stale {
         headers.insert("x-basalt-stale", HeaderValue::from_static("true"));

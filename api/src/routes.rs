@@ -1,14 +1,11 @@
 //! Request handlers: one directory per area, one file per object. Each file starts with its part of the route table.
 
-mod access;
 mod backup;
 mod backup_target;
 mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod image;
 pub(crate) mod instance;
-mod instance_resource;
-mod migration;
 mod moves;
 mod network;
 pub(crate) mod operation;
@@ -16,9 +13,6 @@ mod pool;
 mod profile;
 mod project;
 pub(crate) mod server;
-mod volume_resource;
-
-pub use backup::describe as describe_backup;
 
 use crate::route::Route;
 
@@ -44,7 +38,8 @@ pub(crate) fn all() -> Vec<Route> {
 #[cfg(test)]
 mod tests {
     use super::all;
-    use crate::route::{Consistency, Verb};
+    use crate::route::Verb;
+    use crate::rules::Consistency;
 
     /// A wrong consistency rule shows only with concurrent requests or without a quorum.
     #[test]

@@ -24,6 +24,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use axum::Router;
 use axum::body::Body;
 use basalt_service::Spawner;
+use basalt_service::identity::PeerCertificate;
 use basalt_types::envelope::Envelope;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -41,7 +42,7 @@ use tower::ServiceExt;
 
 use self::connection_limit::{Crowd, Place};
 use self::tap::Tap;
-use crate::auth::{Origin, PeerCertificate};
+use crate::auth::Origin;
 
 /// Connections beyond the limit that are sent a 503 at the same time. Any more are closed without a response.
 const REFUSED: usize = 16;

@@ -15,7 +15,7 @@ const KEY: &str = "client.key";
 /// A client certificate with its private key.
 pub struct Identity {
     certificate_pem: String,
-    certificate: CertificateDer<'static>,
+    pub certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 }
 

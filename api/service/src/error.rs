@@ -1,10 +1,10 @@
-//! Errors of long-running work. Users see the texts, in responses and in operations.
+//! Errors of requests and of long-running work. Users see the texts, in responses and in operations.
 
 use basalt_model::keys::InvalidKey;
-use basalt_model::{ProposeError, ReadError, Rejected};
+use basalt_model::{NodeId, ProposeError, ReadError, Rejected};
 use basalt_port::PortError;
 
-/// Error of long-running work. Users see the text.
+/// Reason why a request or its work failed. Users see the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A field of the request is invalid.
@@ -13,6 +13,8 @@ pub enum Error {
     /// The request makes no sense, or the object's state does not allow it.
     #[error("{0}")]
     Refused(String),
+    #[error("not authorized")]
+    NotTrusted,
     #[error("{0}")]
     Forbidden(String),
     #[error("{0} not found")]
@@ -22,6 +24,15 @@ pub enum Error {
     /// The object has changed since the version that the request is based on.
     #[error("ETag doesn't match: {0}")]
     Changed(String),
+    #[error("the body is larger than {0} bytes")]
+    TooLarge(usize),
+    #[error("the body did not arrive in time")]
+    Timeout,
+    #[error("not initialised: run `basalt init` or `incus admin init` first")]
+    NotInitialised,
+    /// Only this other member can serve the request. Nothing was changed.
+    #[error("the request must be sent to member {0}")]
+    Elsewhere(NodeId),
     /// The quorum or another member is currently unreachable.
     #[error("{0}")]
     Unavailable(String),
@@ -42,6 +53,11 @@ impl Error {
         let why: Vec<String> = wrong.iter().map(ToString::to_string).collect();
         Error::Invalid { field: field.into(), why: why.join("; ") }
     }
+}
+
+/// Fails if there is a reason to.
+pub(crate) fn refuse(reason: Option<Error>) -> Result<(), Error> {
+    reason.map_or(Ok(()), Err)
 }
 
 impl From<Rejected> for Error {

@@ -1,33 +1,10 @@
-//! Backup targets: where scheduled backups go. Only administrators see them: a target holds the data of all projects.
-//!
-//! ```text
-//!  create --begin: the place is there, and opens with this member's key--> record --> the leader requests backups
-//!  backups, verify --> the target itself, which knows what it holds
-//! ```
+//! Backup targets.
 
-mod stored;
-mod verify;
-
-use axum::extract::Request;
-use basalt_model::backup_target::{BackupTarget, BackupTargetKind, Series};
-use basalt_model::command::BackupTargetCommand;
-use basalt_model::generation::Expect;
-use basalt_model::keys::backup_target as keys;
-use basalt_model::{BackupTargetName, Command, Generation, InstanceId, StateView, VolumeId};
-use basalt_port::clock;
-use basalt_service::spec;
+use basalt_service::backup_target::{ROOT, create, delete, get, list, patch, put, stored, verify};
+use basalt_types::backup_target as wire;
 use basalt_types::network::Put;
-use basalt_types::{Map, backup_target as wire};
 
-use crate::body::{Json, read_json};
-use crate::call::{Call, Segment};
-use crate::error::Error;
-use crate::filter::Filter;
-use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use crate::{etag, render};
-
-const ROOT: &str = "/1.0/backup-targets";
 
 pub(crate) fn routes() -> Vec<Route> {
     let own = vec![
@@ -48,168 +25,39 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::patch("/{name}", Access::Admin, patch, "Changes a backup target.").takes::<Put>().edits(),
         Route::delete("/{name}", Access::Admin, delete, "Removes a backup target. Its contents are kept.")
             .returns_nothing(),
+        Route::get("/{name}/backups", Access::Admin, stored::list, "Backups in a target, oldest first.")
+            .lists::<wire::StoredBackup>(),
+        Route::post("/{name}/backups", Access::Admin, stored::run, "Backs up an instance or a storage volume now.")
+            .in_project()
+            .at_member()
+            .takes::<wire::RunPost>()
+            .starts_operation(),
+        Route::post(
+            "/{name}/backups/{backup}",
+            Access::Admin,
+            stored::restore,
+            "Creates an instance or storage volume from a backup.",
+        )
+        .in_project()
+        .at_member()
+        .takes::<wire::RestorePost>()
+        .starts_operation(),
+        Route::delete(
+            "/{name}/backups/{backup}",
+            Access::Admin,
+            stored::delete,
+            "Removes a backup that no other backup depends on.",
+        )
+        .returns_nothing(),
+        Route::post(
+            "/{name}/verify",
+            Access::Admin,
+            verify::verify,
+            "Restores a backup into a temporary instance, starts and deletes it, and records the result.",
+        )
+        .at_member()
+        .takes::<wire::VerifyPost>()
+        .starts_operation(),
     ];
-    own.into_iter().chain(stored::routes()).chain(verify::routes()).map(|route| route.under(ROOT)).collect()
-}
-
-fn find(call: &Call, name: &str) -> Result<BackupTarget, Error> {
-    let missing = || Error::NotFound(format!("Backup target {name:?}"));
-    let valid = BackupTargetName::new(name).map_err(|_| missing())?;
-    call.view.backup_targets.get(&valid).cloned().ok_or_else(missing)
-}
-
-fn url(name: &BackupTargetName) -> String {
-    format!("{ROOT}/{name}")
-}
-
-fn show(view: &StateView, backup_target: &BackupTarget) -> wire::BackupTarget {
-    let home = backup_target.home.and_then(|home| view.members.get(&home));
-    let runs = view.series.iter().filter(|((_, of), _)| *of == backup_target.name);
-    wire::BackupTarget {
-        name: backup_target.name.to_string(),
-        description: backup_target.description.clone(),
-        driver: backup_target.kind.as_str().into(),
-        config: backup_target.config.clone(),
-        location: home.map_or_else(|| "none".into(), |home| home.name.to_string()),
-        used_by: view.backup_target_users(&backup_target.name),
-        runs: runs.filter_map(|((volume, _), series)| show_run(view, *volume, series)).collect(),
-        verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
-            at: clock::text(verified.at),
-            backup: verified.what.clone(),
-            error: verified.failed.clone().unwrap_or_default(),
-        }),
-    }
-}
-
-fn show_run(view: &StateView, volume: VolumeId, series: &Series) -> Option<wire::Run> {
-    let source = match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => render::instance_url(instance),
-        None => view.volumes.get(&volume)?.url(),
-    };
-    Some(wire::Run {
-        source,
-        running: series.current.is_some(),
-        succeeded_at: clock::text(series.newest),
-        error: series.last.as_ref().and_then(|last| last.failed.clone()).unwrap_or_default(),
-    })
-}
-
-fn tag(backup_target: &BackupTarget) -> String {
-    etag::of(&(&backup_target.description, &backup_target.config))
-}
-
-async fn list(call: Call) -> Reply {
-    let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
-    let all = call
-        .view
-        .backup_targets
-        .values()
-        .map(|backup_target| show(&call.view, backup_target))
-        .filter(|shown| filter.takes(shown));
-    match call.recursion() {
-        0 => reply::sync(all.map(|shown| format!("{ROOT}/{}", shown.name)).collect::<Vec<_>>()),
-        _ => reply::sync(all.collect::<Vec<_>>()),
-    }
-}
-
-async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
-    let backup_target = find(&call, &name)?;
-    reply::sync_etag(show(&call.view, &backup_target), &tag(&backup_target))
-}
-
-/// Checks the configuration that replaces the `present` one, and removes unset keys.
-fn checked(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
-    spec::check_new(&call.view, keys::TABLE, &config, present)?;
-    Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
-}
-
-/// The member that handles the request owns the directory, so the whole request is forwarded if the target is another
-/// member.
-async fn create(call: Call, request: Request) -> Reply {
-    let request = match call.to_target(request).await? {
-        Ok(answer) => return Ok(answer),
-        Err(request) => request,
-    };
-    let body: wire::Post = read_json(request.into_body()).await?;
-    let kind = match body.driver.as_str() {
-        "dir" => BackupTargetKind::Dir,
-        "s3" => BackupTargetKind::S3,
-        other => return Err(Error::invalid("driver", format!("{other:?} is neither dir nor s3"))),
-    };
-    let backup_target = BackupTarget {
-        name: BackupTargetName::new(body.name).map_err(|why| Error::invalid("name", why))?,
-        kind,
-        home: (kind == BackupTargetKind::Dir).then(|| call.me()),
-        description: body.description,
-        config: checked(&call, body.config, &Map::new())?,
-        generation: Generation(1),
-        verified: None,
-    };
-    let expect = match call.view.backup_targets.get(&backup_target.name) {
-        None => Expect::Absent,
-        // It cannot be deleted first while instances name it.
-        Some(lost) if lost.kind == kind && lost.has_lost_home(&call.view) => Expect::Present(Some(lost.generation)),
-        Some(_) => {
-            return Err(Error::Conflict(format!("Backup target {:?} already exists", backup_target.name.as_str())));
-        }
-    };
-    is_complete(&call, &backup_target)?;
-    call.api.ports.backup_targets.begin(&backup_target).await?;
-    let location = url(&backup_target.name);
-    call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
-        .await?;
-    call.happened("backup-target-created", location.clone(), None);
-    reply::created(&location)
-}
-
-/// Checks a target before its place is touched.
-fn is_complete(call: &Call, backup_target: &BackupTarget) -> Result<(), Error> {
-    basalt_model::backup_target::check(backup_target, call.view.feature_level)
-        .map_err(|wrong| Error::invalid(format!("config.{}", wrong.key), wrong.why))
-}
-
-async fn put(call: Call, Segment(name): Segment<String>, Json(body): Json<Put>) -> Reply {
-    let backup_target = find(&call, &name)?;
-    let (description, config) = (body.description.unwrap_or_default(), body.config.unwrap_or_default());
-    update(&call, &backup_target, description, config).await
-}
-
-async fn patch(call: Call, Segment(name): Segment<String>, Json(body): Json<Put>) -> Reply {
-    let backup_target = find(&call, &name)?;
-    let description = body.description.unwrap_or_else(|| backup_target.description.clone());
-    let config = spec::merged(&backup_target.config, body.config.unwrap_or_default());
-    update(&call, &backup_target, description, config).await
-}
-
-async fn update(call: &Call, present: &BackupTarget, description: String, config: Map) -> Reply {
-    etag::check(&call.headers, || tag(present))?;
-    let config = checked(call, config, &present.config)?;
-    if keys::PATH.text(&config) != keys::PATH.text(&present.config) {
-        let why =
-            "cannot be changed: create another backup target with this directory; it takes over the backups there";
-        return Err(Error::invalid(format!("config.{}", keys::PATH), why));
-    }
-    let place = |config: &Map| -> Map {
-        let of_store = config.iter().filter(|(key, _)| keys::is_of_store(key));
-        of_store.map(|(key, value)| (key.clone(), value.clone())).collect()
-    };
-    let is_moved = place(&config) != place(&present.config);
-    let backup_target = BackupTarget { description, config, ..present.clone() };
-    is_complete(call, &backup_target)?;
-    if is_moved {
-        call.api.ports.backup_targets.begin(&backup_target).await?;
-    }
-    let expect = Expect::Present(call.bound_to(present.generation));
-    call.propose(Command::BackupTarget(BackupTargetCommand::Put { backup_target: Box::new(backup_target), expect }))
-        .await?;
-    call.happened("backup-target-updated", url(&present.name), None);
-    reply::empty()
-}
-
-async fn delete(call: Call, Segment(name): Segment<String>) -> Reply {
-    let backup_target = find(&call, &name)?;
-    let source = url(&backup_target.name);
-    call.propose(Command::BackupTarget(BackupTargetCommand::Remove(backup_target.name))).await?;
-    call.happened("backup-target-deleted", source, None);
-    reply::empty()
+    own.into_iter().map(|route| route.under(ROOT)).collect()
 }

@@ -1,38 +1,21 @@
-//! Managed networks. The proposer resolves `auto` here, so the record contains a concrete subnet.
+//! Managed networks.
 
 mod acl;
 mod address_set;
-mod allocation;
 mod balancer;
 mod doctor;
 mod forward;
 mod health;
-mod listen;
-mod logical;
 mod packet_path;
 mod peer;
-mod reach;
 mod state;
-mod subnet;
 mod trace;
 mod zone;
 
-use std::net::IpAddr;
-
-use basalt_model::command::NetworkCommand;
-use basalt_model::network::{Network, NetworkKind, tunnel};
-use basalt_model::{Command, NetworkKey, NetworkName, ProjectName, keys, restriction};
-use basalt_service::spec;
+use basalt_service::network::{allocation, create, delete, get, list, patch, put, rename};
 use basalt_types::network as wire;
 
-use crate::body::Json;
-use crate::call::{Call, Segment};
-use crate::error::Error;
-use crate::filter::Filter;
-use crate::pending::{Waiting, What};
-use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Parameter, Route};
-use crate::{await_applied, etag};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -62,11 +45,18 @@ pub(crate) fn routes() -> Vec<Route> {
             .creates(),
         Route::delete("/1.0/networks/{name}", Access::Owner(Feature::Networks), delete, "Removes a network.")
             .returns_nothing(),
+        Route::get(
+            "/1.0/network-allocations",
+            Access::Projects,
+            allocation::list,
+            "Addresses in use, with the objects that use them.",
+        )
+        .with(&[Parameter::AllProjects])
+        .returns::<Vec<basalt_types::network::Allocation>>(),
     ]
     .into_iter()
     .chain(acl::routes())
     .chain(address_set::routes())
-    .chain(allocation::routes())
     .chain(balancer::routes())
     .chain(doctor::routes())
     .chain(forward::routes())
@@ -78,270 +68,4 @@ pub(crate) fn routes() -> Vec<Route> {
     .map(Route::in_project)
     .chain(state::applied_routes())
     .collect()
-}
-
-const PARENT: &str = keys::uplink::PARENT.name();
-
-fn member_names(call: &Call) -> Vec<String> {
-    match call.view.members.len() {
-        0 | 1 => vec!["none".into()],
-        _ => call.view.members.values().map(|m| m.name.to_string()).collect(),
-    }
-}
-
-fn show(call: &Call, network: &Network) -> wire::Network {
-    wire::Network {
-        name: network.name.to_string(),
-        description: network.description.clone(),
-        kind: network.kind.as_str().into(),
-        config: shown_config(network),
-        managed: true,
-        status: "Created".into(),
-        locations: member_names(call),
-        used_by: call.seen(call.view.network_users(&network.id())),
-        project: network.project.to_string(),
-    }
-}
-
-/// Returns the configuration with the addresses that Basalt chose, as LXD and Incus show it.
-fn shown_config(network: &Network) -> basalt_types::Map {
-    let mut config = network.config.clone();
-    let router = [
-        (keys::logical::VOLATILE_NETWORK_IPV4_ADDRESS, network.router.ipv4.map(IpAddr::V4)),
-        (keys::logical::VOLATILE_NETWORK_IPV6_ADDRESS, network.router.ipv6.map(IpAddr::V6)),
-    ];
-    for (key, address) in router {
-        config.extend(address.map(|ip| (key.to_string(), ip.to_string())));
-    }
-    config
-}
-
-fn show_pending(call: &Call, id: &NetworkKey, waiting: &Waiting) -> wire::Network {
-    let members = waiting.members.keys().filter_map(|id| call.view.members.get(id));
-    wire::Network {
-        name: id.name.to_string(),
-        kind: waiting.driver.clone(),
-        managed: true,
-        status: "Pending".into(),
-        locations: members.map(|m| m.name.to_string()).collect(),
-        project: id.project.to_string(),
-        ..wire::Network::default()
-    }
-}
-
-/// Renders a host interface that does not belong to a managed network; it is listed for reference only.
-fn show_unmanaged(name: &str) -> wire::Network {
-    let bridge = std::path::Path::new("/sys/class/net").join(name).join("bridge").exists();
-    wire::Network {
-        name: name.to_owned(),
-        kind: match (name, bridge) {
-            ("lo", _) => "loopback".into(),
-            (_, true) => "bridge".into(),
-            (_, false) => "physical".into(),
-        },
-        managed: false,
-        project: "default".into(),
-        ..wire::Network::default()
-    }
-}
-
-impl Call {
-    /// Returns the managed network of that name.
-    ///
-    /// # Errors
-    /// The network does not exist, or the project may not use it.
-    pub(crate) fn network(&self, name: &str) -> Result<Network, Error> {
-        let missing = || Error::NotFound("Network".into());
-        let id = self.network_id(name)?;
-        let project = self.project()?;
-        let found = self.view.networks.get(&id).filter(|n| self.view.may_use_network(&project, n));
-        found.cloned().ok_or_else(missing)
-    }
-
-    /// Returns the key of the network that a name refers to in this request.
-    ///
-    /// # Errors
-    /// The name is not valid for a network, or as [`Call::network_project`].
-    fn network_id(&self, name: &str) -> Result<NetworkKey, Error> {
-        let name = NetworkName::new(name).map_err(|_| Error::NotFound("Network".into()))?;
-        Ok(NetworkKey { project: self.network_project()?, name })
-    }
-
-    /// Returns the interfaces of this host that are not managed networks. They concern only callers with full access,
-    /// and are listed with the networks of the default project, unless the request's project may not use them.
-    pub(crate) fn unmanaged(&self) -> Vec<String> {
-        let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
-        let open = self.who.full() && project.is_none_or(restriction::opens_host_interfaces);
-        if !open || !self.network_projects().is_ok_and(|all| all.iter().any(ProjectName::is_default)) {
-            return Vec::new();
-        }
-        let managed = |name: &str| {
-            let known = self.view.networks.keys().any(|n| n.project.is_default() && n.name.as_str() == name);
-            known || self.api.pending.get(What::Network, name).is_some()
-        };
-        state::host_interfaces().into_iter().filter(|name| !managed(name)).collect()
-    }
-}
-
-fn path(id: &NetworkKey) -> String {
-    format!("/1.0/networks/{}", id.name)
-}
-
-fn url(id: &NetworkKey) -> String {
-    path(id) + &id.project.suffix()
-}
-
-fn shown_url(network: &wire::Network) -> String {
-    let project = ProjectName::new(network.project.as_str()).unwrap_or_else(|_| ProjectName::default_project());
-    format!("/1.0/networks/{}{}", network.name, project.suffix())
-}
-
-fn tag(network: &Network) -> String {
-    etag::of(&(&network.description, &network.config))
-}
-
-async fn list(call: Call) -> Reply {
-    let projects = call.projects()?;
-    let open = |network: &&Network| projects.iter().any(|p| call.view.may_use_network(p, network));
-    let owners = call.network_projects()?;
-    let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
-    let mut networks: Vec<wire::Network> = call.view.networks.values().filter(open).map(|n| show(&call, n)).collect();
-    let waiting = call.api.pending.list(What::Network);
-    let waiting = waiting.into_iter().filter_map(|(id, waiting)| Some((NetworkKey::try_from(id).ok()?, waiting)));
-    let waiting = waiting.filter(|(id, _)| owners.contains(&id.project));
-    networks.extend(waiting.map(|(id, waiting)| show_pending(&call, &id, &waiting)));
-    networks.extend(call.unmanaged().iter().map(|name| show_unmanaged(name)));
-    let networks = networks.into_iter().filter(|n| filter.takes(n));
-    match call.recursion() {
-        0 => reply::sync(networks.map(|n| shown_url(&n)).collect::<Vec<_>>()),
-        _ => reply::sync(networks.collect::<Vec<_>>()),
-    }
-}
-
-async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
-    // `target=` asks for the view of one member; a bridge is the same on all.
-    call.other_target()?;
-    // Host interfaces may have names that are not valid for networks.
-    if let Ok(id) = call.network_id(&name)
-        && let Some(waiting) = call.api.pending.get(What::Network, &id.to_string())
-    {
-        return reply::sync(show_pending(&call, &id, &waiting));
-    }
-    match call.network(&name) {
-        Ok(network) => reply::sync_etag(show(&call, &network), &tag(&network)),
-        Err(_) if call.unmanaged().contains(&name) => reply::sync(show_unmanaged(&name)),
-        Err(missing) => Err(missing),
-    }
-}
-
-async fn create(call: Call, Json(body): Json<wire::Post>) -> Reply {
-    let name = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let kind = match body.kind.as_str() {
-        "" => NetworkKind::Bridge,
-        word => word.parse().map_err(|why| Error::invalid("type", why))?,
-    };
-    spec::check(&call.view, kind.keys(), &body.config)?;
-    let id = NetworkKey { project: call.network_project()?, name };
-    let location = url(&id);
-    if let Some(member) = call.query("target") {
-        if !id.project.is_default() {
-            return Err(Error::invalid("target", "must be omitted for networks in projects"));
-        }
-        let member = call.view.members.values().find(|m| m.name.as_str() == member);
-        let node = member.ok_or_else(|| Error::NotFound("Cluster member".into()))?.id;
-        if call.view.networks.contains_key(&id) {
-            return Err(Error::Conflict("The network already exists".into()));
-        }
-        if let Some(key) = body.config.keys().find(|key| (kind, key.as_str()) != (NetworkKind::Physical, PARENT)) {
-            return Err(Error::invalid(
-                format!("config.{key}"),
-                "is not member-specific: set it in the final request, without target",
-            ));
-        }
-        call.api.pending.add(What::Network, &id.to_string(), kind.as_str(), (node, body.config));
-        return reply::created(&location);
-    }
-    let given = with_parent(&call, &id, kind, body.config)?;
-    let config = subnet::concrete(&call.view, &id.project, kind, given, None)?;
-    let warnings = tunnel::incomplete(&config);
-    let (description, project) = (body.description, id.project.clone());
-    let network = Network { description, project, config, ..Network::new(id.name.clone(), kind) };
-    let added = call.propose(Command::Network(NetworkCommand::Add(network))).await?;
-    let removal = Command::Network(NetworkCommand::Remove(id.clone()));
-    let (of, created) = (call.clone(), id.clone());
-    let creation = async move { of.network_created(created, added.version, removal).await };
-    let late = call.complete((What::Network, id.to_string()), creation).await?;
-    call.happened_in("network-created", path(&id), &id.project);
-    reply::warned(late.tell(reply::created(&location)), warnings)
-}
-
-/// Adds the parent interface of an uplink if it was set member by member; it must be the same on all members.
-fn with_parent(
-    call: &Call,
-    id: &NetworkKey,
-    kind: NetworkKind,
-    mut config: basalt_types::Map,
-) -> Result<basalt_types::Map, Error> {
-    if kind != NetworkKind::Physical || config.contains_key(PARENT) {
-        return Ok(config);
-    }
-    let waiting = call.api.pending.get(What::Network, &id.to_string()).unwrap_or_default();
-    let mut parents: Vec<&String> = waiting.members.values().filter_map(|own| own.get(PARENT)).collect();
-    parents.dedup();
-    match parents.as_slice() {
-        [] => {}
-        [one] => {
-            config.insert(PARENT.into(), (*one).clone());
-        }
-        _ => return Err(Error::invalid("config.parent", "must be the same on all members")),
-    }
-    Ok(config)
-}
-
-async fn put(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::Put>) -> Reply {
-    let network = call.network(&name)?;
-    let description = body.description.unwrap_or_default();
-    update(&call, &network, description, body.config.unwrap_or_default()).await
-}
-
-async fn patch(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::Put>) -> Reply {
-    let network = call.network(&name)?;
-    let description = body.description.unwrap_or_else(|| network.description.clone());
-    let config = spec::merged(&network.config, body.config.unwrap_or_default());
-    update(&call, &network, description, config).await
-}
-
-async fn update(call: &Call, present: &Network, description: String, given: basalt_types::Map) -> Reply {
-    etag::check(&call.headers, || tag(present))?;
-    spec::check_new(&call.view, present.kind.keys(), &given, &present.config)?;
-    let config = subnet::concrete(&call.view, &present.project, present.kind, given, Some(present))?;
-    let concerned = await_applied::concerns_hosts((&present.description, &present.config), (&description, &config));
-    let changed = concerned.then(|| present.id());
-    let warnings = tunnel::incomplete(&config);
-    let expect = call.bound_to(present.generation);
-    let update = NetworkCommand::Update { name: present.id(), expect, description, config };
-    let updated = call.propose(Command::Network(update)).await?;
-    call.happened_in("network-updated", path(&present.id()), &present.project);
-    let late = call.networks_changed(changed, updated.version).await?;
-    reply::warned(late.tell(reply::empty()), warnings.into_iter().chain(subnet::left_behind(call, present)))
-}
-
-async fn rename(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::Rename>) -> Reply {
-    let network = call.network(&name)?;
-    let to = NetworkName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let fresh = network.beside(to.clone());
-    let renamed = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to })).await?;
-    call.happened_in("network-renamed", path(&fresh), &fresh.project);
-    let location = url(&fresh);
-    call.networks_changed([fresh], renamed.version).await?.tell(reply::created(&location))
-}
-
-async fn delete(call: Call, Segment(name): Segment<String>) -> Reply {
-    if call.api.pending.take(What::Network, &call.network_id(&name)?.to_string()).is_some() {
-        return reply::empty();
-    }
-    let network = call.network(&name)?;
-    let deleted = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
-    call.happened_in("network-deleted", path(&network.id()), &network.project);
-    call.network_deleted(network.kind, deleted.version).await.tell(reply::empty())
 }

@@ -3,25 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::extract::FromRequestParts;
 use axum::extract::ws::WebSocketUpgrade;
-use axum::extract::{FromRequestParts, Request};
-use basalt_model::command::IdentityCommand;
-use basalt_model::identity::{CertificateKind, Grant, Token};
-use basalt_model::{Command, NodeId, TokenId};
+use basalt_model::identity::Token;
+use basalt_model::{NodeId, TokenId};
 use basalt_port::clock;
 use basalt_service::operation::{Handle, owner};
-use basalt_types::envelope::Envelope;
-use basalt_types::operation::{Class, Operation, Status};
-use http::header::HOST;
-use serde_json::{Map, Value, json};
+use basalt_service::token_operation::{revoke, token_operation};
+use basalt_types::operation::Operation;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
-use crate::token;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -53,16 +49,13 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// How long another member may take to list its operations.
-const PEER_DEADLINE: Duration = Duration::from_secs(3);
 /// Maximum size of a message on a stream, in bytes.
 const MAX_MESSAGE: usize = 16 << 20;
 
 /// Lists operations by status; `recursion=1` returns objects.
-async fn list(call: Call) -> Reply {
+async fn list(call: HttpCall) -> Reply {
     let projects = call.projects()?;
     let mut all: Vec<Operation> = call
-        .api
         .tasks
         .operations
         .list()
@@ -94,41 +87,26 @@ async fn list(call: Call) -> Reply {
 }
 
 /// Returns the operations of the other members that can be reached.
-async fn of_others(call: &Call) -> Vec<Operation> {
+async fn of_others(call: &HttpCall) -> Vec<Operation> {
     let me = call.me();
     let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
     let asked = others.map(|node| async move {
-        match tokio::time::timeout(PEER_DEADLINE, of_member(call, node)).await {
-            Ok(Ok(operations)) => operations,
-            Ok(Err(error)) => {
-                tracing::warn!(%node, %error, "cannot list the operations of a member");
-                Vec::new()
-            }
-            Err(_) => {
-                tracing::warn!(%node, "cannot list the operations of a member: no answer in time");
-                Vec::new()
-            }
-        }
+        of_member(call, node).await.unwrap_or_else(|error| {
+            tracing::warn!(%node, %error, "cannot list the operations of a member");
+            Vec::new()
+        })
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
-async fn of_member(call: &Call, node: NodeId) -> Result<Vec<Operation>, Error> {
+async fn of_member(call: &HttpCall, node: NodeId) -> Result<Vec<Operation>, Error> {
     let scope = match (call.flag("all-projects"), call.query("project")) {
         (true, _) => "&all-projects=true".to_owned(),
         (false, Some(_)) => format!("&project={}", call.project()?),
         (false, None) => String::new(),
     };
-    let request = Request::get(format!("/1.0/operations?recursion=1{scope}"))
-        .header(HOST, "basalt")
-        .body(Body::empty())
-        .map_err(|e| Error::Internal(e.to_string()))?;
-    let response = call.forward(node, request).await?;
-    let bytes =
-        axum::body::to_bytes(response.into_body(), 16 << 20).await.map_err(|e| Error::Internal(e.to_string()))?;
-    let answer: Envelope<BTreeMap<String, Vec<Operation>>> =
-        serde_json::from_slice(&bytes).map_err(|e| Error::Internal(e.to_string()))?;
-    Ok(answer.metadata.unwrap_or_default().into_values().flatten().collect())
+    let bytes = call.api.forwarder.ask(&call.who, node, &format!("/1.0/operations?recursion=1{scope}")).await?;
+    Ok(crate::forward::metadata::<BTreeMap<String, Vec<Operation>>>(&bytes)?.into_values().flatten().collect())
 }
 
 /// Location of an operation.
@@ -138,10 +116,10 @@ enum Found {
     At(NodeId),
 }
 
-fn find(call: &Call, id: &str) -> Result<Found, Error> {
+fn find(call: &HttpCall, id: &str) -> Result<Found, Error> {
     let missing = || Error::NotFound("Operation".into());
     let id = Uuid::parse_str(id).map_err(|_| missing())?;
-    if let Some(handle) = call.api.tasks.operations.get(id) {
+    if let Some(handle) = call.tasks.operations.get(id) {
         // Any caller that knows the secret may use streams and waits; others must see the project.
         let seen = match handle.project() {
             Some(project) => call.who.trusted() && call.who.sees(project),
@@ -160,23 +138,23 @@ fn find(call: &Call, id: &str) -> Result<Found, Error> {
     }
 }
 
-async fn get(call: Call, Segment(id): Segment<String>, request: Request) -> Reply {
+async fn get(call: HttpCall, id: String) -> Reply {
     match find(&call, &id)? {
         Found::Here(handle) => reply::sync(handle.snapshot()),
         Found::Token(token) => reply::sync(token_operation(&call, &token, None)),
-        Found::At(node) => call.forward_to_operation(node, request).await,
+        Found::At(node) => call.forward_to_operation(node).await,
     }
 }
 
 /// Returns the final operation, whether it succeeded or failed: scripts read the result from it.
-async fn wait(call: Call, Segment(id): Segment<String>, request: Request) -> Reply {
+async fn wait(call: HttpCall, id: String) -> Reply {
     if !call.who.trusted() && call.query("secret").is_none() {
         return Err(Error::NotTrusted);
     }
     let handle = match find(&call, &id)? {
         Found::Here(handle) => handle,
         Found::Token(token) => return reply::sync(token_operation(&call, &token, None)),
-        Found::At(node) => return call.forward_to_operation(node, request).await,
+        Found::At(node) => return call.forward_to_operation(node).await,
     };
     if !call.who.trusted() && !call.query("secret").is_some_and(|s| handle.knows(s)) {
         return Err(Error::NotTrusted);
@@ -193,28 +171,25 @@ async fn wait(call: Call, Segment(id): Segment<String>, request: Request) -> Rep
     reply::sync(ended.unwrap_or_else(|| handle.snapshot()))
 }
 
-async fn delete(call: Call, Segment(id): Segment<String>, request: Request) -> Reply {
+async fn delete(call: HttpCall, id: String) -> Reply {
     match find(&call, &id)? {
         Found::Here(handle) => {
             handle.cancel()?;
             call.happened("operation-cancelled", format!("/1.0/operations/{id}"), handle.project());
             reply::empty()
         }
-        Found::Token(token) => {
-            call.propose(Command::Identity(IdentityCommand::RevokeToken(token.id))).await?;
-            reply::empty()
-        }
-        Found::At(node) => call.forward(node, request).await,
+        Found::Token(token) => reply::done(revoke(&call, &token).await?),
+        Found::At(node) => Err(Error::Elsewhere(node)),
     }
 }
 
 /// Attaches to the stream that the secret selects.
-async fn websocket(call: Call, Segment(id): Segment<String>, request: Request) -> Reply {
+async fn websocket(call: HttpCall, id: String) -> Reply {
     let secret = call.query("secret").ok_or_else(|| Error::invalid("secret", "is missing"))?;
     let handle = match find(&call, &id)? {
         Found::Here(handle) => handle,
         Found::Token(_) => return Err(Error::Refused("a token has no stream".into())),
-        Found::At(node) => return call.forward(node, request).await,
+        Found::At(node) => return Err(Error::Elsewhere(node)),
     };
     if !handle.owner().is_none_or(|owner| call.who.is(owner)) {
         return Err(Error::NotTrusted);
@@ -226,7 +201,7 @@ async fn websocket(call: Call, Segment(id): Segment<String>, request: Request) -
             Error::NotTrusted
         });
     }
-    let (mut parts, _) = request.into_parts();
+    let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?
@@ -236,51 +211,4 @@ async fn websocket(call: Call, Segment(id): Segment<String>, request: Request) -
     let waiting = handle.attach(secret).ok_or(Error::NotTrusted)?;
     // If the operation has ended meanwhile, the client learns it from the end of the socket.
     Ok(upgrade.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE).on_upgrade(|socket| waiting.give(socket)))
-}
-
-/// Renders a token as the operation that clients expect. Only the caller that requested the token sees the secret.
-pub(super) fn token_operation(call: &Call, held: &Token, secret: Option<&str>) -> Operation {
-    let secret = secret.map(|s| token::join_secret(held.id, s)).unwrap_or_default();
-    let fingerprint = token::pem_fingerprint(&call.view.secrets.api_certificate).map(String::from).unwrap_or_default();
-    let mut metadata: Map<String, Value> = Map::new();
-    metadata.insert("secret".into(), json!(secret));
-    metadata.insert("fingerprint".into(), json!(fingerprint));
-    metadata.insert("addresses".into(), json!(token::addresses(&call.view)));
-    metadata.insert("expiresAt".into(), json!(clock::text(held.expires_at)));
-    let description = match &held.grant {
-        Grant::Join(name) => {
-            metadata.insert("serverName".into(), json!(name));
-            "Executing cluster join token operation"
-        }
-        Grant::Trust { name, kind, restricted, projects } => {
-            let request = json!({
-                "name": name, "type": kind_word(*kind), "restricted": restricted, "projects": projects,
-                "certificate": "", "password": "", "token": true,
-            });
-            metadata.insert("request".into(), request);
-            "Executing operation"
-        }
-    };
-    Operation {
-        id: held.id.to_string(),
-        class: Class::Token,
-        description: description.into(),
-        created_at: clock::text(held.created_at),
-        updated_at: clock::text(held.created_at),
-        status: Status::Running.as_str().into(),
-        status_code: Status::Running.code(),
-        resources: None,
-        metadata: Some(metadata),
-        may_cancel: true,
-        err: String::new(),
-        location: call.api.tasks.events.location(),
-    }
-}
-
-/// Returns the API's name for a kind of certificate.
-pub(super) fn kind_word(kind: CertificateKind) -> &'static str {
-    match kind {
-        CertificateKind::Client => "client",
-        CertificateKind::Metrics => "metrics",
-    }
 }

@@ -1,6 +1,5 @@
 //! `/` and `/1.0`, and endpoints for the server as a whole.
 
-mod address;
 mod events;
 mod metrics;
 pub(crate) mod openapi;
@@ -10,28 +9,26 @@ pub(crate) mod warning;
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::extract::{FromRequest, FromRequestParts, Request};
-use basalt_model::command::ClusterCommand;
+use axum::extract::Request;
 use basalt_model::pool::ZFS_FUSE;
-use basalt_model::{ClusterState, Command, keys};
 use basalt_port::HostFacts;
-use basalt_service::spec;
+use basalt_service::cluster::member;
+use basalt_service::identity::Identity;
+use basalt_service::server::{address, complete, set_config, shown_config};
+use basalt_service::{etag, token};
 use basalt_types::Map;
 use basalt_types::cluster::MemberPut;
 use basalt_types::server::{Environment, Put, Server, StorageDriver};
 use http::header::HOST;
-use serde_json::Value;
 
-use crate::auth::Identity;
-use crate::body::Json;
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::dialect::EXTENSIONS;
 use crate::error::Error;
 use crate::merge::{self, MEMBERS};
 use crate::reply::{self, Reply};
-use crate::route::{Access, Consistency, Route, Rules, WithoutCluster};
-use crate::routes::cluster::member;
-use crate::{etag, reference, token, uninitialized};
+use crate::route::{Access, Route};
+use crate::rules::{Consistency, Rules, WithoutCluster};
+use crate::{reference, uninitialized};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -66,22 +63,15 @@ pub(crate) fn routes() -> Vec<Route> {
     .collect()
 }
 
-/// Keys that are set here and have their own values on each member.
-const MEMBER_KEYS: [&str; 2] = [keys::member::CORE_DNS_ADDRESS.name(), keys::member::CORE_METRICS_ADDRESS.name()];
-
-async fn versions() -> Reply {
+async fn versions(_: HttpCall) -> Reply {
     reply::sync(["/1.0"])
 }
 
-async fn get(call: Call, request: Request) -> Reply {
+async fn get(call: HttpCall) -> Reply {
     if !call.who.trusted() {
         return reply::sync(Server { auth: "untrusted".into(), ..public() });
     }
-    let request = match call.to_target(request).await? {
-        Ok(response) => return Ok(response),
-        Err(request) => request,
-    };
-    drop(request);
+    call.on_target()?;
     let config = if call.who.full() { shown_config(&call) } else { Map::new() };
     let etag = etag::of(&config);
     let server = Server {
@@ -105,21 +95,8 @@ fn public() -> Server {
     }
 }
 
-fn shown_config(call: &Call) -> Map {
-    let mut config = call.view.config.clone();
-    let at = address::of(call);
-    if !at.is_empty() {
-        config.insert(address::KEY.into(), at);
-    }
-    if let Some(me) = call.view.members.get(&call.me()) {
-        let own = me.config.iter().filter(|(key, _)| MEMBER_KEYS.contains(&key.as_str()));
-        config.extend(own.map(|(key, value)| (key.clone(), value.clone())));
-    }
-    config
-}
-
-fn environment(call: &Call) -> Environment {
-    let host = call.api.ports.membership.host();
+fn environment(call: &HttpCall) -> Environment {
+    let host = call.ports.membership.host();
     let certificate = call.view.secrets.api_certificate.clone();
     let address = address::of(call);
     let pools = call.view.pools.values().map(|p| p.kind.as_str());
@@ -146,7 +123,7 @@ fn environment(call: &Call) -> Environment {
         storage: used.join(" | "),
         storage_version: versions.join(" | "),
         storage_supported_drivers: storage_drivers(&host),
-        basalt_version: call.api.ports.version.clone(),
+        basalt_version: call.ports.version.clone(),
         basalt_lacks: host.lacks,
         kernel: host.kernel,
         kernel_architecture: host.kernel_architecture,
@@ -174,74 +151,17 @@ fn storage_drivers(host: &HostFacts) -> Vec<StorageDriver> {
     host.storage_drivers.iter().filter(|(_, version)| !version.starts_with(ZFS_FUSE)).map(driver).collect()
 }
 
-async fn put(call: Call, request: Request) -> Reply {
-    update(call, request, true).await
+async fn put(call: HttpCall) -> Reply {
+    update(call, true).await
 }
 
-async fn patch(call: Call, request: Request) -> Reply {
-    update(call, request, false).await
-}
-
-async fn update(mut call: Call, request: Request, replace: bool) -> Reply {
-    if !call.view.initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
-        return Err(Error::NotInitialised);
-    }
-    let request = match call.to_target(request).await? {
-        Ok(response) => return Ok(response),
-        Err(request) => request,
-    };
-    let Json(body) = Json::<Put>::from_request(request, &call.api).await?;
-    let shown = shown_config(&call);
-    etag::check(&call.headers, || etag::of(&shown))?;
-    let mut wanted = Map::new();
-    for (key, value) in body.config {
-        wanted.insert(key.clone(), scalar(&key, value)?);
-    }
-    let mut moved = address::take(&call, &mut wanted)?;
-    if !call.view.initialised() {
-        uninitialized::begin(&call.api, moved.take()).await?;
-        call.confirm().await?;
-    }
-    let own = own_keys(&call.view, &mut wanted, &shown, replace)?;
-    address::check_metrics(&own, &shown)?;
-    spec::check_new(&call.view, keys::cluster::TABLE, &wanted, &call.view.config)?;
-    let mut set: BTreeMap<String, Option<String>> =
-        wanted.into_iter().map(|(key, value)| (key, Some(value).filter(|v| !v.is_empty()))).collect();
-    if replace {
-        for key in call.view.config.keys() {
-            set.entry(key.clone()).or_insert(None);
-        }
-    }
-    let expect = Some(call.view.config_generation);
-    call.propose(Command::Cluster(ClusterCommand::SetConfig { set, expect })).await?;
-    if !own.is_empty() {
-        let answer = set_own_keys(&call, own).await?;
-        if !answer.status().is_success() {
-            return Ok(answer);
-        }
-    }
-    if let Some(address) = moved {
-        address::announce(&call, address).await?;
-    }
-    call.happened("config-updated", "/1.0".into(), None);
-    reply::empty()
-}
-
-/// Removes this member's own keys from `wanted` and returns those that change; an empty value unsets a key.
-fn own_keys(view: &ClusterState, wanted: &mut Map, shown: &Map, replace: bool) -> Result<Map, Error> {
-    let mut own = Map::new();
-    for key in MEMBER_KEYS {
-        let value = wanted.remove(key).or_else(|| replace.then(String::new));
-        own.extend(value.map(|value| (key.to_owned(), value)));
-    }
-    own.retain(|key, value| shown.get(key).map_or("", String::as_str) != value.as_str());
-    spec::check(view, keys::member::TABLE, &own)?;
-    Ok(own)
+async fn patch(call: HttpCall) -> Reply {
+    update(call, false).await
 }
 
 /// Changes keys of this member in the same way as any update of a member: the command replaces all editable fields, so
 /// the leader runs such changes one at a time.
-async fn set_own_keys(call: &Call, own: Map) -> Reply {
+async fn set_own_keys(call: &HttpCall, own: Map) -> Reply {
     let name = call.my_name();
     let change = MemberPut { config: Some(own), ..MemberPut::default() };
     let body = serde_json::to_vec(&change).map_err(|e| Error::Internal(e.to_string()))?;
@@ -254,20 +174,25 @@ async fn set_own_keys(call: &Call, own: Map) -> Reply {
     });
     // This member makes the request, even if another member forwarded the original one.
     request.extensions_mut().insert(Identity { from_member: false, ..call.who.clone() });
-    let here = |request: Request| async {
-        let call = Call::from_request_parts(&mut request.into_parts().0, &call.api).await?;
-        member::patch(call, Segment(name), Json(change)).await
+    let here = |request| async {
+        let call = HttpCall::of(&call.api, request).await?;
+        reply::done(member::patch(call.into(), name, change).await?)
     };
     merge::in_turn(&call.api, MEMBERS, request, here).await
 }
 
-/// Converts a value to text: LXD clients may send numbers and booleans here.
-fn scalar(key: &str, value: Value) -> Result<String, Error> {
-    match value {
-        Value::String(text) => Ok(text),
-        Value::Null => Ok(String::new()),
-        Value::Bool(on) => Ok(on.to_string()),
-        Value::Number(number) => Ok(number.to_string()),
-        Value::Array(_) | Value::Object(_) => Err(Error::invalid(format!("config.{key}"), "must be a string")),
+async fn update(mut call: HttpCall, replace: bool) -> Reply {
+    if !call.view.initialised() && !uninitialized::creates_cluster(&call.method, &call.path, &call.headers) {
+        return Err(Error::NotInitialised);
     }
+    call.on_target()?;
+    let body = call.json().await?;
+    let (own, moved) = set_config(&mut call, body, replace).await?;
+    if !own.is_empty() {
+        let answer = set_own_keys(&call, own).await?;
+        if !answer.status().is_success() {
+            return Ok(answer);
+        }
+    }
+    reply::done(complete(&call, moved).await?)
 }

@@ -13,13 +13,13 @@ use axum::extract::Request;
 use axum::response::Response;
 use basalt_port::files::{FileAttributes, FileError, FileKind, Files, OpenFile, OpenOptions, SetAttributes, Tree};
 use basalt_service::Spawner;
+use basalt_service::identity::lease::Lease;
 use futures_util::StreamExt;
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 
-use crate::auth::Lease;
 use crate::dialect::header;
 use crate::error::Error;
 use crate::reply::{self, Reply};

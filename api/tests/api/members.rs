@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use basalt_api::token;
 use basalt_model::command::{EvacuationStep, InstanceCommand, MemberCommand};
 use basalt_model::evacuation::{Evacuation, Mode, Stage, Task};
 use basalt_model::instance::{Instance, Intent, MovePlan, StopMode};
 use basalt_model::member::Role;
 use basalt_model::{Command, NodeId, Timestamp};
 use basalt_port::secret;
+use basalt_service::token;
 use basalt_types::cluster::JoinToken;
 use futures_util::StreamExt;
 use serde_json::{Value, json};

@@ -33,7 +33,7 @@ pub(crate) fn reports(view: &StateView, held: &Mutex<Held>) -> Vec<Command> {
         let backup = view.backups.get(&(volume, id)).filter(|backup| backup.is_ready())?;
         let failed = backup_target.as_str().starts_with("crowded").then(|| "no space".to_owned());
         if failed.is_none() {
-            let index = basalt_api::describe_backup(view, backup).unwrap();
+            let index = basalt_service::backup::describe(view, backup).unwrap();
             store(&mut held, (volume, backup_target.clone()), index, id.to_string());
         }
         Some(Command::BackupTarget(BackupTargetCommand::End {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_api::{Api, Context, Limits, serve_unix};
+use basalt_api::{Api, Limits, serve_unix};
 use basalt_model::command::{
     ClusterCommand, FailoverCommand, Init, InstanceCommand, MemberCommand, PoolCommand, SnapshotCommand, WarningCommand,
 };
@@ -25,7 +25,7 @@ use basalt_model::{
     Applied, Cluster, ClusterState, Command, Epoch, InstanceId, NetworkName, NodeId, PoolName, ProposeError, ReadError,
     StateView, Timestamp, Version,
 };
-use basalt_service::TaskContext;
+use basalt_service::{Ports, TaskContext};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -241,7 +241,7 @@ impl World {
             let images = Arc::new(DiskImages::new(directory.path().join(format!("images{number}"))));
             let (own, transfers) = (Arc::new(cluster.clone()), Arc::new(HalfWay));
             let tasks = TaskContext::new(own, images, remotes.clone(), transfers, shutdown.clone());
-            let ports = Context {
+            let ports = Ports {
                 guests: Arc::new(ProcessGuests::default()),
                 files: Arc::new(NoFiles),
                 parts: Arc::new(FakeParts::default()),
@@ -249,16 +249,14 @@ impl World {
                 backups: backups.clone(),
                 migrations: Arc::new(FakeMigrations(cluster.clone())),
                 backup_targets: Arc::new(FakeBackupTargets::new(cluster.clone(), held.clone())),
-                peers: Arc::new(peers.of(NodeId(number))),
                 telemetry: telemetry.clone(),
                 diagnostics: diagnostics.clone(),
                 membership: Arc::new(Facts(cluster.clone())),
-                registry: prometheus::Registry::new(),
                 version: "0.1.0".into(),
                 listen,
                 cluster_listen: "0.0.0.0:8444".parse().unwrap(),
             };
-            let api = Api::new(tasks, ports);
+            let api = Api::new(tasks, ports, Arc::new(peers.of(NodeId(number))), prometheus::Registry::new());
             peers.add(NodeId(number), basalt_api::router(&api));
             let socket = directory.path().join(format!("{number}.socket"));
             let listener = UnixListener::bind(&socket).unwrap();

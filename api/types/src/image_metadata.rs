@@ -101,6 +101,17 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Map, D::Error> {
     given.into_iter().map(|(key, value)| Ok((key, text(value)?))).collect()
 }
 
+/// Body of a `PATCH` request.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Patch {
+    pub architecture: Option<String>,
+    pub creation_date: Option<i64>,
+    pub expiry_date: Option<i64>,
+    pub properties: Map,
+    pub templates: BTreeMap<String, ImageTemplate>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

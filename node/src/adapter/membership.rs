@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use basalt_api::cluster_address;
 use basalt_model::command::{Init, MemberCommand};
 use basalt_model::member::{Announcement, Duty, Health, Member};
 use basalt_model::{Cluster, Command, NodeId, ProposeError, StateView};
 use basalt_port::{Bootstrap, HostFacts, JoinTicket, Membership, PortError};
 use basalt_raft::{NodeIdentity, RaftCluster, pki};
 use basalt_runtime::clock::Clock;
+use basalt_service::cluster_address::cluster_address;
 
 use crate::announce::Abilities;
 use crate::peer::join;

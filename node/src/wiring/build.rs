@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use basalt_agent::guest::files::NodeFiles;
 use basalt_agent::guest::metadata::NodeMetadata;
 use basalt_agent::{Networks, Overlay, Samples};
-use basalt_api::{Api, Context};
+use basalt_api::Api;
 use basalt_backup::store::s3::Stores;
 use basalt_backup::targets::BackupTargets;
 use basalt_controller::health::Heartbeats;
@@ -21,7 +21,7 @@ use basalt_raft::RaftCluster;
 use basalt_remote::NodeRemotes;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor};
-use basalt_service::TaskContext;
+use basalt_service::{Ports, TaskContext};
 use basalt_storage::StorageHost;
 use basalt_storage::image::ImageStore;
 use basalt_transfer::external::IncomingVolumes;
@@ -89,7 +89,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let (membership, identity) = membership(config, &raft, &clock, facts, &abilities);
     let remotes = Arc::new(NodeRemotes::new(cluster.clone(), image_cache.clone(), config.image_ca_file.clone()));
     let tasks = tasks((&cluster, &pools, &peers), &image_cache, &remotes, shutdown);
-    let ports = Context {
+    let ports = Ports {
         guests: Arc::new(NodeGuests { cluster: cluster.clone(), drivers: engine.drivers.clone() }),
         parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened: None }),
         volumes: volumes(&cluster, &pools, &image_cache, &incoming_volumes),
@@ -101,16 +101,14 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
             incoming_volumes: incoming_volumes.clone(),
         }),
         files: files(&cluster, &pools, &engine.drivers),
-        peers: peers.clone(),
         telemetry: telemetry.clone(),
         diagnostics: Arc::new(diagnostics),
         membership,
-        registry: registry.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
         listen: config.listen,
         cluster_listen: config.cluster_listen,
     };
-    let api = Api::new(tasks.clone(), ports);
+    let api = Api::new(tasks.clone(), ports, peers.clone(), registry.clone());
     let recovery = recovery(&cluster, &pools, &engine.drivers, &peers, &supervisor);
     let services = member::Services {
         cluster,

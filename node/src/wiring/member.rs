@@ -1,6 +1,5 @@
 //! Tasks of a node that is part of a cluster: the agent, the controllers, heartbeats.
 
-use basalt_runtime::host_info::HostInfo;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,6 +35,7 @@ use basalt_pools::metrics::PoolMetrics;
 use basalt_pools::space::{self, PoolSpace};
 use basalt_raft::{NodeIdentity, tls};
 use basalt_runtime::clock::Clock;
+use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{HostRunner, OnExit, Supervisor};
 use basalt_scheduler::Destinations;
 use basalt_service::TaskContext;
@@ -187,7 +187,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         backup_targets,
         clock,
         metrics: BackupMetrics::register(registry)?,
-        describe: basalt_api::describe_backup,
+        describe: basalt_service::backup::describe,
     };
     supervisor.spawn("scheduled backups", OnExit::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())

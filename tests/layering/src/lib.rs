@@ -111,13 +111,9 @@ const TABLE: &[(&str, &str, &[&str])] = &[
             "basalt-types",
         ],
     ),
-    ("api/service", "basalt-service", &["basalt-model", "basalt-port", "basalt-types"]),
+    ("api/service", "basalt-service", &["basalt-model", "basalt-port", "basalt-scheduler", "basalt-types"]),
     ("api/sftp", "basalt-sftp", &["basalt-port", "basalt-model"]),
-    (
-        "api",
-        "basalt-api",
-        &["basalt-model", "basalt-port", "basalt-scheduler", "basalt-service", "basalt-sftp", "basalt-types"],
-    ),
+    ("api", "basalt-api", &["basalt-model", "basalt-port", "basalt-service", "basalt-sftp", "basalt-types"]),
     (
         "node/agent",
         "basalt-agent",

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use axum::body::Body;
-use axum::extract::Request;
 use axum::response::Response;
 use basalt_model::Fingerprint;
 use basalt_model::image::Image;
@@ -19,11 +18,10 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio_util::io::ReaderStream;
 
 use crate::api::Api;
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{Access, BYTES, Route};
-use crate::routes::image::secret::Readable;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -36,16 +34,13 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Size of one read from a file, in bytes.
 const CHUNK: usize = 256 * 1024;
 
-async fn get(call: Call, Segment(text): Segment<String>, request: Request) -> Reply {
-    let image = match call.readable(&text)? {
-        Readable::Here(image) => image,
-        Readable::At(node) => return call.forward(node, request).await,
-    };
+async fn get(call: HttpCall, text: String) -> Reply {
+    let image = call.readable(&text)?;
     let answer = download(&call.api, &image).await?;
     if !image.public && !call.who.trusted() {
         // The secret is valid for one download; if two race, only one gets the image.
         let secret = call.query("secret").unwrap_or_default();
-        call.api.secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
+        call.secrets.redeem(secret).ok_or_else(|| Error::NotFound("Image".into()))?;
     }
     call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
     Ok(answer)

@@ -1,34 +1,30 @@
-//! `POST /1.0/images`: one file, or the two files of a split image as multipart. Bytes go directly to the image store;
-//! only the current chunk is held in memory.
+//! `POST /1.0/images`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{FromRequest, Multipart, Query, Request};
-use basalt_model::{AliasName, Fingerprint, ProfileName, ProjectName};
+use basalt_model::{AliasName, Fingerprint, NodeId, ProfileName, ProjectName};
 use basalt_port::image::ImageUpload;
-use basalt_port::remote::Offer;
 use basalt_port::secret::hex;
-use basalt_service::operation::{Handle, New};
-use basalt_service::pull::{self, ImageOptions};
+use basalt_service::image::secret::{self, Bearer};
+use basalt_service::image::upload::keep;
+use basalt_service::image::{self, source};
+use basalt_service::pull::ImageOptions;
 use basalt_service::spec;
 use basalt_types::image::Post;
-use basalt_types::operation::Class;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use http::HeaderMap;
-use http::header::CONTENT_TYPE;
-use serde_json::{Map, Value, json};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderValue, Method};
 use sha2::{Digest, Sha256};
 
 use crate::body::read_json;
-use crate::call::Call;
+use crate::call::HttpCall;
 use crate::dialect;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route};
-use crate::routes::image::secret::{self, Bearer};
-use crate::routes::image::{self, source};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -45,11 +41,10 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn post(call: Call, request: Request) -> Reply {
-    let bearer = secret::bearer(&call, &request)?;
-    if let Bearer::Of(node) = bearer {
-        return call.forward(node, request).await;
-    }
+async fn post(call: HttpCall) -> Reply {
+    let header = |name| dialect::header(&call.headers, name);
+    let bearer = secret::bearer(&call, header("secret"), header("fingerprint").unwrap_or_default())?;
+    let request = call.request.take()?;
     let trusted = matches!(bearer, Bearer::Trusted);
     let fingerprint = fingerprint(request.headers())?;
     let (project, requests) = match &bearer {
@@ -59,13 +54,13 @@ async fn post(call: Call, request: Request) -> Reply {
             let profiles = profiles_of_sender(&call, announced, request.headers())?;
             (announced.project.clone(), ImageOptions { filename, profiles, ..(**announced).clone() })
         }
-        Bearer::Trusted | Bearer::Of(_) => (call.project()?, requests(&call, request.headers())?),
+        Bearer::Trusted => (call.project()?, requests(&call, request.headers())?),
     };
     let content_type = content_type(request.headers());
     if trusted && content_type.starts_with("application/json") {
         return from_source(call, request.into_body()).await;
     }
-    let mut upload = call.api.tasks.images.begin().await?;
+    let mut upload = call.tasks.images.begin().await?;
     let mut hash = fingerprint.is_some().then(Sha256::new);
     if content_type.starts_with("multipart/form-data") {
         let form = Multipart::from_request(request, &()).await.map_err(|e| Error::invalid("body", e.body_text()))?;
@@ -86,21 +81,7 @@ async fn post(call: Call, request: Request) -> Reply {
             return Err(Error::invalid("fingerprint", format!("does not match the image, which has {found}")));
         }
     }
-    let mut new =
-        New { class: Class::Task, description: "Downloading image", project: Some(project), ..New::default() };
-    if let Bearer::Secret(secret, _) = bearer {
-        // With the secret, the sender may also wait for the end of the operation.
-        new.secret = Some(secret);
-    }
-    let api = call.api.clone();
-    let secret = new.secret.clone();
-    let operation = api.start_operation(new, |handle| {
-        if let Some(secret) = secret {
-            handle.private("secret", secret.into());
-        }
-        keep(call, upload, requests, handle)
-    });
-    reply::operation(&operation)
+    reply::done(keep(&call, upload, requests, project, bearer)?)
 }
 
 fn content_type(headers: &HeaderMap) -> String {
@@ -114,10 +95,13 @@ fn rest(first: Bytes, body: BodyDataStream) -> Body {
 }
 
 /// Adds an image from a source other than the body.
-async fn from_source(call: Call, body: Body) -> Reply {
+async fn from_source(call: HttpCall, body: Body) -> Reply {
     let (request, _room) = call.api.bodies.read(&call.who, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
-    source::post(call, post).await
+    match source::post((*call).clone(), post.clone()).await {
+        Err(Error::Elsewhere(node)) => elsewhere(&call, node, &post).await,
+        outcome => reply::done(outcome?),
+    }
 }
 
 /// Returns the fingerprint that the client states for the image.
@@ -146,7 +130,7 @@ fn profile_names(headers: &HeaderMap) -> Result<Option<Vec<String>>, Error> {
 /// Returns the profiles for an announced image. They are those of the project that the request names, if its images are
 /// where this one was announced.
 fn profiles_of_sender(
-    call: &Call,
+    call: &HttpCall,
     announced: &ImageOptions,
     headers: &HeaderMap,
 ) -> Result<Option<Vec<ProfileName>>, Error> {
@@ -157,7 +141,7 @@ fn profiles_of_sender(
 }
 
 /// Reads the image options from the headers.
-fn requests(call: &Call, headers: &HeaderMap) -> Result<ImageOptions, Error> {
+fn requests(call: &HttpCall, headers: &HeaderMap) -> Result<ImageOptions, Error> {
     let properties: BTreeMap<String, String> = pairs(headers, "properties")?.into_iter().collect();
     spec::plain_text("properties", &properties)?;
     let named = pairs(headers, "aliases")?.into_iter().filter(|(key, _)| key == "alias" || key == "name");
@@ -214,22 +198,20 @@ async fn split(mut form: Multipart, upload: &mut dyn ImageUpload, hash: &mut Opt
     if parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
 }
 
-/// Checks the received files and adds the image to the cluster.
-async fn keep(
-    call: Call,
-    upload: Box<dyn ImageUpload>,
-    requests: ImageOptions,
-    handle: Handle,
-) -> Result<Map<String, Value>, Error> {
-    handle.progress("create_image_from_file_progress", "Checking the image");
-    let facts = upload.finish().await?;
-    let (fingerprint, size) = (facts.fingerprint.clone(), facts.size);
-    pull::add(&call.api.tasks, facts, &Offer::default(), &requests).await?;
-    pull::name(&call.api.tasks, &fingerprint, &requests).await?;
-    call.happened_in("image-created", pull::url(&fingerprint), &requests.project);
-    let metadata = json!({"fingerprint": fingerprint, "size": size.to_string()});
-    let Value::Object(metadata) = metadata else { return Ok(Map::new()) };
-    Ok(metadata)
+/// Forwards the request to the member that has the root file system.
+async fn elsewhere(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
+    let body = serde_json::to_vec(post).map_err(|e| Error::Internal(e.to_string()))?;
+    let uri = format!("/1.0/images?project={}", call.project()?);
+    let length = HeaderValue::from(body.len());
+    let request = Request::builder().method(Method::POST).uri(uri).body(Body::from(body));
+    let mut request = request.map_err(|e| Error::Internal(e.to_string()))?;
+    *request.headers_mut() = call.headers.clone();
+    for name in [TRANSFER_ENCODING, EXPECT] {
+        request.headers_mut().remove(name);
+    }
+    request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    request.headers_mut().insert(CONTENT_LENGTH, length);
+    call.api.forwarder.send(&call.who, node, request).await
 }
 
 #[cfg(test)]

@@ -1,15 +1,14 @@
 //! Backups of an instance.
 
-use axum::extract::Request;
+use basalt_service::backup::{self as service, Owner};
+use basalt_service::outcome::{Outcome, Shown};
+use basalt_types::backup as wire;
 
-use crate::body::Json;
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::Reply;
 use crate::route::{Access, BYTES, Route};
-use crate::routes::backup::{self, Owner};
-use crate::routes::instance::home;
-use basalt_types::backup as wire;
+use crate::routes::backup;
 
 pub(super) fn routes() -> Vec<Route> {
     const ALL: &str = "/{name}/backups";
@@ -27,40 +26,34 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn owner(call: &Call, name: &str) -> Result<Owner, Error> {
+fn owner(call: &HttpCall, name: &str) -> Result<Owner, Error> {
     call.instance(name).map(|instance| Owner::Instance(Box::new(instance)))
 }
 
-async fn list(call: Call, Segment(name): Segment<String>) -> Reply {
+async fn list(call: HttpCall, name: String) -> Reply {
     backup::list(&call, &owner(&call, &name)?)
 }
 
-async fn create(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::Post>) -> Reply {
+async fn create(call: HttpCall, name: String, body: wire::Post) -> Outcome {
     let owner = owner(&call, &name)?;
-    backup::create(call, owner, body).await
+    service::create(call.into(), owner, body).await
 }
 
-async fn get(call: Call, Segment((name, backup)): Segment<(String, String)>) -> Reply {
-    backup::get(&call, &owner(&call, &name)?, &backup)
+async fn get(call: HttpCall, name: String, backup: String) -> Shown<wire::Backup> {
+    service::get(&call, &owner(&call, &name)?, &backup)
 }
 
-async fn rename(
-    call: Call,
-    Segment((name, backup)): Segment<(String, String)>,
-    Json(body): Json<wire::Rename>,
-) -> Reply {
+async fn rename(call: HttpCall, name: String, backup: String, body: wire::Rename) -> Outcome {
     let owner = owner(&call, &name)?;
-    backup::rename(call, owner, &backup, body).await
+    service::rename(call.into(), owner, &backup, body).await
 }
 
-async fn delete(call: Call, Segment((name, backup)): Segment<(String, String)>) -> Reply {
+async fn delete(call: HttpCall, name: String, backup: String) -> Outcome {
     let owner = owner(&call, &name)?;
-    backup::delete(call, owner, &backup).await
+    service::delete(call.into(), owner, &backup).await
 }
 
-async fn export(mut call: Call, Segment((name, backup)): Segment<(String, String)>, request: Request) -> Reply {
-    match home::at_home(&mut call, &name, request).await? {
-        Ok((instance, _)) => backup::export(call, Owner::Instance(Box::new(instance)), &backup).await,
-        Err(answer) => Ok(answer),
-    }
+async fn export(mut call: HttpCall, name: String, backup: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
+    backup::export(call, Owner::Instance(Box::new(instance)), &backup).await
 }

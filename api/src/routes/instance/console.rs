@@ -2,20 +2,18 @@
 
 use std::path::PathBuf;
 
-use axum::extract::{FromRequest, Request};
 use basalt_model::instance::Instance;
+use basalt_service::instance::owner::must_run;
 use basalt_service::operation::New;
 use basalt_types::instance::Console;
 use basalt_types::operation::{Class, Operation};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::body::Json;
-use crate::call::{Call, Segment};
+use super::exec::terminal_size;
+use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Parameter, Route};
-use crate::routes::instance::exec::{must_run, terminal_size};
-use crate::routes::instance::home::at_home;
 use crate::stream::console::{self, Kind};
 use crate::stream::screen;
 
@@ -49,27 +47,21 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get(mut call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
+async fn get(mut call: HttpCall, name: String) -> Reply {
     let kind = Kind::named(call.query("type").unwrap_or_default())?;
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
-    let guests = &call.api.ports.guests;
+    let instance = call.local_instance(&name).await?;
+    let guests = &call.ports.guests;
     let answer = match kind {
         Kind::Text => reply::raw(BYTES, guests.console_log(instance.id).await?),
         Kind::Screen(_) => reply::raw(PNG, guests.screenshot(instance.id).await?),
     };
-    happened(&call, "instance-console-retrieved", &instance);
+    call.happened_to("instance-console-retrieved", &instance);
     Ok(answer)
 }
 
-async fn post(mut call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
-    let (instance, request) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
-    let Json(body) = Json::<Console>::from_request(request, &call.api).await?;
+async fn post(mut call: HttpCall, name: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
+    let body: Console = call.json().await?;
     let kind = Kind::named(&body.kind)?;
     must_run(&mut call, &name, &instance).await?;
     let started = match kind {
@@ -79,30 +71,23 @@ async fn post(mut call: Call, Segment(name): Segment<String>, request: Request) 
         }
         Kind::Screen(protocol) => {
             // First, so that a screen that is not served disconnects nobody.
-            let socket = call.api.ports.guests.screen(instance.id, protocol).await?;
+            let socket = call.ports.guests.screen(instance.id, protocol).await?;
             let taken = call.api.consoles.take(instance.id, kind, body.force)?;
             screen(&call, &instance, socket, taken)
         }
     };
-    happened(&call, "instance-console", &instance);
+    call.happened_to("instance-console", &instance);
     reply::operation(&started)
 }
 
-async fn clear_log(mut call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
-    call.api.ports.guests.clear_console_log(instance.id).await?;
-    happened(&call, "instance-console-reset", &instance);
+async fn clear_log(mut call: HttpCall, name: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
+    call.ports.guests.clear_console_log(instance.id).await?;
+    call.happened_to("instance-console-reset", &instance);
     reply::empty()
 }
 
-fn happened(call: &Call, what: &str, instance: &Instance) {
-    call.happened(what, format!("/1.0/instances/{}", instance.name), Some(&instance.project));
-}
-
-fn operation(call: &Call, instance: &Instance) -> New {
+fn operation(call: &HttpCall, instance: &Instance) -> New {
     New {
         class: Class::Websocket,
         owner: Some(call.who.requestor()),
@@ -111,10 +96,10 @@ fn operation(call: &Call, instance: &Instance) -> New {
 }
 
 /// Starts a session with the text console.
-fn text(call: &Call, instance: &Instance, size: (u16, u16), taken: CancellationToken) -> Operation {
+fn text(call: &HttpCall, instance: &Instance, size: (u16, u16), taken: CancellationToken) -> Operation {
     let (api, id) = (call.api.clone(), instance.id);
     let lease = call.lease();
-    call.api.start_operation(operation(call, instance), |handle| {
+    call.start_operation(operation(call, instance), |handle| {
         let (data_secret, data) = handle.socket();
         let (control_secret, control) = handle.socket();
         handle.private("fds", json!({"0": data_secret, "control": control_secret}));
@@ -126,9 +111,9 @@ fn text(call: &Call, instance: &Instance, size: (u16, u16), taken: CancellationT
 }
 
 /// Starts a session with the screen that is served on `socket`.
-fn screen(call: &Call, instance: &Instance, socket: PathBuf, taken: CancellationToken) -> Operation {
+fn screen(call: &HttpCall, instance: &Instance, socket: PathBuf, taken: CancellationToken) -> Operation {
     let lease = call.lease();
-    call.api.start_operation(operation(call, instance), |handle| {
+    call.start_operation(operation(call, instance), |handle| {
         let (data_secret, connections) = handle.sockets();
         let (control_secret, control) = handle.socket();
         handle.private("fds", json!({"0": data_secret, "control": control_secret}));

@@ -1,28 +1,12 @@
 //! `POST /1.0/instances`.
 
-use axum::body::Body;
-use axum::extract::Request;
-use basalt_model::command::InstanceCommand;
-use basalt_model::image::Image;
-use basalt_model::instance::{Instance, Intent, Kind, Origin, Placement, Run, Spec};
-use basalt_model::level::LEVEL_9;
-use basalt_model::{Command, Generation, InstanceId, ProjectName, Timestamp, keys};
-use basalt_port::clock;
-use basalt_port::remote::RemoteImage;
-use basalt_service::operation::New;
-use basalt_service::{pull, spec, wait};
-use basalt_types::instance::{Post, Source};
-use serde_json::Map;
+use basalt_service::instance::create as service;
+use basalt_service::outcome::Outcome;
+use basalt_types::instance::Post;
 
-use super::image_source::{local, remote_copy, requests, source};
-use super::new_instance::{name, target};
-use crate::body::{MAX_JSON, parse_json, read_bytes};
-use crate::call::Call;
-use crate::error::Error;
-use crate::reply::{self, Reply};
+use super::import;
+use crate::call::HttpCall;
 use crate::route::{Access, BYTES, Route, is_file};
-use crate::routes::instance::{copy, import, migrate, refresh, shared_volumes, size, volatile};
-use crate::routes::instance_resource::operation;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -39,156 +23,11 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn post(call: Call, request: Request) -> Reply {
-    if is_file(request.headers()) {
-        return import::post(call, request).await;
+async fn post(call: HttpCall) -> Outcome {
+    if is_file(&call.headers) {
+        return import::post(call).await;
     }
-    let (request, _room) = call.api.bodies.read(&call.who, request).await?;
-    let (parts, body) = request.into_parts();
-    let bytes = read_bytes(body, MAX_JSON).await?;
-    let mut body: Post = parse_json(&bytes)?;
-    if body.source.kind == "migration" {
-        // Another member may have to answer.
-        return migrate::receive::post(call, Request::from_parts(parts, Body::from(bytes)), body).await;
-    }
-    if body.source.kind == "copy"
-        && body.source.refresh
-        && let Some(target) = refresh::target(&call, &body)?
-    {
-        return refresh::refresh(call, target, body).await;
-    }
-    if let Some(wanted) = remote_copy(&call, &mut body.source, &body.kind)? {
-        return from_remote(call, body, wanted);
-    }
-    let left_out = copy::left_out(&call, &body)?;
-    let instance = instance(&call, body)?;
-    let mut warnings = spec::warnings(&call.view, &instance.project, &instance.spec, None);
-    warnings.extend(left_out.into_iter().chain(copy::lost_interface(&call.view, &instance)));
-    if matches!(instance.spec.origin, Origin::Copy(_)) {
-        warnings.extend(shared_volumes::warnings(&call.view, &instance));
-    }
-    let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
-    // The record is created before the response, so that a refusal becomes the response.
-    call.propose(command(&call, instance)).await?;
-    let url = format!("/1.0/instances/{name}");
-    let new = operation(&name, &project);
-    let api = call.api.clone();
-    let operation = api.start_operation(new, |handle| async move {
-        wait::created(&call.api.tasks, id, &handle).await?;
-        call.happened("instance-created", url, Some(&project));
-        Ok(Map::new())
-    });
-    reply::warned(reply::operation(&operation), warnings)
-}
-
-/// Returns the command that creates an instance. If there is nothing to choose, it places it too, which saves a commit.
-fn command(call: &Call, instance: Instance) -> Command {
-    let (view, instance) = (&call.view, Box::new(instance));
-    let may_place = view.feature_level >= LEVEL_9;
-    Command::Instance(match may_place.then(|| basalt_scheduler::only_home(view, &call.loads(), &instance)).flatten() {
-        Some(node) => InstanceCommand::CreateOn { instance, node },
-        None => InstanceCommand::Create(instance),
-    })
-}
-
-/// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the
-/// response.
-fn from_remote(call: Call, mut body: Post, wanted: RemoteImage) -> Reply {
-    let without = Source { kind: "none".into(), ..Source::default() };
-    let probe = instance(&call, Post { source: without, ..body.clone() })?;
-    let warnings = spec::warnings(&call.view, &probe.project, &probe.spec, None);
-    let (name, project) = (probe.name, probe.project);
-    if call.view.instance(&project, &name).is_some() {
-        return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
-    }
-    body.name = name.to_string();
-    let new = New { may_cancel: true, ..operation(&name, &project) };
-    let requests = requests(&call, &wanted)?;
-    let api = call.api.clone();
-    let started = api.start_operation(new, |handle| async move {
-        let mut call = call;
-        let fingerprint = pull::pull(&call.api.tasks, &wanted, &requests, &handle).await?;
-        handle.commit();
-        call.view = call.api.view();
-        body.source = local(&fingerprint);
-        let instance = instance(&call, body)?;
-        let id = instance.id;
-        call.propose(command(&call, instance)).await?;
-        wait::created(&call.api.tasks, id, &handle).await?;
-        call.happened("instance-created", format!("/1.0/instances/{name}"), Some(&project));
-        Ok(Map::new())
-    });
-    reply::warned(reply::operation(&started), warnings)
-}
-
-fn instance(call: &Call, mut body: Post) -> Result<Instance, Error> {
-    let project = call.project()?;
-    size::add(&mut body.config, &body.instance_type)?;
-    // Clients say so of a copy whose source has saved memory.
-    if body.stateful && body.source.kind != "copy" {
-        return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
-    }
-    let spec = match body.source.kind.as_str() {
-        "copy" => copy::spec(call, &project, &body)?,
-        _ => {
-            let image = source(call, &body.source)?;
-            wanted_spec(call, &project, &body, image.as_ref())?
-        }
-    };
-    let now = clock::now();
-    Ok(Instance {
-        // A version 7 UUID starts with the time, so instances are listed in the order of their creation.
-        id: InstanceId(uuid::Uuid::now_v7()),
-        name: name(call, &project, &body.name)?,
-        created_at: now,
-        last_used_at: if body.start { now } else { Timestamp::NEVER },
-        generation: Generation(1),
-        target: target(call, &project)?,
-        run: Run { intent: if body.start { Intent::Running } else { Intent::Stopped }, ..Run::stopped() },
-        placement: Placement::Unplaced { refused: None },
-        report: None,
-        pending: Default::default(),
-        project,
-        spec,
-    })
-}
-
-fn wanted_spec(call: &Call, project: &ProjectName, body: &Post, image: Option<&Image>) -> Result<Spec, Error> {
-    let kind = match (body.kind.as_str(), image) {
-        ("", Some(image)) => image.kind,
-        ("", None) => Kind::Container,
-        (text, _) => spec::kind(text)?,
-    };
-    if let Some(image) = image.filter(|i| i.kind != kind) {
-        return Err(Error::invalid("type", format!("the image is for a {}", image.kind.as_str())));
-    }
-    let architecture = match (body.architecture.as_str(), image) {
-        ("", Some(image)) => image.architecture.clone(),
-        ("", None) => call.api.ports.membership.host().kernel_architecture,
-        (text, _) => spec::architecture(text)?,
-    };
-    let default = match image.and_then(|image| image.profiles.as_ref()) {
-        None => vec!["default".to_owned()],
-        Some(profiles) => profiles.iter().map(ToString::to_string).collect(),
-    };
-    let mut config = spec::config(&call.view, body.config.clone())?;
-    config.retain(|key, _| keys::instance::is_editable(key));
-    if let Some(image) = image {
-        for (key, value) in &image.properties {
-            config.entry(keys::instance::IMAGE.with(key)).or_insert_with(|| value.clone());
-        }
-        config.insert(keys::instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string());
-    }
-    volatile::identify(&mut config);
-    let spec = Spec {
-        kind,
-        architecture,
-        origin: image.map_or(Origin::Empty, |i| Origin::Image(i.fingerprint.clone())),
-        description: body.description.clone(),
-        ephemeral: body.ephemeral,
-        config,
-        devices: spec::devices(&call.view, body.devices.clone(), &Default::default())?,
-        profiles: spec::profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default))?,
-    };
-    Ok(spec::complete(&call.view, project, spec, None)?)
+    let _space = call.buffer().await?;
+    let body = call.json().await?;
+    service::post(call.into(), body).await
 }

@@ -1,21 +1,19 @@
 //! Programs in guests. Their operations run on the instance's owner.
 
-use axum::extract::{FromRequest, Request};
-use basalt_model::instance::{Instance, Phase};
+use basalt_model::instance::Instance;
 use basalt_model::keys;
 use basalt_port::ExecRequest;
+use basalt_service::instance::owner::must_run;
 use basalt_service::operation::{Handle, New};
 use basalt_types::instance::Exec;
 use basalt_types::operation::Class;
 use serde_json::{Map, Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::body::Json;
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::instance::home::at_home;
 use crate::stream::exec::{self, Sockets};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -40,32 +38,9 @@ pub(super) fn terminal_size(width: u16, height: u16) -> (u16, u16) {
     }
 }
 
-/// Refuses a request that needs a running guest if the guest is not running. Asks the quorum before refusing: another
-/// member may have reported the start a moment before this member learns of it.
-pub(super) async fn must_run(call: &mut Call, name: &str, instance: &Instance) -> Result<(), Error> {
-    if runs(instance).is_ok() {
-        return Ok(());
-    }
-    call.confirm().await?;
-    runs(&call.instance(name)?)
-}
-
-fn runs(instance: &Instance) -> Result<(), Error> {
-    match instance.phase() {
-        Some(Phase::Running) => Ok(()),
-        Some(Phase::Frozen) => Err(Error::Refused("Instance is frozen".into())),
-        // A failed request says nothing about the guest, so the guest itself is asked.
-        Some(Phase::Failed) => Ok(()),
-        Some(Phase::Stopped) | None => Err(Error::Refused("Instance is not running".into())),
-    }
-}
-
-async fn exec(mut call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
-    let (instance, request) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
-    let Json(body) = Json::<Exec>::from_request(request, &call.api).await?;
+async fn exec(mut call: HttpCall, name: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
+    let body: Exec = call.json().await?;
     must_run(&mut call, &name, &instance).await?;
     if body.command.is_empty() || body.command[0].is_empty() {
         return Err(Error::invalid("command", "is missing"));
@@ -76,7 +51,7 @@ async fn exec(mut call: Call, Segment(name): Segment<String>, request: Request) 
     if body.record_output && (body.wait_for_websocket || body.interactive) {
         return Err(Error::invalid("record-output", "cannot be used with wait-for-websocket or interactive"));
     }
-    call.happened("instance-exec", format!("/1.0/instances/{}", instance.name), Some(&instance.project));
+    call.happened_to("instance-exec", &instance);
     let wanted = exec_request(&call, &instance, &body);
     if body.wait_for_websocket {
         with_sockets(&call, &instance, &body, wanted)
@@ -85,7 +60,7 @@ async fn exec(mut call: Call, Segment(name): Segment<String>, request: Request) 
     }
 }
 
-fn exec_request(call: &Call, instance: &Instance, body: &Exec) -> ExecRequest {
+fn exec_request(call: &HttpCall, instance: &Instance, body: &Exec) -> ExecRequest {
     let mut environment = Map::new();
     let root = body.user == 0;
     for (key, value) in [("PATH", PATH), ("LANG", "C.UTF-8")] {
@@ -113,7 +88,7 @@ fn exec_request(call: &Call, instance: &Instance, body: &Exec) -> ExecRequest {
     }
 }
 
-fn operation(call: &Call, instance: &Instance, class: Class, body: &Exec) -> New {
+fn operation(call: &HttpCall, instance: &Instance, class: Class, body: &Exec) -> New {
     New {
         class,
         metadata: [("interactive".to_owned(), json!(body.interactive))].into_iter().collect(),
@@ -128,12 +103,12 @@ fn describe(handle: &Handle, request: &ExecRequest) {
     handle.private("environment", json!(request.environment));
 }
 
-fn with_sockets(call: &Call, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
+fn with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
     let new = operation(call, instance, Class::Websocket, body);
     let (api, id) = (call.api.clone(), instance.id);
     let lease = call.lease();
     let names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
-    let started = call.api.start_operation(new, |handle| {
+    let started = call.start_operation(new, |handle| {
         // Created before the response is sent: the client attaches with these secrets.
         let mut fds = Map::new();
         let mut data = Vec::new();
@@ -160,11 +135,11 @@ fn with_sockets(call: &Call, instance: &Instance, body: &Exec, request: ExecRequ
     reply::operation(&started)
 }
 
-fn without_sockets(call: &Call, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
+fn without_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request: ExecRequest) -> Reply {
     let new = operation(call, instance, Class::Task, body);
     let (api, id, name) = (call.api.clone(), instance.id, instance.name.clone());
     let record = body.record_output;
-    let started = call.api.start_operation(new, |handle| {
+    let started = call.start_operation(new, |handle| {
         describe(&handle, &request);
         async move {
             let record = record.then(|| handle.snapshot().id);

@@ -1,13 +1,11 @@
 //! Instance logs: the engine log, the console log, and recorded program output. They are on the instance's owner.
 
-use axum::extract::Request;
 use basalt_model::instance::Instance;
 
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route};
-use crate::routes::instance::home::at_home;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -29,47 +27,35 @@ fn engine_log(instance: &Instance) -> String {
     format!("{}.log", instance.spec.engine().as_str())
 }
 
-async fn list(call: Call, Segment(name): Segment<String>) -> Reply {
+async fn list(call: HttpCall, name: String) -> Reply {
     let engine = engine_log(&call.instance(&name)?);
     reply::sync([&engine, CONSOLE_LOG].map(|file| format!("/1.0/instances/{name}/logs/{file}")))
 }
 
-async fn get(mut call: Call, Segment((name, file)): Segment<(String, String)>, request: Request) -> Reply {
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
+async fn get(mut call: HttpCall, name: String, file: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
     let log = match file.as_str() {
-        file if file == engine_log(&instance) => call.api.ports.guests.engine_log(instance.id).await?,
-        CONSOLE_LOG => call.api.ports.guests.console_log(instance.id).await?,
+        file if file == engine_log(&instance) => call.ports.guests.engine_log(instance.id).await?,
+        CONSOLE_LOG => call.ports.guests.console_log(instance.id).await?,
         _ => return Err(Error::NotFound("Log".into())),
     };
     Ok(reply::raw("application/octet-stream", log))
 }
 
-async fn list_recordings(mut call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
+async fn list_recordings(mut call: HttpCall, name: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
     let names = call.api.recordings.list(instance.id).into_iter();
     reply::sync(names.map(|file| format!("/1.0/instances/{name}/logs/exec-output/{file}")).collect::<Vec<_>>())
 }
 
-async fn get_recording(mut call: Call, Segment((name, file)): Segment<(String, String)>, request: Request) -> Reply {
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
+async fn get_recording(mut call: HttpCall, name: String, file: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
     let bytes = call.api.recordings.get(instance.id, &file).ok_or_else(|| Error::NotFound("Recording".into()))?;
     Ok(reply::raw("application/octet-stream", bytes))
 }
 
-async fn delete_recording(mut call: Call, Segment((name, file)): Segment<(String, String)>, request: Request) -> Reply {
-    let (instance, _) = match at_home(&mut call, &name, request).await? {
-        Ok(here) => here,
-        Err(answer) => return Ok(answer),
-    };
+async fn delete_recording(mut call: HttpCall, name: String, file: String) -> Reply {
+    let instance = call.local_instance(&name).await?;
     if call.api.recordings.remove(instance.id, &file) {
         reply::empty()
     } else {

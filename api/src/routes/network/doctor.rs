@@ -3,18 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::Request;
 use basalt_model::NodeId;
 use basalt_model::network::{Network, NetworkKind};
-use http::header::HOST;
+use basalt_types::diagnosis::{Diagnosis, Host};
 
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use basalt_types::diagnosis::{Diagnosis, Host};
-use basalt_types::envelope::Envelope;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -27,7 +23,7 @@ pub(crate) fn routes() -> Vec<Route> {
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Handles `GET /1.0/networks/{name}/doctor`. For another member, reports only on the switch of this host.
-async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
+async fn get(call: HttpCall, name: String) -> Reply {
     let network = call.network(&name)?;
     if network.kind != NetworkKind::Ovn {
         let kind = network.kind.as_str();
@@ -37,7 +33,7 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
     let mut hosts = BTreeMap::new();
     // A host that is not a chassis takes no part in the network.
     if call.who.from_member || call.view.members.get(&me).is_some_and(|m| m.announced.chassis.is_some()) {
-        hosts.insert(call.my_name(), call.api.ports.diagnostics.host().await);
+        hosts.insert(call.my_name(), call.ports.diagnostics.host().await);
     }
     if call.who.from_member {
         return reply::sync(Diagnosis { hosts, ..Diagnosis::default() });
@@ -46,12 +42,12 @@ async fn get(call: Call, Segment(name): Segment<String>) -> Reply {
     let (asking, of) = (&call, &network);
     let asked = others.map(|m| async move { (m.name.to_string(), of_member(asking, of, m.id).await) });
     hosts.extend(futures_util::future::join_all(asked).await);
-    let findings = call.api.ports.diagnostics.diagnose(&network, &hosts).await;
+    let findings = call.ports.diagnostics.diagnose(&network, &hosts).await;
     let healthy = findings.iter().all(|finding| finding.severity != "error");
     reply::sync(Diagnosis { healthy, findings, hosts })
 }
 
-async fn of_member(call: &Call, network: &Network, node: NodeId) -> Host {
+async fn of_member(call: &HttpCall, network: &Network, node: NodeId) -> Host {
     let lacking = |why: String| Host { lacking: why, ..Host::default() };
     if !call.view.online(node) {
         return lacking("the member is offline".into());
@@ -63,14 +59,9 @@ async fn of_member(call: &Call, network: &Network, node: NodeId) -> Host {
     }
 }
 
-async fn ask(call: &Call, network: &Network, node: NodeId) -> Result<Host, Error> {
-    let internal = |error: &dyn std::fmt::Display| Error::Internal(error.to_string());
-    let request = Request::get(format!("/1.0/networks/{}/doctor{}", network.name, network.project.suffix()))
-        .header(HOST, "basalt");
-    let request = request.body(Body::empty()).map_err(|e| internal(&e))?;
-    let response = call.forward(node, request).await?;
-    let bytes = axum::body::to_bytes(response.into_body(), 4 << 20).await.map_err(|e| internal(&e))?;
-    let answer: Envelope<Diagnosis> = serde_json::from_slice(&bytes).map_err(|e| internal(&e))?;
-    let host = answer.metadata.and_then(|found| found.hosts.into_values().next());
+async fn ask(call: &HttpCall, network: &Network, node: NodeId) -> Result<Host, Error> {
+    let path = format!("/1.0/networks/{}/doctor{}", network.name, network.project.suffix());
+    let (_, bytes) = call.api.forwarder.get(&call.who, node, &path).await?;
+    let host = crate::forward::metadata::<Diagnosis>(&bytes)?.hosts.into_values().next();
     host.ok_or_else(|| Error::Internal("the member did not report on its switch".into()))
 }

@@ -1,14 +1,15 @@
 //! Health of a load balancer's backends.
 
-use axum::extract::Request;
 use basalt_model::network::balance::{Backend, Balancer};
 use basalt_port::diagnostics::Checked;
+use basalt_service::network::balancer;
 use basalt_types::balance::{BackendHealth, BalancerState, CheckedPort};
 
-use crate::call::{Call, Segment};
+use super::packet_path;
+use crate::call::HttpCall;
+use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::network::{balancer, packet_path};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -24,18 +25,18 @@ pub(crate) fn routes() -> Vec<Route> {
 
 /// Handles `GET /1.0/networks/{name}/load-balancers/{listen}/state`. A member without a southbound database forwards
 /// the request to one that has it.
-async fn get(call: Call, Segment((name, listen)): Segment<(String, String)>, request: Request) -> Reply {
+async fn get(call: HttpCall, name: String, listen: String) -> Reply {
     let (network, balancer) = balancer::find(&call, &name, &listen)?;
     // OVN 23.03 does not check load balancers with an IPv6 address: its monitors are found by ARP.
     if balancer.health_check().is_none() || balancer.listen.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
     if let Some(node) = packet_path::better_placed(&call).await {
-        return call.forward(node, request).await;
+        return Err(Error::Elsewhere(node));
     }
     let network = call.network(network.name.as_str())?;
     let addresses: Vec<_> = balancer.backends.iter().map(|backend| backend.target_address).collect();
-    let checked = call.api.ports.diagnostics.checked(&call.view, &network, &addresses).await?;
+    let checked = call.ports.diagnostics.checked(&call.view, &network, &addresses).await?;
     let health = |backend: &Backend| (backend.name.clone(), health(&balancer, backend, &checked));
     reply::sync(BalancerState { backend_health: balancer.backends.iter().map(health).collect() })
 }

@@ -1,27 +1,26 @@
 //! Path through a logical network: the intended state is known here, the actual state comes from OVN.
 
-use axum::extract::Request;
 use basalt_model::network::{Network, port};
 use basalt_model::{ClusterState, NodeId};
 use basalt_port::diagnostics::{Bound, Seen};
+use basalt_service::network::logical;
+use basalt_service::render;
 use basalt_types::network::{Gateway, Way, WayPort};
 
-use crate::call::Call;
-use crate::render;
+use crate::call::HttpCall;
 use crate::reply::{self, Reply};
-use crate::routes::network::logical;
 
 /// Handles `GET /1.0/networks/{name}/state` of a logical network. A member without a southbound database forwards the
 /// request to one that has it.
-pub(crate) async fn state(call: &Call, network: &Network, request: Request) -> Reply {
+pub(crate) async fn state(call: &HttpCall, network: &Network) -> Reply {
     if let Some(node) = better_placed(call).await {
-        match call.forward(node, request).await {
+        match call.forward(node).await {
             Ok(answer) => return Ok(answer),
             // The state known here is better than nothing.
             Err(error) => tracing::debug!(%node, %error, "cannot forward the request: using local data"),
         }
     }
-    let seen = call.api.ports.diagnostics.path(&call.view, network).await;
+    let seen = call.ports.diagnostics.path(&call.view, network).await;
     let mut state = logical::state(call, network);
     if let Some(ovn) = &mut state.ovn {
         ovn.chassis = seen.active.as_deref().map(|chassis| member(call, &seen, chassis)).unwrap_or_default();
@@ -31,8 +30,8 @@ pub(crate) async fn state(call: &Call, network: &Network, request: Request) -> R
 }
 
 /// Returns another member that can query OVN, if this one cannot.
-pub(super) async fn better_placed(call: &Call) -> Option<NodeId> {
-    if call.who.from_member || call.api.ports.diagnostics.looks().await {
+pub(super) async fn better_placed(call: &HttpCall) -> Option<NodeId> {
+    if call.who.from_member || call.ports.diagnostics.looks().await {
         return None;
     }
     let me = call.me();
@@ -40,7 +39,7 @@ pub(super) async fn better_placed(call: &Call) -> Option<NodeId> {
     others.find(|m| call.view.online(m.id)).map(|m| m.id)
 }
 
-fn way(call: &Call, network: &Network, seen: &Seen) -> Way {
+fn way(call: &HttpCall, network: &Network, seen: &Seen) -> Way {
     let gateway = |chassis: &String| Gateway {
         location: member(call, seen, chassis),
         active: seen.active.as_ref() == Some(chassis),
@@ -72,7 +71,7 @@ fn way(call: &Call, network: &Network, seen: &Seen) -> Way {
 }
 
 /// Returns the name of the member with this chassis, or else the name of the host.
-fn member(call: &Call, seen: &Seen, chassis: &str) -> String {
+fn member(call: &HttpCall, seen: &Seen, chassis: &str) -> String {
     match member_of(&call.view, chassis) {
         Some(name) => name,
         None => seen.hosts.get(chassis).filter(|host| !host.is_empty()).map_or(chassis, String::as_str).to_owned(),

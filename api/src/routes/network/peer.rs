@@ -1,20 +1,10 @@
-//! Peerings of a network. Each side is created separately; traffic flows once both exist.
+//! Peerings of a network.
 
-use basalt_model::command::{Expect, NetworkCommand};
-use basalt_model::network::Network;
-use basalt_model::network::peer::{self, Peer};
-use basalt_model::{Command, Generation, NetworkKey, NetworkName, PeerName, ProjectName};
-use basalt_service::spec;
+use basalt_service::network::peer::{create, delete, get, list, patch, put};
 use basalt_types::network::Put;
 use basalt_types::peer as wire;
 
-use crate::body::Json;
-use crate::call::{Call, Segment};
-use crate::error::Error;
-use crate::etag;
-use crate::reply::{self, Reply};
 use crate::route::{Access, Feature, Route};
-use crate::routes::network::listen;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -54,120 +44,4 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .returns_nothing(),
     ]
-}
-
-fn show(call: &Call, network: &Network, peer: &Peer) -> wire::Peer {
-    let joined = peer::joined(&call.view, network, peer).is_some();
-    wire::Peer {
-        name: peer.name.to_string(),
-        description: peer.description.clone(),
-        config: peer.config.clone(),
-        target_project: peer.target.project.to_string(),
-        target_network: peer.target.name.to_string(),
-        status: if joined { "Created" } else { "Pending" }.into(),
-        used_by: call.seen(call.view.acls_about(&network.id(), Some(&peer.name))),
-        kind: "local".into(),
-    }
-}
-
-fn find(call: &Call, name: &str, peer: &str) -> Result<(Network, Peer), Error> {
-    let network = call.network(name)?;
-    let missing = || Error::NotFound("Network peer".into());
-    let peer = PeerName::new(peer).map_err(|_| missing())?;
-    let peer = network.peers.get(&peer).cloned().ok_or_else(missing)?;
-    Ok((network, peer))
-}
-
-fn path(network: &NetworkKey, peer: &PeerName) -> String {
-    format!("/1.0/networks/{}/peers/{peer}", network.name)
-}
-
-fn url(network: &NetworkKey, peer: &PeerName) -> String {
-    path(network, peer) + &network.project.suffix()
-}
-
-/// Returns the network that a peering leads to: in the project that the request names, or else in that of `network`.
-fn target(call: &Call, network: &NetworkKey, body: &wire::Peer) -> Result<NetworkKey, Error> {
-    let name = NetworkName::new(body.target_network.as_str()).map_err(|e| Error::invalid("target_network", e))?;
-    if body.target_project.is_empty() {
-        return Ok(network.beside(name));
-    }
-    let found = ProjectName::new(body.target_project.as_str()).ok();
-    match found.filter(|project| call.view.projects.contains_key(project) && call.who.sees(project)) {
-        Some(project) => Ok(call.view.meant(&project, &name)),
-        None => Err(Error::invalid("target_project", format!("there is no project {:?}", body.target_project))),
-    }
-}
-
-fn tag(peer: &Peer) -> String {
-    etag::of(&(&peer.description, &peer.config))
-}
-
-async fn list(call: Call, Segment(name): Segment<String>) -> Reply {
-    let network = call.network(&name)?;
-    match call.recursion() {
-        0 => reply::sync(network.peers.keys().map(|peer| url(&network.id(), peer)).collect::<Vec<_>>()),
-        _ => reply::sync(network.peers.values().map(|peer| show(&call, &network, peer)).collect::<Vec<_>>()),
-    }
-}
-
-async fn get(call: Call, Segment((name, peer)): Segment<(String, String)>) -> Reply {
-    let (network, peer) = find(&call, &name, &peer)?;
-    reply::sync_etag(show(&call, &network, &peer), &tag(&peer))
-}
-
-async fn create(call: Call, Segment(name): Segment<String>, Json(body): Json<wire::Peer>) -> Reply {
-    let network = call.network(&name)?.id();
-    if !matches!(body.kind.as_str(), "" | "local") {
-        return Err(Error::invalid("type", format!("{:?} is not supported: use local", body.kind)));
-    }
-    let target = target(&call, &network, &body)?;
-    let peer = Peer {
-        name: PeerName::new(body.name).map_err(|e| Error::invalid("name", e))?,
-        description: body.description,
-        config: listen::config(body.config)?,
-        target,
-        generation: Generation(1),
-    };
-    let location = url(&network, &peer.name);
-    let (source, project) = (path(&network, &peer.name), network.project.clone());
-    let removal = Command::Network(NetworkCommand::RemovePeer { network: network.clone(), name: peer.name.clone() });
-    let put = NetworkCommand::PutPeer { network: network.clone(), peer: Box::new(peer), expect: Expect::Absent };
-    let added = call.propose(Command::Network(put)).await?;
-    let late = call.network_created(network, added.version, removal).await?;
-    call.happened_in("network-peer-created", source, &project);
-    late.tell(reply::created(&location))
-}
-
-async fn put(call: Call, Segment((name, peer)): Segment<(String, String)>, Json(body): Json<Put>) -> Reply {
-    let (network, present) = find(&call, &name, &peer)?;
-    let config = listen::config(body.config.unwrap_or_default())?;
-    let peer = Peer { description: body.description.unwrap_or_default(), config, ..present.clone() };
-    update(&call, network.id(), &present, peer).await
-}
-
-async fn patch(call: Call, Segment((name, peer)): Segment<(String, String)>, Json(body): Json<Put>) -> Reply {
-    let (network, present) = find(&call, &name, &peer)?;
-    let config = listen::config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
-    let description = body.description.unwrap_or_else(|| present.description.clone());
-    update(&call, network.id(), &present, Peer { description, config, ..present.clone() }).await
-}
-
-async fn update(call: &Call, network: NetworkKey, present: &Peer, peer: Peer) -> Reply {
-    etag::check(&call.headers, || tag(present))?;
-    let (source, project) = (path(&network, &present.name), network.project.clone());
-    let expect = Expect::Present(call.bound_to(present.generation));
-    call.propose(Command::Network(NetworkCommand::PutPeer { network, peer: Box::new(peer), expect })).await?;
-    call.happened_in("network-peer-updated", source, &project);
-    reply::empty()
-}
-
-async fn delete(call: Call, Segment((name, peer)): Segment<(String, String)>) -> Reply {
-    let (network, Peer { name, .. }) = find(&call, &name, &peer)?;
-    let (source, network) = (path(&network.id(), &name), network.id());
-    let project = network.project.clone();
-    let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
-    let deleted = call.propose(Command::Network(removal)).await?;
-    call.happened_in("network-peer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.tell(reply::empty())
 }

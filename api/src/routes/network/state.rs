@@ -1,26 +1,23 @@
 //! Live state of networks on a member, and leases.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use axum::extract::Request;
-use basalt_model::instance::Instance;
-use basalt_model::network::{Network, NetworkKind};
-use basalt_model::{Mac, NetworkKey, NodeId, Version, keys};
+use basalt_model::network::NetworkKind;
+use basalt_model::{NetworkKey, Version, keys};
 use basalt_port::HostPart;
-use basalt_types::envelope::Envelope;
+use basalt_service::await_applied::LIMIT;
+use basalt_service::network::host::{self, SYS, host_interfaces};
+use basalt_service::network::state::leases;
+use basalt_service::render;
 use basalt_types::network::{Bridge, Lease, State};
-use basalt_types::state::{Address, Counters};
-use ipnet::IpNet;
+use basalt_types::state::Counters;
 
-use crate::await_applied::LIMIT;
-use crate::call::{Call, Segment};
+use super::packet_path;
+use crate::call::HttpCall;
 use crate::error::Error;
-use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use crate::routes::network::{logical, packet_path};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -40,7 +37,8 @@ pub(super) fn applied_routes() -> Vec<Route> {
 }
 
 /// Returns the networks that this member cannot set up, or the guests that cannot follow, each with the reason.
-async fn applied(call: Call, Segment((part, version)): Segment<(String, u64)>) -> Reply {
+async fn applied(call: HttpCall, part: String, version: String) -> Reply {
+    let version = version.parse().map_err(|why| Error::invalid("path", why))?;
     let part = HostPart::named(&part).filter(|_| call.who.from_member);
     let part = part.ok_or_else(|| Error::NotFound("The requested path".into()))?;
     let applied = tokio::time::timeout(LIMIT, call.applied_here(part, Version(version))).await;
@@ -55,17 +53,6 @@ async fn applied(call: Call, Segment((part, version)): Segment<(String, u64)>) -
     reply::sync(errors)
 }
 
-const SYS: &str = "/sys/class/net";
-
-/// Returns the interfaces of this host, except those of guests.
-pub(super) fn host_interfaces() -> Vec<String> {
-    let Ok(entries) = std::fs::read_dir(SYS) else { return Vec::new() };
-    let names = entries.filter_map(|e| e.ok()?.file_name().into_string().ok());
-    let mut names: Vec<String> = names.filter(|n| !n.starts_with("veth") && n != "bonding_masters").collect();
-    names.sort();
-    names
-}
-
 fn fact(name: &str, file: &str) -> Option<String> {
     let text = std::fs::read_to_string(Path::new(SYS).join(name).join(file)).ok()?;
     Some(text.trim().to_owned())
@@ -75,18 +62,15 @@ fn count(name: &str, file: &str) -> i64 {
     fact(name, &format!("statistics/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0)
 }
 
-async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Reply {
-    let request = match call.to_target(request).await? {
-        Ok(answer) => return Ok(answer),
-        Err(request) => request,
-    };
+async fn get(call: HttpCall, name: String) -> Reply {
+    call.on_target()?;
     // Only names of existing interfaces become part of a path.
     if call.unmanaged().contains(&name) {
         return reply::sync(of_interface(&name));
     }
     let network = call.network(&name)?;
     let interface = match network.kind {
-        NetworkKind::Ovn => return packet_path::state(&call, &network, request).await,
+        NetworkKind::Ovn => return packet_path::state(&call, &network).await,
         NetworkKind::Bridge => network.name.as_str(),
         NetworkKind::Physical => network.text(keys::uplink::PARENT.name()).unwrap_or_default(),
     };
@@ -98,9 +82,10 @@ async fn get(call: Call, Segment(name): Segment<String>, request: Request) -> Re
 }
 
 fn of_interface(name: &str) -> State {
+    let nets = host::addresses(|interface| interface == name).into_iter();
     let up = fact(name, "operstate").is_some_and(|s| s == "up" || s == "unknown");
     State {
-        addresses: addresses(name),
+        addresses: nets.map(|net| render::address(net.addr(), net.prefix_len())).collect(),
         counters: Counters {
             bytes_received: count(name, "rx_bytes"),
             bytes_sent: count(name, "tx_bytes"),
@@ -120,18 +105,6 @@ fn of_interface(name: &str) -> State {
     }
 }
 
-fn addresses(name: &str) -> Vec<Address> {
-    let Ok(interfaces) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
-    let ip = |storage: Option<nix::sys::socket::SockaddrStorage>| -> Option<IpAddr> {
-        let storage = storage?;
-        let v4 = storage.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
-        v4.or_else(|| storage.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
-    };
-    let of_name = interfaces.filter(|i| i.interface_name == name);
-    let nets = of_name.filter_map(|i| IpNet::with_netmask(ip(i.address)?, ip(i.netmask)?).ok());
-    nets.map(|net| render::address(net.addr(), net.prefix_len())).collect()
-}
-
 fn bridge(name: &str) -> Option<Bridge> {
     let number = |file: &str| fact(name, &format!("bridge/{file}")).and_then(|t| t.parse().ok()).unwrap_or(0);
     let mut upper: Vec<String> = std::fs::read_dir(Path::new(SYS).join(name).join("brif"))
@@ -146,111 +119,5 @@ fn bridge(name: &str) -> Option<Bridge> {
         vlan_default: number("default_pvid"),
         vlan_filtering: number("vlan_filtering") != 0,
         upper_devices: upper,
-    })
-}
-
-/// Returns the leases of all members: the gateway's, static ones, and those that DHCP assigned.
-async fn leases(call: Call, Segment(name): Segment<String>) -> Reply {
-    let network = call.network(&name)?;
-    reply::sync(all(&call, &network).await)
-}
-
-/// Returns the leases of a network that the caller may see.
-pub(super) async fn all(call: &Call, network: &Network) -> Vec<Lease> {
-    match network.kind {
-        NetworkKind::Ovn => return logical::leases(call, network),
-        NetworkKind::Physical => return logical::routers(call, network),
-        NetworkKind::Bridge => {}
-    }
-    let mut leases = dynamic(call, &network.name).await;
-    if !call.who.full() {
-        // A lease reveals that a guest exists, so the caller does not see those of other projects.
-        let own = addresses_of_guests(call);
-        leases.retain(|lease| own.contains(&lease.hwaddr));
-    }
-    if !call.who.from_member {
-        let me = call.me();
-        let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
-        let asked = others.map(|node| of_member(call, network.name.as_str(), node));
-        leases.extend(futures_util::future::join_all(asked).await.into_iter().flatten());
-        let fixed = fixed(call, &network.id());
-        leases.retain(|l| !fixed.iter().any(|f| f.address == l.address));
-        leases.extend(fixed);
-        leases.extend(gateway(call, &network.config));
-        leases.extend(logical::routers(call, network));
-    }
-    leases.sort_by(|a, b| (&a.hostname, &a.address).cmp(&(&b.hostname, &b.address)));
-    leases
-}
-
-async fn dynamic(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
-    let given = call.api.ports.telemetry.leases(network).await;
-    let location = call.api.tasks.events.location();
-    let lease = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
-        hostname,
-        hwaddr: mac.to_string(),
-        address: address.to_string(),
-        kind: "dynamic".into(),
-        location: location.clone(),
-    };
-    given.into_iter().map(lease).collect()
-}
-
-async fn of_member(call: &Call, name: &str, node: NodeId) -> Vec<Lease> {
-    let asked = async {
-        let path = format!("/1.0/networks/{name}/leases?project={}", call.project()?);
-        let bytes = call.ask(node, &path).await?;
-        let answer: Envelope<Vec<Lease>> =
-            serde_json::from_slice(&bytes).map_err(|e| Error::Internal(e.to_string()))?;
-        Ok::<_, Error>(answer.metadata.unwrap_or_default())
-    };
-    asked.await.unwrap_or_else(|error| {
-        tracing::warn!(%node, %error, "cannot list the leases of a member");
-        Vec::new()
-    })
-}
-
-/// Returns the MAC addresses of the guests that the caller may see.
-fn addresses_of_guests(call: &Call) -> BTreeSet<String> {
-    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
-    let of = |instance: &Instance| {
-        let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
-        let given = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
-        let drawn = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
-        given.chain(drawn.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
-    };
-    visible.flat_map(of).collect()
-}
-
-/// Returns the static addresses that users set on interfaces.
-fn fixed(call: &Call, network: &NetworkKey) -> Vec<Lease> {
-    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
-    let leases = visible.flat_map(|instance| {
-        let devices = call.view.parsed_devices(&instance.project, &instance.spec);
-        let location = render::location(&call.view, instance);
-        devices.into_iter().filter_map(move |(name, device)| {
-            let nic = device.nic()?;
-            let used = call.view.network_on(&instance.project, nic)?;
-            let address = nic.ipv4.filter(|_| used.goes_by(network))?;
-            Some(Lease {
-                hostname: instance.name.to_string(),
-                hwaddr: instance.spec.mac(&name, nic.mac).map(|mac| mac.to_string()).unwrap_or_default(),
-                address: address.to_string(),
-                kind: "static".into(),
-                location: location.clone(),
-            })
-        })
-    });
-    leases.collect()
-}
-
-fn gateway(call: &Call, config: &basalt_types::Map) -> Option<Lease> {
-    let net: IpNet = config.get(keys::bridge::IPV4_ADDRESS.name())?.parse().ok()?;
-    Some(Lease {
-        hostname: format!("{}.gw", call.my_name()),
-        hwaddr: String::new(),
-        address: net.addr().to_string(),
-        kind: "gateway".into(),
-        location: String::new(),
     })
 }

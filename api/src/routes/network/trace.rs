@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use axum::extract::Request;
 use basalt_model::network::port;
 use basalt_model::{InstanceName, ProjectName};
 use basalt_port::diagnostics::{Payload, Question};
+use basalt_service::render;
 
-use crate::call::Call;
+use crate::call::HttpCall;
 use crate::error::Error;
-use crate::render;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Parameter, Route};
 
@@ -23,7 +22,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 /// Handles `GET /1.0/network-trace`. This member responds if it can, otherwise the instance's owner does.
-async fn get(call: Call, request: Request) -> Reply {
+async fn get(call: HttpCall) -> Reply {
     let project = call.project()?;
     let payload = payload(&call)?;
     let to: IpAddr = match call.query("address") {
@@ -48,12 +47,12 @@ async fn get(call: Call, request: Request) -> Reply {
     })?;
     let home = instance.placement.home().map(|(node, _)| node).filter(|node| *node != call.me());
     if let Some(node) = home.filter(|_| !call.who.from_member)
-        && !call.api.ports.diagnostics.traces().await
+        && !call.ports.diagnostics.traces().await
     {
-        return call.forward(node, request).await;
+        return Err(Error::Elsewhere(node));
     }
     let question = Question { port: port.name(), network: port.network.number, to, payload, names: names(&call) };
-    let mut trace = call.api.ports.diagnostics.trace(question).await?;
+    let mut trace = call.ports.diagnostics.trace(question).await?;
     trace.location = call.my_name();
     if !call.who.full() {
         // The raw trace names interfaces of other projects.
@@ -62,7 +61,7 @@ async fn get(call: Call, request: Request) -> Reply {
     reply::sync(trace)
 }
 
-fn payload(call: &Call) -> Result<Payload, Error> {
+fn payload(call: &HttpCall) -> Result<Payload, Error> {
     let port = match call.query("port") {
         None => None,
         Some(text) => match text.parse::<u16>() {
@@ -81,7 +80,7 @@ fn payload(call: &Call) -> Result<Payload, Error> {
 }
 
 /// Returns the names of logical ports for this caller; those in projects that the caller may not see stay anonymous.
-fn names(call: &Call) -> BTreeMap<String, String> {
+fn names(call: &HttpCall) -> BTreeMap<String, String> {
     let all = port::all(&call.view).into_iter().map(|port| {
         let instance = port.instance;
         let label = if call.who.sees(&instance.project) {

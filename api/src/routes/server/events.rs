@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use axum::extract::FromRequestParts;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use axum::extract::{FromRequestParts, Request};
 use basalt_model::{ProjectName, StateView, Version};
 use basalt_service::event::Published;
+use basalt_service::identity::lease::Lease;
 use basalt_types::event::Kind;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::api::Api;
-use crate::auth::Lease;
-use crate::call::Call;
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::relay::{self, Listening, MISSED};
 use crate::reply::Reply;
@@ -78,7 +78,7 @@ impl Listener {
     /// Sends an event. A relay first learns which version this member had applied by then.
     async fn tell(&mut self, api: &Api, event: &Published) -> Result<(), axum::Error> {
         if let Some(told) = &mut self.told {
-            let applied = api.view().version;
+            let applied = api.latest().version;
             if *told < applied {
                 *told = applied;
                 self.socket.send(Message::Binary(relay::version_message(applied))).await?;
@@ -88,22 +88,22 @@ impl Listener {
     }
 }
 
-async fn listen(call: Call, request: Request) -> Reply {
+async fn listen(call: HttpCall) -> Reply {
     let interest = interest(&call)?;
-    let (mut parts, _) = request.into_parts();
+    let (mut parts, _) = call.request.take()?.into_parts();
     let upgrade = WebSocketUpgrade::from_request_parts(&mut parts, &())
         .await
         .map_err(|e| Error::invalid("websocket", e.body_text()))?;
     // A member subscribes to the events of this member; a client to those of all members, and it gets its response only
     // once they flow.
     let everywhere = !call.who.from_member;
-    let events = call.api.tasks.events.subscribe(everywhere);
+    let events = call.tasks.events.subscribe(everywhere);
     let listening = if everywhere { Some(call.api.relay.listen().await) } else { None };
-    let missed = if call.flag(MISSED) { call.api.tasks.operations.endings() } else { Vec::new() };
+    let missed = if call.flag(MISSED) { call.tasks.operations.endings() } else { Vec::new() };
     let (api, lease) = (call.api.clone(), call.lease());
     Ok(upgrade.on_upgrade(move |socket| async move {
         let mut listener = Listener { socket, told: (!everywhere).then(Version::default), lease };
-        for event in missed.iter().filter(|event| interest.covers(&api.view(), event)) {
+        for event in missed.iter().filter(|event| interest.covers(&api.latest(), event)) {
             if listener.tell(&api, event).await.is_err() {
                 return;
             }
@@ -112,7 +112,7 @@ async fn listen(call: Call, request: Request) -> Reply {
     }))
 }
 
-fn interest(call: &Call) -> Result<Interest, Error> {
+fn interest(call: &HttpCall) -> Result<Interest, Error> {
     let kinds = match call.query("type") {
         None => [Kind::Operation, Kind::Lifecycle, Kind::Logging, Kind::NetworkAcl].into_iter().collect(),
         Some(words) => words.split(',').map(kind).collect::<Result<BTreeSet<_>, _>>()?,
@@ -154,7 +154,7 @@ async fn stream(
             () = shutdown.cancelled() => break,
             () = &mut withdrawn => break,
             event = events.recv() => match event {
-                Ok(event) if interest.covers(&api.view(), &event) => listener.tell(&api, &event).await,
+                Ok(event) if interest.covers(&api.latest(), &event) => listener.tell(&api, &event).await,
                 Ok(_) => continue,
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "disconnecting an event listener that is too slow");

@@ -1,8 +1,8 @@
 //! `/1.0/metrics`: metrics of this member's guests and of this program.
 
-use axum::extract::Request;
+use basalt_service::server::warning;
 
-use crate::call::Call;
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::metrics::{Daemon, Names, Sample, page};
 use crate::reply::{self, Reply};
@@ -22,10 +22,8 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Content type that Prometheus expects.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-async fn get(call: Call, request: Request) -> Reply {
-    if let Ok(answer) = call.to_target(request).await? {
-        return Ok(answer);
-    }
+async fn get(call: HttpCall) -> Reply {
+    call.on_target()?;
     let names = match call.query("format") {
         None => call.dialect.metrics(),
         Some(word) => Names::parse(word).ok_or_else(|| Error::invalid("format", "is not lxd, incus or basalt"))?,
@@ -34,7 +32,7 @@ async fn get(call: Call, request: Request) -> Reply {
     let wanted = call.query("project").map(|_| call.project()).transpose()?;
     let restriction = call.who.restriction(&call.view);
     let visible = |project: &_| restriction.is_none_or(|projects| projects.contains(project));
-    let live = call.api.ports.telemetry.here();
+    let live = call.ports.telemetry.here();
     let samples: Vec<Sample> = call
         .view
         .assigned_to(me)
@@ -52,9 +50,9 @@ async fn get(call: Call, request: Request) -> Reply {
     let all = restriction.is_none();
     let daemon = all.then(|| Daemon {
         uptime_secs: call.api.started.elapsed().as_secs_f64(),
-        operations: call.api.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
-        warnings: crate::routes::server::warning::open(&call),
+        operations: call.tasks.operations.list().iter().filter(|(_, op)| !op.is_final()).count(),
+        warnings: warning::open(&call),
     });
-    let registry = all.then_some(&call.api.ports.registry);
+    let registry = all.then_some(&call.api.registry);
     Ok(reply::raw(CONTENT_TYPE, page(names, &samples, daemon, registry)))
 }

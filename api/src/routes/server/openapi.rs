@@ -15,6 +15,6 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get() -> Reply {
+async fn get(_: crate::call::HttpCall) -> Reply {
     Ok(reply::raw("application/json", DOCUMENT))
 }

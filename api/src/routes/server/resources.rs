@@ -1,11 +1,10 @@
 //! `/1.0/resources`: CPUs, memory and load of a member.
 
-use axum::extract::Request;
+use basalt_types::resources::{Core, Cpu, Load, Memory, Resources, Socket, Thread};
 
-use crate::call::Call;
+use crate::call::HttpCall;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Route};
-use basalt_types::resources::{Core, Cpu, Load, Memory, Resources, Socket, Thread};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -16,12 +15,10 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn get(call: Call, request: Request) -> Reply {
-    if let Ok(answer) = call.to_target(request).await? {
-        return Ok(answer);
-    }
-    let host = call.api.ports.membership.host();
-    let load = call.api.ports.telemetry.load(call.me()).unwrap_or_default();
+async fn get(call: HttpCall) -> Reply {
+    call.on_target()?;
+    let host = call.ports.membership.host();
+    let load = call.ports.telemetry.load(call.me()).unwrap_or_default();
     let cores = (0..u64::from(host.cpus)).map(|number| Core {
         core: number,
         die: 0,

@@ -1,6 +1,7 @@
 use basalt_port::files::fake::MemoryFiles;
 
 use super::*;
+use crate::error::HttpError;
 
 fn tree() -> Tree {
     Tree::Instance(basalt_model::InstanceId(uuid::Uuid::nil()))

@@ -1,15 +1,16 @@
 //! Backups of volumes that users have made. Those of root volumes belong to the instances.
 
-use axum::extract::Request;
+use basalt_service::backup::{self as service, Owner};
+use basalt_service::outcome::{Outcome, Shown};
+use basalt_service::volume::{Kind, Place, find};
+use basalt_types::backup as wire;
 
-use super::{Kind, OWNER, Place, find};
-use crate::body::Json;
-use crate::call::{Call, Segment};
+use super::OWNER;
+use crate::call::HttpCall;
 use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, BYTES, Route};
-use crate::routes::backup::{self, Owner};
-use basalt_types::backup as wire;
+use crate::routes::backup;
 
 pub(super) fn routes() -> Vec<Route> {
     const ALL: &str = "/{kind}/{volume}/backups";
@@ -27,11 +28,11 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn owner(call: &Call, place: &Place) -> Result<Owner, Error> {
+fn owner(call: &HttpCall, place: &Place) -> Result<Owner, Error> {
     find::custom(call, place).map(|volume| Owner::Volume(Box::new(volume)))
 }
 
-async fn list(call: Call, Segment(place): Segment<Place>) -> Reply {
+async fn list(call: HttpCall, place: Place) -> Reply {
     match place.kind()? {
         Kind::Custom => return backup::list(&call, &owner(&call, &place)?),
         Kind::Root(kind) => drop(find::owner(&call, &place, kind)?),
@@ -40,30 +41,27 @@ async fn list(call: Call, Segment(place): Segment<Place>) -> Reply {
     reply::sync([""; 0])
 }
 
-async fn create(call: Call, Segment(place): Segment<Place>, Json(body): Json<wire::Post>) -> Reply {
+async fn create(call: HttpCall, place: Place, body: wire::Post) -> Outcome {
     let owner = owner(&call, &place)?;
-    backup::create(call, owner, body).await
+    service::create(call.into(), owner, body).await
 }
 
-async fn get(call: Call, Segment(place): Segment<Place>) -> Reply {
-    backup::get(&call, &owner(&call, &place)?, &place.backup)
+async fn get(call: HttpCall, place: Place) -> Shown<wire::Backup> {
+    service::get(&call, &owner(&call, &place)?, &place.backup)
 }
 
-async fn rename(call: Call, Segment(place): Segment<Place>, Json(body): Json<wire::Rename>) -> Reply {
+async fn rename(call: HttpCall, place: Place, body: wire::Rename) -> Outcome {
     let owner = owner(&call, &place)?;
-    backup::rename(call, owner, &place.backup, body).await
+    service::rename(call.into(), owner, &place.backup, body).await
 }
 
-async fn delete(call: Call, Segment(place): Segment<Place>) -> Reply {
+async fn delete(call: HttpCall, place: Place) -> Outcome {
     let owner = owner(&call, &place)?;
-    backup::delete(call, owner, &place.backup).await
+    service::delete(call.into(), owner, &place.backup).await
 }
 
-async fn export(mut call: Call, Segment(place): Segment<Place>, request: Request) -> Reply {
-    let volume = match find::at_home(&mut call, &place, request).await? {
-        Ok((volume, _)) => volume,
-        Err(answer) => return Ok(answer),
-    };
+async fn export(mut call: HttpCall, place: Place) -> Reply {
+    let volume = find::local(&mut call, &place).await?;
     find::here(&call, &volume)?;
     backup::export(call, Owner::Volume(Box::new(volume)), &place.backup).await
 }

@@ -8,16 +8,15 @@ use basalt_model::pool::Pool;
 use basalt_model::volume::Volume;
 use basalt_model::{Fingerprint, NodeId, ProjectName, Timestamp, VolumeName};
 use basalt_port::clock;
-use basalt_types::envelope::Envelope;
+use basalt_service::filter::Filter;
+use basalt_service::volume::{Kind, Place, find, tag};
+use basalt_service::{etag, render};
 use basalt_types::volume as wire;
 use futures_util::future::join_all;
 
-use super::{Kind, Place, find, tag};
-use crate::call::{Call, Segment};
+use crate::call::HttpCall;
 use crate::error::Error;
-use crate::filter::Filter;
 use crate::reply::{self, Reply};
-use crate::{etag, render};
 
 /// Volumes that a request covers.
 struct Scope {
@@ -29,7 +28,7 @@ struct Scope {
 }
 
 impl Scope {
-    fn of(call: &Call) -> Result<Self, Error> {
+    fn of(call: &HttpCall) -> Result<Self, Error> {
         let on = match call.query("target") {
             Some(_) => Some(call.other_target()?.unwrap_or_else(|| call.me())),
             None => None,
@@ -44,7 +43,7 @@ impl Scope {
 }
 
 /// Handles `GET` of all volumes of a pool, or of those of one kind.
-pub(super) async fn list(call: Call, Segment(place): Segment<Place>) -> Reply {
+pub(super) async fn list(call: HttpCall, place: Place) -> Reply {
     let kind = if place.kind.is_empty() { None } else { Some(place.kind()?) };
     let pool = call.pool(&place.name)?;
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
@@ -79,7 +78,7 @@ fn url(pool: &Pool, volume: &wire::Volume) -> String {
 }
 
 /// Handles `GET` of one volume.
-pub(super) async fn get(call: Call, Segment(place): Segment<Place>) -> Reply {
+pub(super) async fn get(call: HttpCall, place: Place) -> Reply {
     let shown = match place.kind()? {
         Kind::Custom => {
             let volume = find::custom(&call, &place)?;
@@ -97,7 +96,7 @@ pub(super) async fn get(call: Call, Segment(place): Segment<Place>) -> Reply {
 }
 
 /// Converts a volume that a user has made.
-pub(super) fn of_user(call: &Call, volume: &Volume, users: bool) -> wire::Volume {
+pub(super) fn of_user(call: &HttpCall, volume: &Volume, users: bool) -> wire::Volume {
     wire::Volume {
         name: volume.name.to_string(),
         kind: "custom".into(),
@@ -121,7 +120,7 @@ fn of_snapshot(of: &wire::Volume, name: &str, created_at: Timestamp) -> wire::Vo
     }
 }
 
-fn of_users(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+fn of_users(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let projects: BTreeSet<ProjectName> = scope.projects.iter().map(|project| view.volume_project(project)).collect();
     let shown = |volume: &&Volume| {
@@ -147,7 +146,7 @@ fn of_users(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     view.volumes.values().filter(shown).flat_map(with_snapshots).collect()
 }
 
-fn of_instance(call: &Call, instance: &Instance) -> wire::Volume {
+fn of_instance(call: &HttpCall, instance: &Instance) -> wire::Volume {
     wire::Volume {
         name: instance.name.to_string(),
         kind: instance.spec.kind.as_str().into(),
@@ -168,7 +167,7 @@ fn content_of(kind: instance::Kind) -> &'static str {
     }
 }
 
-fn of_instances(call: &Call, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> Vec<wire::Volume> {
+fn of_instances(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> Vec<wire::Volume> {
     let view = &call.view;
     let shown = |i: &&Instance| {
         scope.projects.contains(&i.project)
@@ -188,7 +187,7 @@ fn of_instances(call: &Call, pool: &Pool, scope: &Scope, kind: Option<Kind>) -> 
 }
 
 /// Returns the images that are unpacked in the pool, on every member that answers.
-async fn of_images(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+async fn of_images(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let me = call.me();
     let mut all = if scope.has(Some(me)) { images_here(call, pool, scope).await } else { Vec::new() };
     let is_asked = |member: &&Member| {
@@ -200,7 +199,7 @@ async fn of_images(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volume>
     all
 }
 
-async fn images_here(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
+async fn images_here(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
     let view = &call.view;
     let convert = |fingerprint: Fingerprint| {
         let mut keys = scope.projects.iter().map(|project| view.image_key(project, &fingerprint));
@@ -215,26 +214,20 @@ async fn images_here(call: &Call, pool: &Pool, scope: &Scope) -> Vec<wire::Volum
             ..wire::Volume::default()
         })
     };
-    call.api.ports.volumes.images(&pool.name).await.into_iter().filter_map(convert).collect()
+    call.ports.volumes.images(&pool.name).await.into_iter().filter_map(convert).collect()
 }
 
 /// Returns the images on another member; none if it does not answer.
-async fn images_on(call: &Call, pool: &Pool, member: &Member) -> Vec<wire::Volume> {
+async fn images_on(call: &HttpCall, pool: &Pool, member: &Member) -> Vec<wire::Volume> {
     let projects = if call.flag("all-projects") {
         "all-projects=true".to_owned()
     } else {
         format!("project={}", call.query("project").unwrap_or_default())
     };
     let path = format!("/1.0/storage-pools/{}/volumes/image?recursion=1&target={}&{projects}", pool.name, member.name);
-    let answered = call.ask(member.id, &path).await.and_then(|bytes| {
-        let parsed: Result<Envelope<Vec<wire::Volume>>, _> = serde_json::from_slice(&bytes);
-        parsed.map_err(|error| Error::Internal(error.to_string()))
-    });
-    match answered {
-        Ok(answer) => answer.metadata.unwrap_or_default(),
-        Err(error) => {
-            tracing::debug!(member = %member.name, %error, "a member did not report its unpacked images");
-            Vec::new()
-        }
-    }
+    let answered = call.api.forwarder.ask(&call.who, member.id, &path).await;
+    answered.and_then(|bytes| crate::forward::metadata(&bytes)).unwrap_or_else(|error| {
+        tracing::debug!(member = %member.name, %error, "a member did not report its unpacked images");
+        Vec::new()
+    })
 }

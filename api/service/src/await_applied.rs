@@ -1,0 +1,335 @@
+//! Responses to changes wait until the members have applied the change.
+//!
+//! ```text
+//!  committed --> pools, instances: what each member reports to the cluster
+//!           |--> networks, zones: each member is asked when it has applied this version of the state
+//!           |--> profiles: the owners of running guests that use it are asked the same
+//!           '--> networks on OVN: the leader is asked when the northbound database holds this version
+//!                  |-- applied everywhere ----------------> success
+//!                  |-- a member is offline or too slow ---> success, with a `Warning` header that names it
+//!                  '-- a member cannot apply it ----------> error with its reason; a new object is removed again, and
+//!                                                           the change of an instance taken back; others stay saved
+//! ```
+//! Members below [`LEVEL_9`] cannot be asked, so responses do not wait for them.
+
+mod instance;
+mod pool;
+mod profile;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::keys::bridge;
+use basalt_model::keys::member::CORE_DNS_ADDRESS;
+use basalt_model::level::LEVEL_9;
+use basalt_model::member::Member;
+use basalt_model::network::{Network, NetworkKind};
+use basalt_model::{Command, NetworkKey, NodeId, StateView, Version};
+use basalt_port::HostPart;
+use basalt_types::Map;
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::members::{Answer, Errors};
+use crate::outcome::{self, Outcome};
+use crate::pending::What;
+use crate::service::Service;
+
+/// Time that a response waits for members to apply a change to their networks, zones or guests.
+pub const LIMIT: Duration = Duration::from_secs(10);
+
+/// How often a response looks whether another member leads.
+const CHECK: Duration = Duration::from_millis(200);
+
+/// Members that have not applied a change yet, each with the reason.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Late(Vec<String>);
+
+impl Late {
+    fn add(&mut self, member: &Member, why: &str) {
+        self.0.push(format!("{} ({why})", member.name));
+    }
+
+    /// Names the members in a warning.
+    pub(crate) fn tell(&self, done: Outcome) -> Outcome {
+        let late = || format!("saved, but not yet applied on {}", self.0.join(", "));
+        outcome::warned(done, (!self.0.is_empty()).then(late))
+    }
+}
+
+impl Call {
+    /// Waits for the `creation` of an object that is in the state by now. If it fails, the object is pending again, with
+    /// what was set for each member.
+    ///
+    /// # Errors
+    /// That of `creation`.
+    pub(crate) async fn complete<T: Send + 'static>(
+        &self,
+        (what, name): (What, String),
+        creation: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let Some(waiting) = self.pending.take(what, &name) else { return creation.await };
+        let service = Arc::clone(&self.service);
+        to_the_end(&self.service, async move {
+            let created = creation.await;
+            // After any other error, the object exists.
+            if let Err(Error::Refused(_)) = &created {
+                service.pending.put_back(what, &name, waiting);
+            }
+            created
+        })
+        .await
+    }
+
+    /// Waits until every member has applied `version`, which created `network` or a part of it. Proposes `removal` if
+    /// one of them cannot set up the network.
+    ///
+    /// # Errors
+    /// A member cannot set up the network.
+    pub(crate) async fn network_created(
+        &self,
+        network: NetworkKey,
+        version: Version,
+        removal: Command,
+    ) -> Result<Late, Error> {
+        // Another client may delete the network right away.
+        let Some(kind) = self.latest().networks.get(&network).map(|network| network.kind) else {
+            return Ok(Late::default());
+        };
+        let call = self.clone();
+        to_the_end(&self.service, async move {
+            match call.networks_follow(version, &BTreeSet::from([network])).await {
+                Ok(late) => Ok(late),
+                Err(why) => {
+                    let (removed, error) = call.undo(removal, why).await;
+                    if let Some(version) = removed {
+                        // It is removed everywhere; the client learns what matters from the error.
+                        let _late = call.all_follow(part_with(kind), version).await;
+                    }
+                    Err(error)
+                }
+            }
+        })
+        .await
+    }
+
+    /// Waits until `version`, which deleted a network of this kind, is applied everywhere: while its bridge exists, it
+    /// would be listed as an interface of the host.
+    pub(crate) async fn network_deleted(&self, kind: NetworkKind, version: Version) -> Late {
+        self.all_follow(part_with(kind), version).await.1
+    }
+
+    /// Waits until every member has applied `version`, which changed `networks`.
+    ///
+    /// # Errors
+    /// A member cannot apply the change. The change stays saved, and the member keeps trying.
+    pub(crate) async fn networks_changed(
+        &self,
+        networks: impl IntoIterator<Item = NetworkKey>,
+        version: Version,
+    ) -> Result<Late, Error> {
+        // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
+        let saved = |why| Error::Internal(format!("saved, but cannot be applied: {why}"));
+        self.networks_follow(version, &networks.into_iter().collect()).await.map_err(saved)
+    }
+
+    /// Waits until every member that serves zones has applied `version`.
+    pub(crate) async fn zones_changed(&self, version: Version) -> Late {
+        self.all_follow(HostPart::Zones, version).await.1
+    }
+
+    /// Waits until this member has applied `version`.
+    ///
+    /// # Errors
+    /// Why it cannot apply anything at the moment.
+    pub async fn applied_here(&self, part: HostPart, version: Version) -> Answer {
+        let errors = self.ports.telemetry.await_applied(part, version).await.map_err(|error| error.to_string())?;
+        Ok(match part {
+            HostPart::Guests => profile::failures(&self.latest(), self.me()),
+            HostPart::Networks | HostPart::Zones | HostPart::Northbound => {
+                errors.into_iter().map(|(network, why)| (network.to_string(), why)).collect()
+            }
+        })
+    }
+
+    /// Returns the networks in `part` that a change of `networks` concerns, including those that use them as uplinks.
+    fn concerned(&self, part: HostPart, networks: &BTreeSet<NetworkKey>) -> BTreeSet<String> {
+        let changed = |network: &&Network| {
+            let uplink = || network.uplink().is_some_and(|uplink| networks.contains(&uplink));
+            part_with(network.kind) == part && (networks.contains(&network.id()) || uplink())
+        };
+        self.latest().networks.values().filter(changed).map(|network| network.id().to_string()).collect()
+    }
+
+    /// Removes an object that a member could not create. Returns the version that removed it, and the error for the
+    /// client.
+    async fn undo(&self, removal: Command, why: String) -> (Option<Version>, Error) {
+        match self.propose(removal).await {
+            Ok(removed) => (Some(removed.version), Error::Refused(why)),
+            Err(error) => (None, Error::Internal(format!("{why}; cannot undo the creation: {error}"))),
+        }
+    }
+
+    /// Waits until `version`, which changed `networks`, is applied everywhere. The error has the reasons of all
+    /// failures.
+    async fn networks_follow(&self, version: Version, networks: &BTreeSet<NetworkKey>) -> Result<Late, String> {
+        let (mut failures, mut late) = (Vec::new(), Late::default());
+        for part in [HostPart::Networks, HostPart::Northbound] {
+            let concerned = self.concerned(part, networks);
+            if concerned.is_empty() {
+                continue;
+            }
+            let (errors, slow) = self.all_follow(part, version).await;
+            late.0.extend(slow.0);
+            let view = self.latest();
+            for (node, errors) in errors {
+                let failed = errors.into_iter().filter(|(network, _)| concerned.contains(network));
+                failures.extend(failed.map(|(_, why)| match part {
+                    HostPart::Networks | HostPart::Zones | HostPart::Guests => told_by(&view, node, &why),
+                    // The same for all members.
+                    HostPart::Northbound => why,
+                }));
+            }
+        }
+        if failures.is_empty() { Ok(late) } else { Err(failures.join("; ")) }
+    }
+
+    /// Waits until every member that sets up `part` has applied `version` to it.
+    async fn all_follow(&self, part: HostPart, version: Version) -> (Vec<(NodeId, Errors)>, Late) {
+        match part {
+            HostPart::Networks | HostPart::Guests => self.members_follow(part, version, |_| true).await,
+            HostPart::Zones => {
+                let serves = |member: &Member| CORE_DNS_ADDRESS.text(&member.config).is_some();
+                self.members_follow(part, version, serves).await
+            }
+            HostPart::Northbound => self.leader_follows(version).await,
+        }
+    }
+
+    /// Waits until the members that `follows` selects have applied `version` to `part`.
+    async fn members_follow(
+        &self,
+        part: HostPart,
+        version: Version,
+        follows: impl Fn(&Member) -> bool,
+    ) -> (Vec<(NodeId, Errors)>, Late) {
+        let (me, view) = (self.me(), self.latest());
+        let concerned = view.members.values().filter(|member| follows(member) && self.can_ask(member));
+        let (online, offline): (Vec<&Member>, Vec<&Member>) =
+            concerned.partition(|member| member.id == me || view.online(member.id));
+        let asked = online.iter().map(|member| self.follows(member.id, part, version));
+        let answers = join_all(asked).await;
+        let (mut errors, mut late) = (Vec::new(), Late::default());
+        offline.into_iter().for_each(|member| late.add(member, "offline"));
+        for (member, answer) in online.into_iter().zip(answers) {
+            match answer {
+                Some(Ok(found)) => errors.push((member.id, found)),
+                Some(Err(why)) => late.add(member, &why),
+                None => late.add(member, "no answer"),
+            }
+        }
+        (errors, late)
+    }
+
+    /// Waits until the leader has written `version` to the northbound database. If another member takes over, that one
+    /// writes it.
+    async fn leader_follows(&self, version: Version) -> (Vec<(NodeId, Errors)>, Late) {
+        let leader = || self.tasks.cluster.standing().leader;
+        let view = self.latest();
+        let answered = async {
+            loop {
+                let Some(member) = leader().and_then(|node| view.members.get(&node)) else {
+                    sleep(CHECK).await;
+                    continue;
+                };
+                if !self.can_ask(member) {
+                    return (member, Ok(Errors::new()));
+                }
+                let replaced = async {
+                    while leader() == Some(member.id) {
+                        sleep(CHECK).await;
+                    }
+                };
+                tokio::select! {
+                    // A leader that does not answer may have failed: then another one takes over.
+                    Some(answer) = self.follows(member.id, HostPart::Northbound, version) => return (member, answer),
+                    () = replaced => {}
+                }
+            }
+        };
+        let (mut errors, mut late) = (Vec::new(), Late::default());
+        match timeout(LIMIT, answered).await {
+            Ok((member, Ok(found))) => errors.push((member.id, found)),
+            Ok((member, Err(why))) => late.add(member, &why),
+            Err(_) => late.0.push("OVN (no answer)".into()),
+        }
+        (errors, late)
+    }
+
+    /// Whether a member can report what it has applied. A request from another member is not forwarded again.
+    fn can_ask(&self, member: &Member) -> bool {
+        let reached = member.id == self.me() || !self.who.from_member;
+        reached && member.announced.feature_level >= LEVEL_9
+    }
+
+    /// Waits until a member has applied `version`; `None` if it does not answer in time.
+    async fn follows(&self, node: NodeId, part: HostPart, version: Version) -> Option<Answer> {
+        let waited = async {
+            if node == self.me() {
+                Ok(self.applied_here(part, version).await)
+            } else {
+                self.members.applied(&self.who, node, part, version).await
+            }
+        };
+        match timeout(LIMIT, waited).await {
+            Ok(Ok(answer)) => Some(answer),
+            Ok(Err(error)) => {
+                tracing::warn!(%node, %error, "cannot determine whether a member has applied a change");
+                None
+            }
+            Err(_) => None,
+        }
+    }
+}
+
+/// Returns the part that networks of this kind are set up in.
+fn part_with(kind: NetworkKind) -> HostPart {
+    match kind {
+        NetworkKind::Bridge | NetworkKind::Physical => HostPart::Networks,
+        NetworkKind::Ovn => HostPart::Northbound,
+    }
+}
+
+/// Whether members have to apply a change to an object, given its description and configuration before and after.
+/// Members ignore the description and the `user.*` keys, which all kinds of objects have. If nothing changes, the
+/// client may be retrying a change that could not be applied, and wants to know whether it is now in effect.
+pub(crate) fn concerns_hosts(before: (&str, &Map), after: (&str, &Map)) -> bool {
+    let used = |(key, _): &(&String, &String)| bridge::USER.rest(key).is_none();
+    before == after || before.1.iter().filter(used).ne(after.1.iter().filter(used))
+}
+
+/// Runs `work` to its end even if the client leaves: what a member cannot apply must not stay.
+pub(crate) async fn to_the_end<T: Send + 'static>(
+    service: &Service,
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    let (done, outcome) = oneshot::channel();
+    service.tasks.spawner.spawn("api change", async move {
+        // If the client has left, nobody needs the outcome.
+        let _ = done.send(work.await);
+    });
+    outcome.await.map_err(|_| Error::Unavailable("this member is shutting down".into()))?
+}
+
+/// Names the member in its error, unless it is the only one.
+fn told_by(view: &StateView, node: NodeId, why: &str) -> String {
+    match view.members.get(&node) {
+        Some(member) if view.members.len() > 1 => format!("member {}: {why}", member.name),
+        Some(_) | None => why.to_owned(),
+    }
+}

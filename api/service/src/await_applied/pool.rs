@@ -1,0 +1,75 @@
+//! New pools: each member reports to the cluster when it has opened them, or why it cannot.
+
+use std::time::Duration;
+
+use basalt_model::command::PoolCommand;
+use basalt_model::member::Member;
+use basalt_model::pool::{Pool, PoolStatus};
+use basalt_model::{Command, PoolName, StateView};
+use tokio::time::timeout;
+
+use super::{Late, to_the_end, told_by};
+use crate::call::Call;
+use crate::error::Error;
+use crate::service::Service;
+
+/// Time that a response waits for members to open a new pool, which they may have to create on a slow disk.
+const LIMIT: Duration = Duration::from_secs(60);
+
+impl Call {
+    /// Waits until every member has opened a new pool. Removes the pool if one of them cannot.
+    ///
+    /// # Errors
+    /// A member cannot open the pool.
+    pub(crate) async fn pool_created(&self, name: PoolName) -> Result<Late, Error> {
+        let call = self.clone();
+        to_the_end(&self.service, async move {
+            match opened(&call.service, &name).await {
+                Ok(late) => Ok(late),
+                Err(why) => Err(call.undo(Command::Pool(PoolCommand::Remove(name)), why).await.1),
+            }
+        })
+        .await
+    }
+}
+
+/// Waits until every member that is online has opened a pool. The error has the reasons of those that cannot.
+async fn opened(service: &Service, name: &PoolName) -> Result<Late, String> {
+    let mut view = service.latest();
+    let settled = async {
+        loop {
+            // Another client may delete the pool right away.
+            let Some(pool) = view.pools.get(name) else { return Ok(Late::default()) };
+            if let Some(why) = failure(&view, pool) {
+                return Err(why);
+            }
+            let missing = |member: &Member| view.online(member.id) && !pool.status.contains_key(&member.id);
+            if !view.members.values().any(missing) {
+                return Ok(unopened(&view, pool));
+            }
+            view = service.tasks.cluster.changed_since(view.version).await;
+        }
+    };
+    match timeout(LIMIT, settled).await {
+        Ok(outcome) => outcome,
+        Err(_) => Ok(view.pools.get(name).map(|pool| unopened(&view, pool)).unwrap_or_default()),
+    }
+}
+
+fn failure(view: &StateView, pool: &Pool) -> Option<String> {
+    let failed = pool.status.iter().filter_map(|(node, status)| match status {
+        PoolStatus::Failed { reason } => Some(told_by(view, *node, reason)),
+        PoolStatus::Ready { .. } => None,
+    });
+    let failed: Vec<String> = failed.collect();
+    (!failed.is_empty()).then(|| failed.join("; "))
+}
+
+/// Returns the members that have not reported on the pool.
+fn unopened(view: &StateView, pool: &Pool) -> Late {
+    let mut late = Late::default();
+    for member in view.members.values().filter(|member| !pool.status.contains_key(&member.id)) {
+        late.add(member, if view.online(member.id) { "no answer" } else { "offline" });
+    }
+    late
+}

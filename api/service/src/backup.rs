@@ -1,0 +1,297 @@
+//! Backups of instances and storage volumes, and the files that are made of them.
+//!
+//! ```text
+//!  POST …/backups       a record and a hidden snapshot ---.
+//!  GET  …/{b}/export    the file: made of it on the way to the client, so it takes no space here
+//!  POST …               [`receive`], [`restore`]: a file becomes an instance or a volume on the way in
+//! ```
+
+pub(crate) mod index;
+pub mod progress;
+pub(crate) mod restore;
+mod size;
+
+use basalt_model::backup::{Backup, Options};
+use basalt_model::command::BackupCommand;
+use basalt_model::image::Compression;
+use basalt_model::instance::Instance;
+use basalt_model::pool::{Pool, PoolKind};
+use basalt_model::volume::Volume;
+use basalt_model::{
+    BackupName, Command, InstanceId, ProjectName, SnapshotId, StateView, Timestamp, VolumeId, keys, restriction,
+};
+use basalt_port::backups::{Export, Pieces};
+use basalt_port::clock;
+use basalt_types::backup as wire;
+use basalt_types::backup_file::Index;
+use serde_json::Map;
+
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::{self, Outcome, Shown};
+use crate::{instance_resource, render, volume_resource, wait};
+
+/// Number of generated names to try if other requests take them first.
+const NAME_TRIES: usize = 20;
+
+/// Most things that a response names one by one, and the length of each. They are headers, and a file may hold any number.
+const TOLD: usize = 20;
+
+const TOLD_CHARS: usize = 300;
+
+/// Metadata key in which clients look for progress.
+const PROGRESS: &str = "create_backup_progress";
+
+/// What has backups.
+#[derive(Debug, Clone)]
+pub enum Owner {
+    Instance(Box<Instance>),
+    /// A storage volume that a user has made.
+    Volume(Box<Volume>),
+}
+
+impl Owner {
+    pub fn id(&self) -> VolumeId {
+        match self {
+            Owner::Instance(instance) => instance.id.into(),
+            Owner::Volume(volume) => volume.id,
+        }
+    }
+
+    pub fn project(&self) -> &ProjectName {
+        match self {
+            Owner::Instance(instance) => &instance.project,
+            Owner::Volume(volume) => &volume.project,
+        }
+    }
+
+    /// Returns its URL, without `?project=`.
+    fn url(&self) -> String {
+        match self {
+            Owner::Instance(instance) => format!("/1.0/instances/{}", instance.name),
+            Owner::Volume(volume) => volume_resource::url(volume),
+        }
+    }
+
+    fn pool(&self, view: &StateView) -> Result<Pool, Error> {
+        let name = match self {
+            Owner::Instance(instance) => view.root_pool(&instance.project, &instance.spec),
+            Owner::Volume(volume) => Some(volume.pool.clone()),
+        };
+        let pool = name.and_then(|name| view.pools.get(&name).cloned());
+        pool.ok_or_else(|| Error::NotFound("Storage pool".into()))
+    }
+
+    /// Whether no guest writes to the volume, nor is about to.
+    fn stands_still(&self, view: &StateView) -> bool {
+        match self {
+            Owner::Instance(instance) => !instance.may_run(),
+            Owner::Volume(volume) => view.instances_with(volume).all(|user| !user.may_run()),
+        }
+    }
+
+    /// Returns the parameters of an operation, which is in the project of the request: the client follows the events of that.
+    fn operation(&self, call: &Call, description: &'static str, name: &BackupName) -> New {
+        let resources = match self {
+            Owner::Instance(instance) => instance_resource::instance_resources(&instance.name),
+            Owner::Volume(_) => vec![("storage_volumes", self.url())],
+        };
+        New {
+            description,
+            project: call.project().ok(),
+            // Clients take the name of the new backup from here.
+            resources: resources.into_iter().chain([("backups", format!("/1.0/backups/{name}"))]).collect(),
+            ..New::default()
+        }
+    }
+
+    fn happened(&self, call: &Call, what: &str, name: &BackupName) {
+        let kind = match self {
+            Owner::Instance(_) => "instance",
+            Owner::Volume(_) => "storage-volume",
+        };
+        let url = format!("{}/backups/{name}", self.url());
+        call.happened(&format!("{kind}-backup-{what}"), url, Some(self.project()));
+    }
+}
+
+/// Describes what a backup is of, for whoever restores it elsewhere. `None` if that is gone.
+pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
+    let owner = match view.instances.get(&InstanceId(backup.volume.0)) {
+        Some(instance) => Owner::Instance(Box::new(instance.clone())),
+        None => Owner::Volume(Box::new(view.volumes.get(&backup.volume)?.clone())),
+    };
+    let pool = owner.pool(view).ok()?;
+    let mut index = index::of(view, &owner, backup, &pool).0;
+    // The location distinguishes volumes of the same name, even after they are deleted.
+    if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
+        && let Some(home) = view.members.get(&found.home)
+    {
+        described.location = home.name.to_string();
+    }
+    Some(index)
+}
+
+fn find(view: &StateView, owner: &Owner, name: &str) -> Result<Backup, Error> {
+    let mut ready = view.backups_of(owner.id()).filter(|backup| backup.is_ready() && !view.is_scheduled(backup));
+    let found = ready.find(|backup| backup.name.as_str() == name);
+    found.cloned().ok_or_else(|| Error::NotFound(format!("Backup {name:?}")))
+}
+
+pub fn get(call: &Call, owner: &Owner, name: &str) -> Shown<wire::Backup> {
+    outcome::shown(render::backup(&find(&call.view, owner, name)?))
+}
+
+pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
+    let project = call.view.projects.get(owner.project());
+    let key = &keys::project::RESTRICTED_BACKUPS;
+    if project.is_some_and(|project| restriction::blocks(project, key)) {
+        let project = owner.project().as_str();
+        return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow backups")));
+    }
+    refuse(wait::backup::lost_home(&call.view, owner.id()))?;
+    let pool = owner.pool(&call.view)?.kind;
+    let options = Options {
+        alone: body.instance_only || body.container_only || body.volume_only,
+        optimized: body.optimized_storage && has_streams(&owner, pool),
+        // Clients that give no name download the file at once.
+        in_place: body.name.is_empty() && !pool.copies_at_once() && owner.stands_still(&call.view),
+        compression: compression(&call, &owner, &body.compression_algorithm)?,
+    };
+    let expires_at = clock::parse(body.expires_at.as_deref().unwrap_or_default());
+    let expires_at = expires_at.map_err(|why| Error::invalid("expires_at", why))?;
+    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
+    let wanted = |name| {
+        let volume = owner.id();
+        Command::Backup(BackupCommand::Create { volume, id, name, options, at, expires_at })
+    };
+    let name = if body.name.is_empty() {
+        named(&call, &owner, wanted).await?
+    } else {
+        let name = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
+        call.propose(wanted(name.clone())).await?;
+        name
+    };
+    let new = owner.operation(&call, "Backing up", &name);
+    let operation = call.start(new, |call, handle| async move {
+        handle.progress(PROGRESS, "Taking a snapshot");
+        wait::backup::made(&call.tasks, owner.id(), id).await?;
+        owner.happened(&call, "created", &name);
+        Ok(Map::new())
+    });
+    let warning = (body.optimized_storage && !options.optimized)
+        .then(|| "the file is not optimized: only instances in Btrfs pools have an optimized format".to_owned());
+    outcome::warned(operation, warning)
+}
+
+/// Whether the pool has streams that LXD and Incus can read. Volumes of users are directories in theirs.
+fn has_streams(owner: &Owner, pool: PoolKind) -> bool {
+    matches!(owner, Owner::Instance(_)) && pool.has_common_streams()
+}
+
+/// Returns the compression in the request, or else that of the project, or else that of the cluster.
+fn compression(call: &Call, owner: &Owner, given: &str) -> Result<Compression, Error> {
+    let project = call.view.projects.get(owner.project());
+    let of_project = project.and_then(|project| keys::project::BACKUPS_COMPRESSION_ALGORITHM.of(&project.config));
+    let usual = || of_project.unwrap_or_else(|| keys::cluster::BACKUPS_COMPRESSION_ALGORITHM.of(&call.view.config));
+    let chosen = if given.is_empty() { usual() } else { given };
+    chosen.parse().map_err(|why| Error::invalid("compression_algorithm", format!("{chosen:?} {why}")))
+}
+
+/// Proposes the backup under the next free name.
+async fn named(call: &Call, owner: &Owner, wanted: impl Fn(BackupName) -> Command) -> Result<BackupName, Error> {
+    for _ in 0..NAME_TRIES {
+        let view = call.tasks.cluster.linearizable().await?;
+        let number = |backup: &Backup| backup.name.as_str().strip_prefix("backup")?.parse::<u32>().ok();
+        let last = view.backups_of(owner.id()).filter_map(number).max();
+        let name = BackupName::new(format!("backup{}", last.map_or(0, |last| u64::from(last) + 1)));
+        let name = name.map_err(|why| Error::invalid("name", why))?;
+        match call.propose(wanted(name.clone())).await {
+            Ok(_) => return Ok(name),
+            Err(Error::Conflict(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(Error::Unavailable("all generated backup names were already taken: specify a name".into()))
+}
+
+pub async fn rename(call: Call, owner: Owner, name: &str, body: wire::Rename) -> Outcome {
+    let found = find(&call.view, &owner, name)?;
+    let to = BackupName::new(body.name).map_err(|why| Error::invalid("name", why))?;
+    let rename = BackupCommand::Rename { volume: found.volume, id: found.id, name: to.clone() };
+    call.propose(Command::Backup(rename)).await?;
+    owner.happened(&call, "renamed", &to);
+    let new = owner.operation(&call, "Renaming backup", &to);
+    call.finished(new)
+}
+
+pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
+    let found = find(&call.view, &owner, name)?;
+    refuse(wait::backup::lost_home(&call.view, found.volume))?;
+    call.propose(Command::Backup(BackupCommand::Delete { volume: found.volume, id: found.id })).await?;
+    let new = owner.operation(&call, "Deleting backup", &found.name);
+    call.start(new, |call, _| async move {
+        wait::backup::gone(&call.tasks, found.volume, found.id).await?;
+        owner.happened(&call, "deleted", &found.name);
+        Ok(Map::new())
+    })
+}
+
+/// Returns a name for the file, and its content. This member owns the volume.
+pub async fn export(mut call: Call, owner: Owner, name: &str) -> Result<(String, Pieces), Error> {
+    if find(&call.view, &owner, name).is_err() {
+        // It may just have been made through another member.
+        call.confirm().await?;
+    }
+    let backup = find(&call.view, &owner, name)?;
+    let pool = owner.pool(&call.view)?;
+    let (index, snapshots) = index::of(&call.view, &owner, &backup, &pool);
+    let (name, proposed) = (backup.name.clone(), file_name(&index.name, backup.options.compression));
+    let file = call.ports.backups.export(Export { backup, pool: pool.name, index, snapshots }).await?;
+    owner.happened(&call, "retrieved", &name);
+    Ok((proposed, file))
+}
+
+/// Proposes a name for the file of an instance or a volume. Volumes may be called anything.
+fn file_name(of: &str, compression: Compression) -> String {
+    let fits = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
+    let name: String = of.chars().map(|char| if fits(char) { char } else { '_' }).collect();
+    let ending = match compression {
+        Compression::None => "tar",
+        Compression::Gzip => "tar.gz",
+        Compression::Bzip2 => "tar.bz2",
+        Compression::Zstd => "tar.zst",
+        Compression::Xz => "tar.xz",
+    };
+    format!("{name}.{ending}")
+}
+
+/// Says what of a foreign configuration was left out.
+pub(crate) fn told(mut left_out: Vec<String>) -> Vec<String> {
+    left_out.sort();
+    left_out.dedup();
+    let more = left_out.len().saturating_sub(TOLD);
+    left_out.truncate(TOLD);
+    left_out.extend((more > 0).then(|| format!("{more} more")));
+    let shown = |what: String| format!("left out: {}", what.chars().take(TOLD_CHARS).collect::<String>());
+    left_out.into_iter().map(shown).collect()
+}
+
+/// The moment in a foreign file; `NEVER` if it is no time.
+pub(crate) fn moment(text: &str) -> Timestamp {
+    clock::parse(text).unwrap_or(Timestamp::NEVER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_cannot_fill_the_headers_of_a_response() {
+        assert_eq!(told(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
+        let many = told((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
+        assert_eq!((many.len(), many[TOLD].as_str()), (TOLD + 1, "left out: 980 more"));
+        assert!(many.iter().all(|what| what.len() < 1000));
+    }
+}

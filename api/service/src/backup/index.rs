@@ -1,0 +1,166 @@
+//! The index of a backup file: what LXD, Incus and Basalt have to know to make an instance or a volume of it.
+
+use basalt_model::backup::{Backup, Subject};
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::keys::{instance, volume as keys};
+use basalt_model::pool::Pool;
+use basalt_model::snapshot::Snapshot;
+use basalt_model::volume::{Content, Volume, VolumeSnapshot};
+use basalt_model::{ProjectName, SnapshotId, StateView, Timestamp};
+use basalt_port::clock;
+use basalt_types::backup_file::{Config, Index};
+use basalt_types::operation::Status;
+use basalt_types::{Devices, Map, volume as wire};
+
+use super::Owner;
+use crate::render;
+
+/// Returns the index, and the snapshots in the file.
+pub(crate) fn of(view: &StateView, owner: &Owner, backup: &Backup, pool: &Pool) -> (Index, Vec<SnapshotId>) {
+    let is_part =
+        |created_at: Timestamp| !backup.options.alone && (created_at <= backup.created_at || backup.options.in_place);
+    let (config, ids) = describe(view, owner, &backup.subject, is_part);
+    let (name, kind) = match owner {
+        Owner::Instance(found) => (found.name.to_string(), found.spec.kind.as_str()),
+        Owner::Volume(found) => (found.name.to_string(), "custom"),
+    };
+    let pool_of = basalt_types::pool::Pool {
+        name: pool.name.to_string(),
+        driver: pool.kind.as_str().into(),
+        status: "Created".into(),
+        ..basalt_types::pool::Pool::default()
+    };
+    let index = Index {
+        name,
+        backend: pool.kind.as_str().into(),
+        pool: pool.name.to_string(),
+        snapshots: config.volume_snapshots.iter().map(|one| one.name.clone()).collect(),
+        optimized: false,
+        optimized_header: false,
+        kind: kind.into(),
+        config: Config { pool: Some(pool_of), ..config },
+    };
+    (index, ids)
+}
+
+/// Describes an instance or a volume as it was at the time of `subject`, for another server. Returns the snapshots that are
+/// described along: those whose time `is_part`, oldest first.
+pub(crate) fn describe(
+    view: &StateView,
+    owner: &Owner,
+    subject: &Subject,
+    is_part: impl Fn(Timestamp) -> bool,
+) -> (Config, Vec<SnapshotId>) {
+    match owner {
+        Owner::Instance(found) => {
+            let all = view.snapshots_of(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
+            let mut all: Vec<&Snapshot> = all.collect();
+            all.sort_by_key(|one| (one.created_at, one.id));
+            let spec = match subject {
+                Subject::Instance(spec) => spec.as_ref(),
+                Subject::Volume { .. } => &found.spec,
+            };
+            (of_instance(view, found, spec, &all), all.iter().map(|one| one.id).collect())
+        }
+        Owner::Volume(found) => {
+            let all = view.snapshots_of_volume(found.id).filter(|one| one.is_ready() && is_part(one.created_at));
+            let mut all: Vec<&VolumeSnapshot> = all.collect();
+            all.sort_by_key(|one| (one.created_at, one.id));
+            (of_volume(found, subject, &all), all.iter().map(|one| one.id).collect())
+        }
+    }
+}
+
+fn of_instance(view: &StateView, found: &Instance, spec: &Spec, snapshots: &[&Snapshot]) -> Config {
+    let then = Instance { spec: spec.clone(), ..found.clone() };
+    let mut container = render::instance(view, &then, false);
+    (container.status, container.status_code) = (Status::Stopped.as_str().into(), Status::Stopped.code());
+    container.config.retain(|key, _| is_portable(key));
+    container.expanded_config.retain(|key, _| is_portable(key));
+    add_root(view, &found.project, spec, &mut container.devices);
+    let content = match spec.kind {
+        basalt_model::instance::Kind::Container => Content::Files,
+        basalt_model::instance::Kind::VirtualMachine => Content::Block,
+    };
+    let of_snapshot = |one: &&Snapshot| {
+        let mut shown = render::snapshot(view, found, one);
+        shown.config.retain(|key, _| is_portable(key));
+        shown.expanded_config.retain(|key, _| is_portable(key));
+        add_root(view, &found.project, &one.spec, &mut shown.devices);
+        shown
+    };
+    let of_its_volume = |one: &&Snapshot| wire::Snapshot {
+        name: one.name.to_string(),
+        content_type: content.as_str().into(),
+        created_at: clock::text(one.created_at),
+        expires_at: Some(clock::text(one.expires_at)),
+        ..wire::Snapshot::default()
+    };
+    let volume = wire::Volume {
+        name: container.name.clone(),
+        kind: container.kind.clone(),
+        content_type: content.as_str().into(),
+        location: "none".into(),
+        project: container.project.clone(),
+        created_at: container.created_at.clone(),
+        ..wire::Volume::default()
+    };
+    Config {
+        container: Some(container),
+        snapshots: snapshots.iter().map(of_snapshot).collect(),
+        pool: None,
+        volume: Some(volume),
+        volume_snapshots: snapshots.iter().map(of_its_volume).collect(),
+    }
+}
+
+/// Whether another server accepts a key. LXD refuses an instance with a volatile key that it does not know.
+fn is_portable(key: &str) -> bool {
+    let known = [
+        instance::VOLATILE_BASE_IMAGE.name(),
+        instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name(),
+        instance::VOLATILE_UUID.name(),
+    ];
+    instance::VOLATILE.rest(key).is_none() || instance::VOLATILE_HWADDR.rest(key).is_some() || known.contains(&key)
+}
+
+/// Adds the root disk, if it comes from a profile: LXD and Incus look for it in the instance itself.
+fn add_root(view: &StateView, project: &ProjectName, spec: &Spec, devices: &mut Devices) {
+    if let Some((name, root)) = view.root_device(project, spec) {
+        devices.entry(name).or_insert(root);
+    }
+}
+
+fn of_volume(found: &Volume, subject: &Subject, snapshots: &[&VolumeSnapshot]) -> Config {
+    let (description, config) = match subject {
+        Subject::Volume { description, config } => (description, config),
+        Subject::Instance(_) => (&found.description, &found.config),
+    };
+    let volume = wire::Volume {
+        name: found.name.to_string(),
+        kind: "custom".into(),
+        content_type: found.content.as_str().into(),
+        description: description.clone(),
+        config: without_initial(config),
+        used_by: Vec::new(),
+        location: "none".into(),
+        project: found.project.to_string(),
+        created_at: clock::text(found.created_at),
+    };
+    let of_snapshot = |one: &&VolumeSnapshot| wire::Snapshot {
+        name: one.name.to_string(),
+        description: one.description.clone(),
+        content_type: found.content.as_str().into(),
+        config: without_initial(&one.config),
+        created_at: clock::text(one.created_at),
+        expires_at: Some(clock::text(one.expires_at)),
+    };
+    let volume_snapshots = snapshots.iter().map(of_snapshot).collect();
+    Config { volume: Some(volume), volume_snapshots, ..Config::default() }
+}
+
+/// Leaves out the keys that only the creation of an empty file system reads. LXD does not know them.
+fn without_initial(config: &Map) -> Map {
+    let initial = [keys::INITIAL_GID.name(), keys::INITIAL_MODE.name(), keys::INITIAL_UID.name()];
+    config.iter().filter(|(key, _)| !initial.contains(&key.as_str())).map(|(k, v)| (k.clone(), v.clone())).collect()
+}

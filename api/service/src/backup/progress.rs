@@ -1,0 +1,38 @@
+//! Receives a backup file in the body of a request, and hands it on as it arrives.
+//!
+//! ```text
+//!  body --pass--> channel --> open: the index --> handler: checks, makes the record --> the agent makes the volume of the rest
+//! ```
+//! The response ends the body, so it comes last: when the operation is over.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::operation::Handle;
+
+/// Time between two progress reports.
+const TELL: Duration = Duration::from_millis(500);
+
+/// Metadata key in which clients look for progress.
+pub(crate) const PROGRESS: &str = "create_from_backup_progress";
+
+/// Counts the bytes that have arrived.
+#[derive(Debug, Clone, Default)]
+pub struct Arrived(pub Arc<AtomicU64>);
+
+impl Arrived {
+    /// Performs the `work` of an operation on the file, and reports progress.
+    pub(crate) async fn told<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                done = &mut work => return done,
+                () = tokio::time::sleep(TELL) => {
+                    let bytes = self.0.load(Ordering::Relaxed);
+                    handle.progress(PROGRESS, format!("Unpacking: {:.2}MB", bytes as f64 / 1e6));
+                }
+            }
+        }
+    }
+}

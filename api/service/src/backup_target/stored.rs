@@ -1,0 +1,125 @@
+//! Backups in a target: made now, listed, restored, and removed.
+
+use basalt_model::command::BackupTargetCommand;
+use basalt_model::{Command, SnapshotId, StateView, Timestamp, VolumeId};
+use basalt_port::backup_targets::{Stored, StoredSeries};
+use basalt_port::clock;
+use basalt_types::backup_file::Index;
+use basalt_types::backup_target as wire;
+use serde_json::Map;
+
+use super::{ROOT, find, url};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::instance::import::{self, owner};
+use crate::instance::new_instance;
+use crate::operation::New;
+use crate::outcome::{self, Listed, Outcome};
+use crate::volume::find::named;
+use crate::volume::import::checked;
+use crate::{volume_resource, wait};
+
+/// Returns the member that has the storage volume of a series, or else had it at its last backup. Empty for an instance, and if
+/// the backup does not say.
+fn location(view: &StateView, series: &StoredSeries) -> String {
+    let mut sources = view.series.iter().filter(|(_, known)| known.id == series.id).map(|((volume, _), _)| volume);
+    let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
+    let now = volume.and_then(|volume| view.members.get(&volume.home)).map(|member| member.name.to_string());
+    let then = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
+    now.or_else(|| then().filter(|member| member != "none")).unwrap_or_default()
+}
+
+/// Returns the backups with their times.
+fn show(view: &StateView, series: &StoredSeries) -> Vec<(Timestamp, wire::StoredBackup)> {
+    let Index { name, pool, kind, config, .. } = &series.index;
+    let project = match (&config.container, &config.volume) {
+        (Some(instance), _) => instance.project.as_str(),
+        (None, Some(volume)) => volume.project.as_str(),
+        (None, None) => "",
+    };
+    let location = location(view, series);
+    let shown = |backup: &Stored| wire::StoredBackup {
+        id: backup.id.clone(),
+        series: series.id.to_string(),
+        location: location.clone(),
+        name: name.clone(),
+        project: project.to_owned(),
+        kind: kind.clone(),
+        pool: pool.clone(),
+        created_at: clock::text(backup.created_at),
+        size: backup.size,
+        incremental: backup.incremental,
+    };
+    series.backups.iter().map(|backup| (backup.created_at, shown(backup))).collect()
+}
+
+pub async fn list(call: Call, name: String) -> Listed<wire::StoredBackup> {
+    let backup_target = find(&call, &name)?;
+    let all = call.ports.backup_targets.list(&backup_target.name).await?;
+    let mut all: Vec<(Timestamp, wire::StoredBackup)> =
+        all.iter().flat_map(|series| show(&call.view, series)).collect();
+    all.sort_by_key(|(created_at, _)| *created_at);
+    Ok(all.into_iter().map(|(_, shown)| (format!("{ROOT}/{name}/backups/{}", shown.id), shown)).collect())
+}
+
+/// Returns the volume of an instance or a user, with its URL.
+fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
+    if body.pool.is_empty() {
+        let found = call.instance(&body.name)?;
+        return Ok((found.id.into(), format!("/1.0/instances/{}", found.name)));
+    }
+    call.other_target()?;
+    let (pool, project) = (call.pool(&body.pool)?, call.project()?);
+    let found = named(&call.view, (&pool.name, &project), &body.name, call.target())?;
+    Ok((found.id, volume_resource::url(found)))
+}
+
+pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
+    let backup_target = find(&call, &name)?.name;
+    let (volume, source) = source(&call, &body)?;
+    refuse(wait::backup::lost_home(&call.view, volume))?;
+    let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
+    call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
+        backup_target: backup_target.clone(),
+        volume,
+        id,
+        at,
+    }))
+    .await?;
+    let new = New {
+        description: "Backing up",
+        project: call.project().ok(),
+        resources: vec![("backup_targets", url(&backup_target)), ("sources", source)],
+        ..New::default()
+    };
+    call.start(new, |call, _| async move {
+        wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
+        Ok(Map::new())
+    })
+}
+
+/// The member that handles the request owns what is restored, so the whole request is forwarded if that should be
+/// another member.
+pub async fn restore(call: Call, name: String, backup: String, body: wire::RestorePost) -> Outcome {
+    let backup_target = find(&call, &name)?;
+    let project = call.project()?;
+    let target = new_instance::target(&call, &project)?;
+    let home = owner::choose(&call, &project, &target)?;
+    call.on(home)?;
+    let wire::RestorePost { name, pool } = body;
+    let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
+    let is_instance = file.index().config.container.is_some();
+    let (restore, warnings) = if is_instance {
+        import::checked(&call, import::Wanted { project, target, name, pool }, file)?
+    } else {
+        let pool = import::pool(&call.view, &project, &pool, file.index())?;
+        checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?
+    };
+    outcome::warned(outcome::started(&restore.start(call, None).await?), warnings)
+}
+
+pub async fn delete(call: Call, name: String, backup: String) -> Outcome {
+    let backup_target = find(&call, &name)?;
+    call.ports.backup_targets.remove(&backup_target.name, &backup).await?;
+    outcome::done()
+}

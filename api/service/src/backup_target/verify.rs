@@ -1,0 +1,218 @@
+//! `POST …/verify`: restores a backup into a throw-away instance or volume, and records whether that worked.
+//!
+//! ```text
+//!  choose --> restore, compared with what was saved --> start: without network and profiles --> runs? --> delete --> Verified
+//! ```
+//! What is made is marked with the number of this member, which deletes it when it starts again after a crash. If this
+//! member is lost, the leader does.
+
+use std::time::Duration;
+
+use basalt_model::backup_target::{BackupTarget, Verified};
+use basalt_model::command::{BackupTargetCommand, InstanceCommand, VolumeCommand};
+use basalt_model::instance::{Instance, Intent, Phase, StopMode};
+use basalt_model::keys::{disk, instance, volume as volume_keys};
+use basalt_model::target::Target;
+use basalt_model::{Command, InstanceId, ProjectName};
+use basalt_port::backup_targets::{Stored, StoredSeries};
+use basalt_port::backups::BackupFile;
+use basalt_port::clock;
+use basalt_types::backup_file::Index;
+use basalt_types::backup_target as wire;
+use serde_json::Map;
+
+use super::{find, url};
+use crate::backup::restore::{Record, Restore};
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance::import::{self, owner};
+use crate::instance::new_instance;
+use crate::operation::{Handle, New};
+use crate::outcome::Outcome;
+use crate::volume::import::record;
+use crate::wait;
+
+/// How long a guest has to run: one that cannot boot ends at once.
+const TRIAL: Duration = Duration::from_secs(5);
+
+/// The member that answers restores the backup, so another one gets the whole request.
+pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
+    let backup_target = find(&call, &name)?;
+    let project = ProjectName::default_project();
+    let home = owner::choose(&call, &project, &new_instance::target(&call, &project)?)?;
+    call.on(home)?;
+    let new = New {
+        description: "Verifying backup",
+        resources: vec![("backup_targets", url(&backup_target.name))],
+        ..New::default()
+    };
+    call.start(new, |call, handle| async move {
+        let (what, outcome) = match call.ports.backup_targets.list(&backup_target.name).await {
+            Ok(all) => {
+                let found = choose(&all, &body.backup).ok_or_else(|| match body.backup.as_str() {
+                    "" => Error::Refused(format!("the target {} has no backups yet", backup_target.name)),
+                    _ => Error::NotFound("Backup".into()),
+                })?;
+                let what = format!("{} of {}", found.0.index.name, clock::text(found.1.created_at));
+                (what, attempt(&call, (&backup_target, &found.1.id), &body.pool, &handle).await)
+            }
+            Err(error) => ("any backup".to_owned(), Err(error.into())),
+        };
+        let failed = outcome.as_ref().err().map(ToString::to_string);
+        let verified = Verified { at: clock::now(), what, failed };
+        call.propose(Command::BackupTarget(BackupTargetCommand::Verified {
+            backup_target: backup_target.name.clone(),
+            verified,
+        }))
+        .await?;
+        outcome.map(|()| Map::new())
+    })
+}
+
+/// Returns the backup with this id, or else the newest one of a random series: over time, all series are covered.
+fn choose<'a>(all: &'a [StoredSeries], wanted: &str) -> Option<(&'a StoredSeries, &'a Stored)> {
+    if wanted.is_empty() {
+        let random = uuid::Uuid::new_v4().as_u64_pair().1;
+        let chosen = all.get(usize::try_from(random % all.len().max(1) as u64).ok()?)?;
+        return Some((chosen, chosen.backups.last()?));
+    }
+    all.iter().find_map(|series| Some((series, series.backups.iter().find(|backup| backup.id == wanted)?)))
+}
+
+async fn attempt(
+    call: &Call,
+    (backup_target, id): (&BackupTarget, &str),
+    pool: &str,
+    handle: &Handle,
+) -> Result<(), Error> {
+    let file = call.ports.backup_targets.open(&backup_target.name, id, true).await?;
+    let is_instance = file.index().config.container.is_some();
+    if is_instance { try_instance(call, file, pool, handle).await } else { try_volume(call, file, pool, handle).await }
+}
+
+fn throwaway_name() -> String {
+    format!("verify-{}", &uuid::Uuid::new_v4().simple().to_string()[..8])
+}
+
+async fn try_instance(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
+    let wanted = import::Wanted {
+        project: ProjectName::default_project(),
+        target: Target::Any,
+        name: throwaway_name(),
+        pool: pool.to_owned(),
+    };
+    let (mut made, snapshots, _) = import::record(call, wanted, &bare(file.index()))?;
+    made.spec.config.insert(instance::VOLATILE_VERIFIES.to_string(), call.me().to_string());
+    let id = made.id;
+    Restore { record: Record::Instance(Box::new(made), snapshots), file }.run(call, handle).await?;
+    let outcome = runs(call, id).await;
+    let request = ask(call, id, Intent::Deleted).await?;
+    wait::gone(&call.tasks, id, request).await?;
+    outcome
+}
+
+/// Leaves out what the instance does not need for a trial, and what would reach others: networks, other disks, schedules.
+fn bare(index: &Index) -> Index {
+    let mut bare = index.clone();
+    let Some(found) = &mut bare.config.container else { return bare };
+    let is_root = |device: &basalt_types::Map| disk::PATH.text(device) == Some("/");
+    found.devices.retain(|_, device| is_root(device));
+    found.expanded_devices.retain(|_, device| is_root(device));
+    // Guests may need what their profiles say.
+    found.config = std::mem::take(&mut found.expanded_config);
+    found.profiles.clear();
+    found.ephemeral = false;
+    let unwanted = [
+        instance::BACKUPS_SCHEDULE.name(),
+        instance::BACKUPS_TARGET.name(),
+        instance::BOOT_AUTORESTART.name(),
+        instance::BOOT_AUTOSTART.name(),
+        instance::REPLICATION_TARGETS.name(),
+        instance::SECURITY_PROTECTION_DELETE.name(),
+        instance::SNAPSHOTS_SCHEDULE.name(),
+    ];
+    found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
+    bare
+}
+
+/// Starts the instance, and checks that it keeps running.
+async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
+    let request = ask(call, id, Intent::Running).await?;
+    wait::settled(&call.tasks, id, request, Phase::Running).await?;
+    tokio::time::sleep(TRIAL).await;
+    if call.latest().instances.get(&id).is_some_and(Instance::runs) {
+        Ok(())
+    } else {
+        Err(Error::Refused("it was restored, but stopped immediately after starting".into()))
+    }
+}
+
+/// Returns the number of the request.
+async fn ask(call: &Call, id: InstanceId, intent: Intent) -> Result<u64, Error> {
+    let stop = StopMode { force: true, timeout_secs: None };
+    let set = InstanceCommand::SetRun { id, intent, restart: false, stop, at: clock::now() };
+    call.propose(Command::Instance(set)).await?;
+    Ok(call.latest().instances.get(&id).map_or(0, |instance| instance.run.request))
+}
+
+async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
+    let pool = import::pool(&call.view, &ProjectName::default_project(), pool, file.index())?;
+    let pool = call.pool(pool.as_str())?;
+    let mut bare = file.index().clone();
+    if let Some(found) = &mut bare.config.volume {
+        let unwanted = [
+            volume_keys::BACKUPS_SCHEDULE.name(),
+            volume_keys::BACKUPS_TARGET.name(),
+            volume_keys::SNAPSHOTS_SCHEDULE.name(),
+        ];
+        found.config.retain(|key, _| !unwanted.contains(&key.as_str()));
+    }
+    let (mut made, snapshots, _) = record(call, &pool, &throwaway_name(), &bare)?;
+    made.config.insert(volume_keys::VOLATILE_VERIFIES.to_string(), call.me().to_string());
+    let id = made.id;
+    Restore { record: Record::Volume(Box::new(made), snapshots), file }.run(call, handle).await?;
+    call.propose(Command::Volume(VolumeCommand::Delete { id })).await?;
+    wait::volume::gone(&call.tasks, id).await
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::Timestamp;
+    use basalt_model::testing::map;
+    use basalt_types::instance::Instance;
+
+    use super::*;
+
+    #[test]
+    fn the_newest_one_is_tried_unless_another_is_named() {
+        let stored = |id: &str| Stored { id: id.into(), created_at: Timestamp(1), size: 1, incremental: false };
+        let id = basalt_model::VolumeId(uuid::Uuid::nil());
+        let series = |ids: [&str; 2]| StoredSeries { id, index: Index::default(), backups: ids.map(stored).into() };
+        let all = [series(["a1", "a2"]), series(["b1", "b2"])];
+        let of = |wanted: &str| choose(&all, wanted).map(|(_, found)| found.id.as_str());
+        for _ in 0..20 {
+            assert!(["a2", "b2"].contains(&of("").unwrap()));
+        }
+        assert_eq!((of("b1"), of("c1")), (Some("b1"), None));
+        assert!(choose(&[], "").is_none());
+    }
+
+    #[test]
+    fn a_trial_reaches_nobody() {
+        let device = |pairs: &[(&str, &str)]| map(pairs);
+        let root = device(&[("type", "disk"), ("path", "/"), ("pool", "default")]);
+        let nic = device(&[("type", "nic"), ("network", "br0")]);
+        let container = Instance {
+            expanded_devices: [("root".into(), root.clone()), ("eth0".into(), nic)].into(),
+            expanded_config: map(&[("security.nesting", "true"), ("backups.target", "nas")]),
+            profiles: vec!["default".into()],
+            ..Instance::default()
+        };
+        let mut index = Index::default();
+        index.config.container = Some(container);
+        let found = bare(&index).config.container.unwrap();
+        assert_eq!(found.expanded_devices, [("root".to_owned(), root)].into());
+        assert_eq!(found.config, map(&[("security.nesting", "true")]));
+        assert!(found.profiles.is_empty());
+    }
+}

@@ -1,0 +1,157 @@
+//! The cluster as a whole: create, join, leave.
+
+mod evacuation;
+mod fence;
+pub mod group;
+pub mod member;
+pub mod rebalance;
+
+use std::net::SocketAddr;
+
+use basalt_model::command::ClusterCommand;
+use basalt_model::{Command, Fingerprint, MemberName};
+use basalt_port::{Bootstrap, JoinTicket};
+use basalt_types::cluster::{Certificate, Cluster, JoinToken, Put};
+use serde_json::Map;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::New;
+use crate::outcome::{self, Outcome, Shown};
+use crate::{bootstrap, etag, token};
+
+pub async fn get(call: Call) -> Shown<Cluster> {
+    let cluster = Cluster {
+        server_name: if call.view.initialised() { call.my_name() } else { String::new() },
+        enabled: call.view.initialised(),
+        member_config: Vec::new(),
+    };
+    let etag = etag::of(&cluster);
+    outcome::tagged(cluster, &etag)
+}
+
+pub async fn put(call: Call, body: Put) -> Outcome {
+    if !body.enabled {
+        return leave(call).await;
+    }
+    let token = [&body.cluster_token, &body.cluster_password].into_iter().find(|t| !t.is_empty()).cloned();
+    if call.view.initialised() {
+        return match token {
+            // A single node is already a cluster, so enabling clustering on it changes nothing.
+            None => call.finished(new("Creating cluster")),
+            Some(_) => Err(Error::Refused("This server is already part of a cluster".into())),
+        };
+    }
+    let ticket = token.map(|text| ticket(&text)).transpose()?;
+    let given = match (&ticket, body.server_name.is_empty()) {
+        (Some(ticket), true) => ticket.name.to_string(),
+        (Some(_) | None, _) => body.server_name,
+    };
+    let name = MemberName::new(given).map_err(|e| Error::invalid("server_name", e))?;
+    if let Some(ticket) = &ticket
+        && ticket.name != name
+    {
+        return Err(Error::invalid("server_name", format!("the token was made for {}", ticket.name)));
+    }
+    let given = [body.server_address, body.cluster_address].into_iter().find(|address| !address.is_empty());
+    let listen = call.ports.listen;
+    let api_address = match (given, &ticket) {
+        (Some(given), _) => given,
+        (None, None) => bootstrap::address(listen),
+        (None, Some(_)) => reachable(listen, bootstrap::address(listen))?,
+    };
+    let wanted = Bootstrap { name, api_address };
+    match ticket {
+        None => call.start(new("Creating cluster"), |call, _| async move {
+            call.ports.membership.bootstrap(wanted).await?;
+            call.happened("cluster-enabled", "/1.0/cluster".into(), None);
+            Ok(Map::new())
+        }),
+        Some(ticket) => call.start(new("Joining cluster"), |call, _| async move {
+            call.ports.membership.join(ticket, wanted).await?;
+            Ok(Map::new())
+        }),
+    }
+}
+
+fn new(description: &'static str) -> New {
+    New { description, ..New::default() }
+}
+
+/// Checks the address that this host has detected for itself before it joins a cluster.
+///
+/// # Errors
+/// The other members could not reach it there.
+fn reachable(listen: SocketAddr, own: String) -> Result<String, Error> {
+    let loopback = own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_loopback());
+    if listen.ip().is_unspecified() && loopback {
+        Err(Error::invalid(
+            "server_address",
+            "is missing: specify an address at which other members can reach this one",
+        ))
+    } else {
+        Ok(own)
+    }
+}
+
+fn ticket(text: &str) -> Result<JoinTicket, Error> {
+    let bad = || Error::invalid("cluster_token", "is not a join token");
+    let token: JoinToken = token::decode(text).ok_or_else(bad)?;
+    token::split_secret(&token.secret).ok_or_else(bad)?;
+    if token.addresses.is_empty() || token.addresses.len() > 5 {
+        return Err(Error::invalid("cluster_token", "must contain one to five member addresses"));
+    }
+    Ok(JoinTicket {
+        name: MemberName::new(token.server_name).map_err(|e| Error::invalid("cluster_token", e))?,
+        fingerprint: Fingerprint::new(token.fingerprint).map_err(|e| Error::invalid("cluster_token", e))?,
+        addresses: token.addresses,
+        secret: token.secret,
+    })
+}
+
+async fn leave(call: Call) -> Outcome {
+    if !call.view.initialised() {
+        return Err(Error::NotInitialised);
+    }
+    if call.view.members.len() == 1 {
+        return Err(Error::Refused("the last member cannot leave its cluster".into()));
+    }
+    call.start(new("Leaving cluster"), |call, _| async move {
+        call.ports.membership.remove(call.me(), false).await?;
+        Ok(Map::new())
+    })
+}
+
+/// Replaces the certificate that every member presents to clients. One log entry holds both certificate and key, so
+/// members present either the old or the new certificate, each with the matching key. `serves` checks the pair.
+pub async fn certificate<E: ToString>(
+    call: Call,
+    body: Certificate,
+    serves: fn(&str, &str) -> Result<(), E>,
+) -> Outcome {
+    let (certificate, key) = (body.cluster_certificate, body.cluster_certificate_key);
+    for (field, text) in [("cluster_certificate", &certificate), ("cluster_certificate_key", &key)] {
+        if text.is_empty() {
+            return Err(Error::invalid(field, "is missing"));
+        }
+    }
+    let der = token::pem_der(&certificate).ok_or_else(|| Error::invalid("cluster_certificate", "is not PEM"))?;
+    crate::identity::check_certificate(&der).map_err(|why| Error::invalid("cluster_certificate", why))?;
+    serves(&certificate, &key).map_err(|why| Error::invalid("cluster_certificate_key", why))?;
+    call.propose(Command::Cluster(ClusterCommand::SetApiCertificate { certificate, key })).await?;
+    call.happened("cluster-certificate-updated", "/1.0/cluster/certificate".into(), None);
+    outcome::done()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn others_must_reach_a_host_that_joins() {
+        let checked = |listen: &str, own: &str| reachable(listen.parse().unwrap(), own.to_owned());
+        assert!(checked("[::]:8443", "127.0.0.1:8443").unwrap_err().to_string().starts_with("server_address: "));
+        assert_eq!(checked("[::]:8443", "10.0.0.1:8443").unwrap(), "10.0.0.1:8443");
+        assert_eq!(checked("127.0.0.2:8443", "127.0.0.2:8443").unwrap(), "127.0.0.2:8443");
+    }
+}

@@ -1,0 +1,109 @@
+//! Evacuation of a member for maintenance, and its restore.
+//!
+//! The order is stored in the replicated state, and the leader executes it (see `basalt_model::evacuation`). This
+//! operation only monitors it: if its member or the leader dies, the order is still executed.
+
+mod events;
+
+use basalt_model::Command;
+use basalt_model::command::MemberCommand;
+use basalt_model::evacuation::{Mode, Order, Task};
+use basalt_model::member::{Health, Member};
+use basalt_port::clock;
+use basalt_scheduler::{Forecast, Guest};
+use basalt_types::cluster::MemberStatePost;
+use basalt_types::migration as wire;
+use serde_json::Map;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::New;
+use crate::outcome::{self, Outcome, Shown};
+use crate::{render, wait};
+
+/// Executes the requested action as an operation.
+///
+/// # Errors
+/// The action or the mode is unknown or impossible, or the member is offline.
+pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> Outcome {
+    let mode = mode(&body.mode)?;
+    let (task, description, event) = match body.action.as_str() {
+        "evacuate" => (Task::Evacuate(mode), "Evacuating cluster member", "cluster-member-evacuated"),
+        "restore" => (Task::Restore, "Restoring cluster member", "cluster-member-restored"),
+        "" => return Err(Error::invalid("action", "is missing: evacuate, restore or fence")),
+        other => return Err(Error::invalid("action", format!("{other:?} is not one of evacuate, restore, fence"))),
+    };
+    reachable(&member)?;
+    let order = Order { task, at: clock::now() };
+    call.propose(Command::Member(MemberCommand::Order { id: member.id, order })).await?;
+    let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
+    let new = New { description, resources, ..New::default() };
+    call.start(new, move |call, handle| async move {
+        let work = wait::carried_out(&call.tasks, member.id, order, &handle);
+        events::announcing(&call, member.id, work).await?;
+        call.happened(event, format!("/1.0/cluster/members/{}", member.name), None);
+        Ok(Map::new())
+    })
+}
+
+/// Returns what an evacuation or a restore would do to each instance of the member.
+///
+/// # Errors
+/// It would be refused, or another action is given.
+pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> Shown<Vec<wire::Plan>> {
+    let mode = mode(&body.mode)?;
+    let returns = match body.action.as_str() {
+        "" | "evacuate" => false,
+        "restore" => true,
+        _ => return Err(Error::invalid("action", "only evacuate, restore and fence have a plan")),
+    };
+    reachable(&member)?;
+    let forecast = if returns {
+        basalt_scheduler::forecast_return(&call.view, member.id)
+    } else {
+        basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode)
+    };
+    let live = call.ports.telemetry.live().await;
+    let plan = |told: Forecast| {
+        let instance = call.view.instances.get(&told.id)?;
+        let known = render::plan(&call.view, instance, &live);
+        let known = match told.guest {
+            Guest::RunsOn if told.to.is_some() => render::on_its_way(known, instance, &live),
+            Guest::RunsOn => wire::Plan { guest: wire::Guest::Runs, ..known },
+            Guest::Stops => wire::Plan { guest: wire::Guest::Stops, ..known },
+            Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
+        };
+        let to = told.to.map_or_else(String::new, |to| render::member(&call.view, Some(to)));
+        Some(wire::Plan { to, obstacles: told.why.into_iter().collect(), ..known })
+    };
+    outcome::shown(forecast.into_iter().filter_map(plan).collect::<Vec<_>>())
+}
+
+fn reachable(member: &Member) -> Result<(), Error> {
+    match member.health {
+        Health::Online => Ok(()),
+        Health::Offline { .. } => Err(Error::Refused(format!(
+            "member {} is offline: its instances cannot be started or stopped",
+            member.name
+        ))),
+    }
+}
+
+fn mode(text: &str) -> Result<Mode, Error> {
+    Ok(match text {
+        "" | "auto" => Mode::Own,
+        "migrate" => Mode::Migrate,
+        "stop" => Mode::Stop,
+        "force-stop" => Mode::Force,
+        "live-migrate" | "stateful-stop" => {
+            return Err(Error::invalid(
+                "mode",
+                format!("{text} is not supported: with migrate, virtual machines keep running"),
+            ));
+        }
+        other => {
+            let why = format!("{other:?} is not one of auto, migrate, stop, force-stop");
+            return Err(Error::invalid("mode", why));
+        }
+    })
+}

@@ -1,0 +1,81 @@
+//! Lifecycle events of the instances that an evacuation or a restore moves, stops and starts.
+
+use std::collections::BTreeMap;
+
+use basalt_model::instance::Instance;
+use basalt_model::{Epoch, InstanceId, NodeId, StateView};
+
+use crate::call::Call;
+
+/// An owner with its epoch.
+type Home = (NodeId, Epoch);
+
+/// The owner of each instance, and whether its guest runs there or is about to.
+type Seen = BTreeMap<InstanceId, (Home, bool)>;
+
+/// Waits for `end`. Meanwhile, listeners hear what happens to the instances that are on `member` or belong there.
+pub(crate) async fn announcing<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
+    let mut view = call.view.clone();
+    let is_concerned = |instance: &&Instance| {
+        let belongs = instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
+        belongs || instance.placement.home().is_some_and(|(home, _)| home == member)
+    };
+    let concerned = view.instances.values().filter(is_concerned);
+    let mut seen: Seen = concerned.filter_map(|instance| Some((instance.id, look(instance)?))).collect();
+    tokio::pin!(end);
+    loop {
+        tokio::select! {
+            ended = &mut end => {
+                tell(call, &call.latest(), &mut seen);
+                return ended;
+            }
+            next = call.tasks.cluster.changed_since(view.version) => view = next,
+        }
+        tell(call, &view, &mut seen);
+    }
+}
+
+fn look(instance: &Instance) -> Option<(Home, bool)> {
+    Some((instance.placement.home()?, instance.may_run()))
+}
+
+/// Whether the instance has been moved from one member to another. A failover is not a move: the leader reports it.
+fn is_moved(instance: &Instance, (from, epoch): Home, (to, _): Home) -> bool {
+    from != to && !instance.pending.abandoned.contains(&epoch)
+}
+
+fn tell(call: &Call, view: &StateView, seen: &mut Seen) {
+    for (id, last) in seen {
+        let Some((instance, now)) = view.instances.get(id).and_then(|instance| Some((instance, look(instance)?)))
+        else {
+            continue;
+        };
+        let happened = |action| call.happened_to(action, instance);
+        if is_moved(instance, last.0, now.0) {
+            happened("instance-migrated");
+        }
+        match (last.1, now.1) {
+            (true, false) if instance.run.stop.force => happened("instance-stopped"),
+            (true, false) => happened("instance-shutdown"),
+            (false, true) => happened("instance-started"),
+            (true, true) | (false, false) => {}
+        }
+        *last = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn a_failover_is_no_move() {
+        let mut web = testing::instance("web");
+        let [here, again, there] = [(1, 1), (1, 2), (2, 3)].map(|(node, epoch)| (NodeId(node), Epoch(epoch)));
+        assert!(is_moved(&web, here, there) && !is_moved(&web, here, again));
+        web.pending.abandoned.insert(here.1);
+        assert!(!is_moved(&web, here, there) && is_moved(&web, there, here));
+    }
+}

@@ -1,0 +1,117 @@
+//! Groups of members.
+
+use std::collections::BTreeSet;
+
+use basalt_model::command::MemberCommand;
+use basalt_model::member::{EVERYBODY, Group};
+use basalt_model::{Command, GroupName, MemberName};
+use basalt_types::cluster as wire;
+use basalt_types::network::Rename;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::etag;
+use crate::outcome::{self, Listed, Outcome, Shown};
+
+fn everybody(call: &Call) -> Option<wire::Group> {
+    let members = call.view.members.values().map(|m| m.name.to_string()).collect();
+    let description = "Every member".to_owned();
+    call.view.means_everybody(EVERYBODY).then(|| wire::Group { name: EVERYBODY.into(), description, members })
+}
+
+fn members(call: &Call, group: &GroupName) -> Vec<String> {
+    let members = call.view.members.values().filter(|m| m.groups.contains(group));
+    members.map(|m| m.name.to_string()).collect()
+}
+
+fn show(call: &Call, group: &Group) -> wire::Group {
+    wire::Group {
+        name: group.name.to_string(),
+        description: group.description.clone(),
+        members: members(call, &group.name),
+    }
+}
+
+/// Returns a group to change.
+fn find(call: &Call, name: &str) -> Result<Group, Error> {
+    if call.view.means_everybody(name) {
+        return Err(Error::Refused(format!(
+            "the group {EVERYBODY} always contains every member and cannot be changed"
+        )));
+    }
+    let missing = || Error::NotFound("Cluster group".into());
+    let name = GroupName::new(name).map_err(|_| missing())?;
+    call.view.groups.get(&name).cloned().ok_or_else(missing)
+}
+
+fn names(given: Vec<String>) -> Result<BTreeSet<MemberName>, Error> {
+    given.into_iter().map(|m| MemberName::new(m).map_err(|e| Error::invalid("members", e))).collect()
+}
+
+pub async fn list(call: Call) -> Listed<wire::Group> {
+    let groups = everybody(&call).into_iter().chain(call.view.groups.values().map(|g| show(&call, g)));
+    Ok(groups.map(|group| (format!("/1.0/cluster/groups/{}", group.name), group)).collect())
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Group> {
+    let shown = match everybody(&call).filter(|group| group.name == name) {
+        Some(group) => group,
+        None => show(&call, &find(&call, &name)?),
+    };
+    let etag = etag::of(&shown);
+    outcome::tagged(shown, &etag)
+}
+
+pub async fn create(call: Call, body: wire::Group) -> Outcome {
+    let name = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let wanted = names(body.members)?;
+    if let Some(missing) = wanted.iter().find(|m| call.view.member_named(m).is_none()) {
+        return Err(Error::invalid("members", format!("there is no member {missing:?}")));
+    }
+    let group = Group { name: name.clone(), description: body.description.clone() };
+    call.propose(Command::Member(MemberCommand::AddGroup(group))).await?;
+    if !wanted.is_empty() {
+        let members = Some(wanted);
+        let update = MemberCommand::UpdateGroup { name: name.clone(), description: body.description, members };
+        call.propose(Command::Member(update)).await?;
+    }
+    let location = format!("/1.0/cluster/groups/{name}");
+    call.happened("cluster-group-created", location.clone(), None);
+    outcome::created(&location)
+}
+
+pub async fn put(call: Call, name: String, body: wire::GroupPut) -> Outcome {
+    let group = find(&call, &name)?;
+    let members = Some(names(body.members.unwrap_or_default())?);
+    update(&call, &group, body.description.unwrap_or_default(), members).await
+}
+
+pub async fn patch(call: Call, name: String, body: wire::GroupPut) -> Outcome {
+    let group = find(&call, &name)?;
+    let members = body.members.map(names).transpose()?;
+    update(&call, &group, body.description.unwrap_or_else(|| group.description.clone()), members).await
+}
+
+async fn update(call: &Call, group: &Group, description: String, members: Option<BTreeSet<MemberName>>) -> Outcome {
+    call.check_tag(|| etag::of(&show(call, group)))?;
+    let update = MemberCommand::UpdateGroup { name: group.name.clone(), description, members };
+    call.propose(Command::Member(update)).await?;
+    call.happened("cluster-group-updated", format!("/1.0/cluster/groups/{}", group.name), None);
+    outcome::done()
+}
+
+pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
+    let group = find(&call, &name)?;
+    let to = GroupName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let location = format!("/1.0/cluster/groups/{to}");
+    call.propose(Command::Member(MemberCommand::RenameGroup { name: group.name, to })).await?;
+    call.happened("cluster-group-renamed", location.clone(), None);
+    outcome::created(&location)
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let group = find(&call, &name)?;
+    call.propose(Command::Member(MemberCommand::RemoveGroup(group.name))).await?;
+    call.happened("cluster-group-deleted", format!("/1.0/cluster/groups/{name}"), None);
+    outcome::done()
+}

@@ -1,0 +1,320 @@
+//! Members of the cluster.
+
+use std::collections::BTreeSet;
+
+use basalt_model::command::{IdentityCommand, MemberCommand};
+use basalt_model::identity::{Grant, Token};
+use basalt_model::member::{Duty, EVERYBODY, Health, Member, Role};
+use basalt_model::warning::{Status, Warning};
+use basalt_model::{ClusterState, Command, GroupName, MemberName, TokenId, keys};
+use basalt_port::clock;
+use basalt_port::secret::random_secret;
+use basalt_types::cluster as wire;
+use basalt_types::pool::Usage;
+
+use super::{evacuation, fence};
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::operation::new_id;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::{etag, spec, token, token_operation};
+
+/// Roles computed from the state of the Raft group. Users can neither assign nor remove them.
+const COMPUTED: [&str; 3] = ["database", "database-leader", "database-standby"];
+
+fn roles(call: &Call, member: &Member) -> Vec<String> {
+    let standing = call.tasks.cluster.standing();
+    let mut roles = Vec::new();
+    if standing.leader == Some(member.id) {
+        roles.push("database-leader".to_owned());
+    }
+    if standing.voters.contains(&member.id) {
+        roles.push("database".into());
+    }
+    let given = &member.roles;
+    if standing.learners.contains(&member.id) && !given.contains(&Role::DatabaseClient) {
+        roles.push("database-standby".into());
+    }
+    roles.extend(given.iter().map(|role| role.as_str().to_owned()));
+    roles
+}
+
+/// Returns the requested roles that users can assign, without the computed ones.
+fn given_roles(asked: &[String]) -> Result<BTreeSet<Role>, Error> {
+    let ours = asked.iter().filter(|name| !COMPUTED.contains(&name.as_str()));
+    let role = |name: &String| {
+        Role::named(name).ok_or_else(|| {
+            let known: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
+            Error::invalid("roles", format!("{name:?} is not an assignable role: use {}", known.join(", ")))
+        })
+    };
+    ours.map(role).collect()
+}
+
+/// Returns a computed role that `asked` adds or omits, if there is one.
+fn touched<'a>(shown: &'a [String], asked: &'a [String]) -> Option<&'a str> {
+    let in_one = |name: &&&str| {
+        let has = |all: &[String]| all.iter().any(|role| role == **name);
+        has(shown) != has(asked)
+    };
+    COMPUTED.iter().find(in_one).copied()
+}
+
+/// Returns the status of a member, and a sentence about it.
+fn condition(state: &ClusterState, member: &Member) -> (&'static str, String) {
+    let (status, usual) = match (member.health, member.duty) {
+        (Health::Offline { since }, _) => ("Offline", format!("No heartbeat since {}", clock::text(since))),
+        (Health::Online, Duty::Evacuated) => {
+            let usual = match member.order {
+                Some(_) => "Its instances are still being moved or stopped",
+                None => "Unavailable due to maintenance",
+            };
+            ("Evacuated", usual.into())
+        }
+        (Health::Online, Duty::Active) => ("Online", "Fully operational".into()),
+    };
+    // The leader may hear from a member that it cannot call.
+    let cause = member.unreachable();
+    let open = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
+    let one_way = state.warnings.values().find(open).map(|warning| warning.message.clone());
+    let message = one_way.unwrap_or(usual);
+    match state.failover.fenced.get(&member.id) {
+        Some(at) => (status, format!("{message}; fenced at {}", clock::text(*at))),
+        None => (status, message),
+    }
+}
+
+fn show(call: &Call, member: &Member) -> wire::Member {
+    let roles = roles(call, member);
+    let (status, message) = condition(&call.view, member);
+    wire::Member {
+        server_name: member.name.to_string(),
+        url: format!("https://{}", member.announced.api_address),
+        database: roles.iter().any(|r| r == "database"),
+        status: status.into(),
+        message,
+        architecture: member.announced.architecture.clone(),
+        roles,
+        failure_domain: match member.failure_domain.as_str() {
+            "" => "default".into(),
+            domain => domain.to_owned(),
+        },
+        description: member.description.clone(),
+        config: member.config.clone(),
+        groups: groups(call, member),
+    }
+}
+
+fn groups(call: &Call, member: &Member) -> Vec<String> {
+    let everybody = call.view.means_everybody(EVERYBODY).then(|| EVERYBODY.to_owned());
+    everybody.into_iter().chain(member.groups.iter().map(ToString::to_string)).collect()
+}
+
+fn find(call: &Call, name: &str) -> Result<Member, Error> {
+    let found = call.view.members.values().find(|m| m.name.as_str() == name);
+    found.cloned().ok_or_else(|| Error::NotFound("Cluster member".into()))
+}
+
+fn tag(member: &Member) -> String {
+    etag::of(&(&member.failure_domain, &member.description, &member.config, &member.groups, &member.roles))
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Member> {
+    filter.select(call.view.members.values().map(|m| (format!("/1.0/cluster/members/{}", m.name), show(&call, m))))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Member> {
+    let member = find(&call, &name)?;
+    outcome::tagged(show(&call, &member), &tag(&member))
+}
+
+/// Creates a join token. Clients read all of it from this response.
+pub async fn invite(call: Call, body: wire::MemberName) -> Outcome {
+    let name = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
+    let now = clock::now();
+    let secret = random_secret();
+    let made = Token {
+        id: TokenId(new_id(call.me())),
+        secret_hash: token::hash_secret(&secret),
+        grant: Grant::Join(name),
+        created_at: now,
+        expires_at: now.plus_secs(keys::cluster::JOIN_TOKEN_EXPIRY.of(&call.view.config)),
+    };
+    call.propose(Command::Identity(IdentityCommand::AddToken(made.clone()))).await?;
+    call.happened("cluster-token-created", "/1.0/cluster/members".into(), None);
+    outcome::started(&token_operation::token_operation(&call, &made, Some(&secret)))
+}
+
+pub async fn put(call: Call, name: String, body: wire::MemberPut) -> Outcome {
+    let member = find(&call, &name)?;
+    let groups = body.groups.clone().unwrap_or_default();
+    let config = body.config.clone().unwrap_or_default();
+    update(&call, &member, body, groups, config, true).await
+}
+
+pub async fn patch(call: Call, name: String, body: wire::MemberPut) -> Outcome {
+    let member = find(&call, &name)?;
+    let present = member.groups.iter().map(ToString::to_string).collect();
+    let groups = body.groups.clone().unwrap_or(present);
+    let config = spec::merged(&member.config, body.config.clone().unwrap_or_default());
+    update(&call, &member, body, groups, config, false).await
+}
+
+#[expect(clippy::too_many_arguments, reason = "the fields that differ between PUT and PATCH, and a flag for PUT")]
+async fn update(
+    call: &Call,
+    member: &Member,
+    body: wire::MemberPut,
+    groups: Vec<String>,
+    config: basalt_types::Map,
+    replace: bool,
+) -> Outcome {
+    call.check_tag(|| tag(member))?;
+    spec::check_new(&call.view, keys::member::TABLE, &config, &member.config)?;
+    let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), given_roles)?;
+    let groups: BTreeSet<GroupName> = groups
+        .into_iter()
+        // In a stock cluster every member is in this group, and clients may send it back.
+        .filter(|name| !call.view.means_everybody(name))
+        .map(|g| GroupName::new(g).map_err(|e| Error::invalid("groups", e)))
+        .collect::<Result<_, _>>()?;
+    let keep = |given: Option<String>, present: &str| match given {
+        Some(text) => text,
+        None if replace => String::new(),
+        None => present.to_owned(),
+    };
+    let domain = keep(body.failure_domain, &member.failure_domain);
+    let wanted = Member {
+        failure_domain: match (domain.as_str(), member.failure_domain.as_str()) {
+            // Both mean the default, but a leader of an earlier release takes them for two domains.
+            ("" | "default", present @ ("" | "default")) => present.to_owned(),
+            ("", _) => "default".to_owned(),
+            (named, _) => named.to_owned(),
+        },
+        description: keep(body.description, &member.description),
+        groups,
+        roles,
+        config: config.into_iter().filter(|(_, value)| !value.is_empty()).collect(),
+        ..member.clone()
+    };
+    // Clients send back the roles that they were shown, and the computed ones may have changed since. A difference in
+    // computed roles is intended only if the request changes nothing else.
+    if let (true, Some(asked)) = (wanted == *member, &body.roles)
+        && let Some(role) = touched(&self::roles(call, member), asked)
+    {
+        let why = format!("{role:?} cannot be assigned or removed: the cluster chooses its voters and leader");
+        return Err(Error::invalid("roles", why));
+    }
+    let update = MemberCommand::Update {
+        id: member.id,
+        failure_domain: wanted.failure_domain,
+        description: wanted.description,
+        groups: wanted.groups,
+        config: wanted.config,
+        roles: (wanted.roles != member.roles).then_some(wanted.roles),
+    };
+    call.propose(Command::Member(update)).await?;
+    call.happened("cluster-member-updated", format!("/1.0/cluster/members/{}", member.name), None);
+    outcome::done()
+}
+
+pub async fn rename(call: Call, name: String, body: wire::MemberName) -> Outcome {
+    let member = find(&call, &name)?;
+    let to = MemberName::new(body.server_name).map_err(|e| Error::invalid("server_name", e))?;
+    let location = format!("/1.0/cluster/members/{to}");
+    call.propose(Command::Member(MemberCommand::Rename { id: member.id, name: to })).await?;
+    call.happened("cluster-member-renamed", location.clone(), None);
+    outcome::created(&location)
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let member = find(&call, &name)?;
+    let force = call.parameters.force;
+    if force {
+        fence::check_removal(&call.view, &member)?;
+    }
+    call.ports.membership.remove(member.id, force).await?;
+    call.happened("cluster-member-removed", format!("/1.0/cluster/members/{}", member.name), None);
+    outcome::done()
+}
+
+/// Returns the load of a member, which only that member and the leader know.
+pub async fn state(call: Call, name: String) -> Shown<wire::MemberState> {
+    let member = find(&call, &name)?;
+    if member.id != call.me() && !call.who.from_member {
+        return Err(Error::Elsewhere(member.id));
+    }
+    let telemetry = &call.ports.telemetry;
+    let load = telemetry.load(member.id).unwrap_or_default();
+    let pools = telemetry.pool_space().into_iter().map(|(name, (free, total))| {
+        let space = Usage { used: total.saturating_sub(free), total };
+        (name, wire::PoolState { space, inodes: Usage::default() })
+    });
+    outcome::shown(wire::MemberState {
+        sysinfo: wire::SysInfo {
+            uptime: i64::try_from(load.uptime.as_secs()).unwrap_or(i64::MAX),
+            load_averages: vec![load.load1],
+            total_ram: member.announced.memory,
+            free_ram: load.memory_available,
+            logical_cpus: u64::from(member.announced.cpus),
+            ..wire::SysInfo::default()
+        },
+        storage_pools: pools.collect(),
+    })
+}
+
+pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) -> Outcome {
+    let member = find(&call, &name)?;
+    match body.action.as_str() {
+        fence::ACTION => fence::act(call, member).await,
+        _ => evacuation::act(call, member, &body).await,
+    }
+}
+
+pub async fn plan(call: Call, name: String, body: wire::MemberStatePost) -> Shown<Vec<basalt_types::migration::Plan>> {
+    call.on_leader()?;
+    let member = find(&call, &name)?;
+    match body.action.as_str() {
+        fence::ACTION => fence::plan(call, member).await,
+        _ => evacuation::plan(call, member, &body).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::command::WarningCommand;
+    use basalt_model::evacuation::{Mode, Order, Task};
+    use basalt_model::{NodeId, Timestamp, WarningId, testing};
+
+    use super::*;
+
+    #[test]
+    fn the_message_names_the_direction_that_fails() {
+        let mut state = ClusterState { feature_level: 2, ..ClusterState::default() };
+        let member = testing::member(NodeId(2), "node2");
+        assert_eq!(condition(&state, &member), ("Online", "Fully operational".into()));
+        let (id, at) = (WarningId(uuid::Uuid::from_u128(1)), Timestamp(1));
+        let message = "node1 cannot reach 127.0.0.2:8444; heartbeats arrive".to_owned();
+        let raise = WarningCommand::Raise { id, cause: member.unreachable(), message: message.clone(), at };
+        state.apply(&Command::Warning(raise)).unwrap();
+        assert_eq!(condition(&state, &member), ("Online", message.clone()));
+        let offline = Member { health: Health::Offline { since: at }, ..member.clone() };
+        assert_eq!(condition(&state, &offline), ("Offline", message));
+        state.apply(&Command::Warning(WarningCommand::Resolve { id, at })).unwrap();
+        assert_eq!(condition(&state, &member), ("Online", "Fully operational".into()));
+        state.failover.fenced.insert(member.id, Timestamp(2_000_000));
+        let (status, message) = condition(&state, &offline);
+        assert!(status == "Offline" && message.starts_with("No heartbeat since 1970-"), "{message}");
+        assert!(message.ends_with("; fenced at 1970-01-01T00:00:02Z"), "{message}");
+    }
+
+    #[test]
+    fn the_message_says_whether_an_evacuation_is_done() {
+        let (state, order) = (ClusterState::default(), Order { task: Task::Evacuate(Mode::Own), at: Timestamp(1) });
+        let member = testing::member(NodeId(2), "node2");
+        let shown = |order| condition(&state, &Member { duty: Duty::Evacuated, order, ..member.clone() });
+        assert_eq!(shown(Some(order)), ("Evacuated", "Its instances are still being moved or stopped".into()));
+        assert_eq!(shown(None), ("Evacuated", "Unavailable due to maintenance".into()));
+    }
+}

@@ -1,0 +1,109 @@
+//! Evens out the use of the members: moves running instances away from the fullest ones, one after another.
+
+use std::collections::BTreeMap;
+
+use basalt_model::instance::Instance;
+use basalt_model::level::LEVEL_9;
+use basalt_port::{LiveState, clock};
+use basalt_scheduler::{Reason, Request, Step, Usage, fits};
+use basalt_types::migration::Plan;
+use serde_json::{Map, json};
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance::migrate;
+use crate::operation::{Handle, New};
+use crate::outcome::{self, Outcome, Shown};
+use crate::render::{self, Live};
+
+/// Shortest time over which the use of CPUs counts, in microseconds. A guest that starts needs far more of them than later,
+/// and each move of a container is a start: what has just come would go back at once.
+const SETTLED: u64 = 5 * 60 * 1_000_000;
+
+pub async fn get(call: Call) -> Shown<Vec<Plan>> {
+    call.on_leader()?;
+    let live = call.ports.telemetry.live().await;
+    let plan = |step: Step| {
+        let instance = call.view.instances.get(&step.id)?;
+        let plan = render::on_its_way(render::plan(&call.view, instance, &live), instance, &live);
+        Some(Plan { to: render::member(&call.view, Some(step.to)), ..plan })
+    };
+    outcome::shown(steps(&call, &live)?.into_iter().filter_map(plan).collect::<Vec<_>>())
+}
+
+/// Moves the instances in an operation. If one cannot be moved, the others still are.
+pub async fn post(call: Call) -> Outcome {
+    call.on_leader()?;
+    let steps = steps(&call, &call.ports.telemetry.live().await)?;
+    let new = New { description: "Rebalancing cluster", may_cancel: true, ..New::default() };
+    call.start(new, |call, handle| async move {
+        let (mut moved, mut failed) = (0, Vec::new());
+        for (at, step) in steps.iter().enumerate() {
+            handle.completed();
+            match carry_out(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
+                Ok(true) => moved += 1,
+                Ok(false) => {}
+                Err(why) => failed.push(why.to_string()),
+            }
+        }
+        if failed.is_empty() {
+            Ok(Map::from_iter([("moved".to_owned(), json!(moved))]))
+        } else {
+            Err(Error::Refused(format!("moved {moved} of {} instances: {}", steps.len(), failed.join("; "))))
+        }
+    })
+}
+
+fn steps(call: &Call, live: &Live) -> Result<Vec<Step>, Error> {
+    if call.view.feature_level < LEVEL_9 {
+        return Err(Error::Refused("live migration is available once all members are upgraded".into()));
+    }
+    let standing = call.tasks.cluster.standing();
+    if standing.leader != Some(standing.me) {
+        // Without the load of the members, there would seem to be nothing to move.
+        let why = "the cluster has no leader, and only the leader knows the load of the members: try again";
+        return Err(Error::Unavailable(why.into()));
+    }
+    let usage: BTreeMap<_, _> = live.iter().map(|(id, live)| (*id, usage(live))).collect();
+    Ok(basalt_scheduler::rebalance(&call.view, &call.loads(), &usage))
+}
+
+/// Returns what a guest needs: its memory without files that it may not read again, which its host counts as free, and the
+/// CPUs that it has kept busy since its start, on average.
+fn usage(live: &LiveState) -> Usage {
+    let cache = live.memory_parts.get("inactive_file").copied().unwrap_or_default();
+    let micros = clock::now().0.saturating_sub(live.started_at.0).max(SETTLED);
+    Usage { memory: live.memory.saturating_sub(cache), cpus: live.cpu_ns as f64 / 1000.0 / micros as f64 }
+}
+
+/// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
+/// accept it. Returns whether it was moved.
+async fn carry_out(call: &Call, step: Step, count: &str, handle: &Handle) -> Result<bool, Error> {
+    let view = call.latest();
+    let is_there = |i: &&Instance| i.can_move_live() && i.placement.home().is_some_and(|(home, _)| home == step.from);
+    let instance = view.instances.get(&step.id).filter(is_there).filter(|i| i.pending.evacuation.is_none());
+    let (Some(instance), Some(to)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
+    handle.progress("balance_progress", format!("Moving {} to {} ({count})", instance.name, to.name));
+    let cannot = |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, to.name));
+    fits(&view, &call.loads(), &Request::of(&view, instance), to.id).map_err(cannot)?;
+    let failed = |why: Error| Error::Refused(format!("{}: {why}", instance.name));
+    migrate::shift(call, instance, to.id, handle).await.map_err(failed)?;
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_start_hardly_counts() {
+        let ran_for = |seconds: u64| {
+            let started_at = Timestamp(clock::now().0 - seconds * 1_000_000);
+            usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).cpus
+        };
+        assert!((0.09..0.11).contains(&ran_for(30)), "{}", ran_for(30));
+        assert!((0.009..0.011).contains(&ran_for(3000)), "{}", ran_for(3000));
+    }
+}

@@ -1,0 +1,46 @@
+//! ETags: a hash of only the user-editable part of an object, so that background changes never make an edit fail. An
+//! optional suffix after a hyphen distinguishes versions that look equal to users.
+
+use basalt_port::secret::sha256;
+use serde::Serialize;
+
+use crate::error::Error;
+
+/// Returns the ETag for the editable part of an object.
+pub fn of(editable: &impl Serialize) -> String {
+    let text = serde_json::to_vec(editable).unwrap_or_default();
+    sha256(&text).as_str()[..32].to_owned()
+}
+
+/// Returns the part of an ETag that stands for the user-editable part of the object.
+fn edited(tag: &str) -> &str {
+    tag.split_once('-').map_or(tag, |(edited, _)| edited)
+}
+
+/// Checks the ETag that a request is based on, if any, against the object's current ETag.
+///
+/// # Errors
+/// [`Error::Changed`] when the object has changed.
+pub(crate) fn check(given: Option<&str>, present: impl FnOnce() -> String) -> Result<(), Error> {
+    let Some(given) = given.filter(|given| !given.is_empty() && *given != "*") else { return Ok(()) };
+    let present = present();
+    if edited(given) == edited(&present) {
+        Ok(())
+    } else {
+        Err(Error::Changed(format!("{given:?} is not {present:?}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_another_tag_is_refused() {
+        let present = of(&("a", 1));
+        let with = |given: Option<&str>| check(given, || present.clone());
+        assert!(with(None).is_ok() && with(Some(&present)).is_ok() && with(Some(&format!("{present}-1"))).is_ok());
+        assert!(matches!(with(Some("other")), Err(Error::Changed(_))));
+        assert_ne!(of(&("a", 1)), of(&("a", 2)));
+    }
+}

@@ -1,0 +1,49 @@
+//! Images that clients copy from this cluster to itself, into another project. The request looks like one for an image
+//! of another server, but needs no connection, which this member would refuse to a loopback address.
+
+use basalt_model::image::Image;
+use basalt_model::{Fingerprint, ProjectName};
+use basalt_types::image::{Post, PostSource};
+
+use super::register;
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::secret::Purpose;
+use crate::{pull, token};
+
+/// Returns the image that `source` names if its server is this cluster, which alone can present the certificate. The
+/// image must be public, or the secret must be for it, as for a download.
+pub(crate) fn find(call: &Call, source: &PostSource) -> Option<Image> {
+    let own = token::pem_fingerprint(&call.view.secrets.api_certificate)?;
+    if token::pem_fingerprint(&source.certificate)? != own {
+        return None;
+    }
+    let fingerprint = Fingerprint::new(source.fingerprint.as_str()).ok()?;
+    let image = match call.secrets.look(&source.secret) {
+        Some(Purpose::Download(key)) => call.view.images.get(&key),
+        // Another member may have issued the secret: then the image is downloaded from there.
+        Some(Purpose::Upload(..)) | None => {
+            let project = ProjectName::new(source.project.as_str()).unwrap_or_else(|_| ProjectName::default_project());
+            let key = call.view.image_key(&project, &fingerprint);
+            call.view.images.get(&key).filter(|image| image.public)
+        }
+    };
+    image.filter(|image| image.fingerprint == fingerprint).cloned()
+}
+
+/// Adds the image that [`find`] has returned to the project of the request.
+pub(crate) fn copy(call: Call, post: &Post, secret: &str, image: Image) -> Outcome {
+    let requests = register::requests(&call, post, None)?;
+    let new = New { description: "Copying image", project: Some(call.project()?), ..New::default() };
+    // The secret is valid once, and somebody else may have used it meanwhile.
+    if !image.public && call.secrets.redeem(secret).is_none() {
+        return Err(Error::NotFound("Image".into()));
+    }
+    call.start(new, |call, _| async move {
+        pull::share(&call.tasks, &image, &requests).await?;
+        call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
+        register::added(&call, &image.fingerprint, &requests).await
+    })
+}

@@ -1,0 +1,103 @@
+//! `POST /1.0/images` with an instance or a snapshot as `source.type`: the instance's owner, which has the root file
+//! system, creates the image.
+
+use basalt_model::image::Compression;
+use basalt_model::instance::{Instance, Kind};
+use basalt_model::keys::cluster::IMAGES_COMPRESSION_ALGORITHM;
+use basalt_model::{AliasKey, AliasName, SnapshotId, SnapshotName, StateView};
+use basalt_port::clock;
+use basalt_port::image::Publish;
+use basalt_types::image::{Post, PostSource};
+use basalt_types::instance::running;
+
+use super::register;
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::pull::ImageOptions;
+use crate::wait;
+
+/// Metadata key in which clients look for progress.
+const PROGRESS: &str = "create_image_from_container_pack_progress";
+
+pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
+    let source = post.source.clone().unwrap_or_default();
+    let (instance, snapshot) = subject(&call, &source)?;
+    let compression = match post.compression_algorithm.as_str() {
+        "" => IMAGES_COMPRESSION_ALGORITHM.of(&call.view.config),
+        text => text,
+    };
+    let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
+    let compression = compression.parse::<Compression>().map_err(bad)?;
+    let requests = register::requests(&call, &post, None)?;
+    refuse(wait::lost_home(&call.view, &instance))?;
+    let Some((node, _)) = instance.placement.home() else {
+        return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
+    };
+    must_be_free(&mut call, &requests).await?;
+    // Last: nobody should stop a guest for a request that then fails for another reason.
+    let runs = instance.runs() || !instance.settled();
+    if snapshot.is_none() && runs {
+        return Err(Error::Refused(running::PUBLISH.into()));
+    }
+    call.on(node)?;
+    let wanted = Publish {
+        instance: instance.id,
+        snapshot,
+        compression,
+        // Without properties in the request, the image keeps those of the image that the instance was created from.
+        properties: Some(requests.properties.clone()).filter(|given| !given.is_empty()),
+        created_at: clock::now(),
+        expires_at: requests.expires_at.unwrap_or_default(),
+    };
+    let new = New { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
+    call.start(new, |call, handle| async move {
+        let say = |bytes: u64| handle.progress(PROGRESS, format!("Image pack: {:.2}MB", bytes as f64 / 1e6));
+        register::stored(&call, call.tasks.images.publish(wanted, &say).await?, &requests).await
+    })
+}
+
+/// Refuses aliases that are taken: found only after the work, they would leave an image without its alias. Asks the
+/// quorum before refusing, because this member may not know yet that an alias was removed.
+async fn must_be_free(call: &mut Call, requests: &ImageOptions) -> Result<(), Error> {
+    let taken = |view: &StateView| {
+        let key = |name: &AliasName| AliasKey { project: requests.project.clone(), name: name.clone() };
+        requests.aliases.iter().find(|name| view.aliases.contains_key(&key(name)))
+    };
+    if taken(&call.view).is_none() {
+        return Ok(());
+    }
+    call.confirm().await?;
+    match taken(&call.view) {
+        Some(name) => Err(Error::Conflict(format!("image alias already exists: {name}"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the instance to create the image from, and the snapshot if one is named.
+fn subject(call: &Call, source: &PostSource) -> Result<(Instance, Option<SnapshotId>), Error> {
+    let bad = |why: &str| Error::invalid("source.name", format!("{:?} {why}", source.name));
+    let (name, snapshot) = match (source.kind.as_str(), source.name.split_once('/')) {
+        (_, None) if source.name.is_empty() => return Err(Error::invalid("source.name", "is missing")),
+        ("snapshot", None) => return Err(bad("is not INSTANCE/SNAPSHOT")),
+        ("snapshot", Some((name, snapshot))) => (name, Some(snapshot)),
+        (_, None) => (source.name.as_str(), None),
+        (_, Some(_)) => return Err(bad("names a snapshot: set source.type to snapshot")),
+    };
+    let instance = call.instance(name)?;
+    let kind = match source.kind.as_str() {
+        "container" => Some(Kind::Container),
+        "virtual-machine" => Some(Kind::VirtualMachine),
+        _ => None,
+    };
+    if kind.is_some_and(|kind| kind != instance.spec.kind) {
+        return Err(Error::invalid("source.type", format!("the instance is a {}", instance.spec.kind.as_str())));
+    }
+    let missing = || Error::NotFound("Instance snapshot".into());
+    let snapshot = snapshot.map(|name| {
+        let name = SnapshotName::new(name).map_err(|_| missing())?;
+        call.view.snapshot_named(instance.id, &name).map(|found| found.id).ok_or_else(missing)
+    });
+    Ok((instance, snapshot.transpose()?))
+}

@@ -1,0 +1,145 @@
+//! `POST /1.0/images` as JSON: images that are not in the body itself. Parses the same fields when an instance is
+//! created from an image of another server.
+
+use basalt_model::image::{Protocol, UpdateSource};
+use basalt_model::instance::Kind;
+use basalt_model::{AliasName, Fingerprint};
+use basalt_port::remote::RemoteImage;
+use basalt_types::image::{Post, PostSource};
+use basalt_types::instance::Source;
+
+use super::register::{added, requests};
+use super::{here, publish, secret};
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::{pull, spec};
+
+/// Maximum size of a certificate, in bytes.
+const MAX_CERTIFICATE: usize = 64 << 10;
+
+/// Adds an image from the source that the body names.
+pub async fn post(call: Call, post: Post) -> Outcome {
+    let Some(source) = &post.source else {
+        return Err(Error::invalid("source", "is missing: upload the image's files as the body, or specify a source"));
+    };
+    match source.kind.as_str() {
+        // Old clients push without a type.
+        "image" | "" => match source.mode.as_str() {
+            // Updates need the server's address later, so it is checked for them in any case.
+            "pull" | "" => match here::find(&call, source).filter(|_| !post.auto_update) {
+                Some(image) => here::copy(call, &post, &source.secret, image),
+                None => {
+                    let wanted = of_post(&call, source)?;
+                    start(call, post, wanted)
+                }
+            },
+            "push" => secret::announce(&call, &post, source),
+            other => Err(Error::invalid("source.mode", format!("{other:?} is not one of pull, push"))),
+        },
+        "url" => {
+            let wanted = of_url(&call, source)?;
+            start(call, post, wanted)
+        }
+        "instance" | "container" | "virtual-machine" | "snapshot" => publish::post(call, post).await,
+        other => Err(Error::invalid("source.type", format!("{other:?} is unknown"))),
+    }
+}
+
+/// Returns the image of another server to create an instance from; `None` if the source is not on another server.
+pub(crate) fn of_instance(call: &Call, source: &Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
+    if source.kind != "image" || source.server.is_empty() {
+        return Ok(None);
+    }
+    let source = PostSource {
+        server: source.server.clone(),
+        protocol: source.protocol.clone(),
+        alias: source.alias.clone(),
+        fingerprint: source.fingerprint.clone(),
+        certificate: source.certificate.clone(),
+        secret: source.secret.clone(),
+        project: source.project.clone(),
+        image_type: kind.to_owned(),
+        ..PostSource::default()
+    };
+    of_post(call, &source).map(Some)
+}
+
+fn of_post(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
+    let server = url(call, "source.server", &source.server)?;
+    let protocol = match source.protocol.as_str() {
+        "simplestreams" => Protocol::Simplestreams,
+        "lxd" | "" => Protocol::Lxd,
+        "incus" => Protocol::Incus,
+        other => {
+            return Err(Error::invalid(
+                "source.protocol",
+                format!("{other:?} is not one of simplestreams, lxd, incus"),
+            ));
+        }
+    };
+    let name = if source.fingerprint.is_empty() { &source.alias } else { &source.fingerprint };
+    if name.is_empty() {
+        return Err(Error::invalid("source", "specifies neither an alias nor a fingerprint"));
+    }
+    // The rule for our own aliases applies to those of other servers too, because they become part of URLs.
+    let field = if source.fingerprint.is_empty() { "source.alias" } else { "source.fingerprint" };
+    AliasName::new(name.as_str()).map_err(|e| Error::invalid(field, e))?;
+    if !source.project.is_empty() {
+        AliasName::new(source.project.as_str()).map_err(|e| Error::invalid("source.project", e))?;
+    }
+    if source.certificate.len() > MAX_CERTIFICATE {
+        return Err(Error::invalid("source.certificate", "is too large for a certificate"));
+    }
+    let alias = if source.alias.is_empty() { name } else { &source.alias };
+    let update = UpdateSource {
+        server,
+        protocol,
+        certificate: source.certificate.clone(),
+        alias: alias.clone(),
+        kind: kind(&source.image_type)?,
+        project: source.project.clone(),
+    };
+    Ok(RemoteImage { source: update, name: name.clone(), secret: source.secret.clone() })
+}
+
+fn of_url(call: &Call, source: &PostSource) -> Result<RemoteImage, Error> {
+    if !source.fingerprint.is_empty() {
+        Fingerprint::new(source.fingerprint.as_str()).map_err(|e| Error::invalid("source.fingerprint", e))?;
+    }
+    let update = UpdateSource {
+        server: url(call, "source.url", &source.url)?,
+        protocol: Protocol::Direct,
+        certificate: String::new(),
+        alias: String::new(),
+        kind: kind(&source.image_type)?,
+        project: String::new(),
+    };
+    Ok(RemoteImage { source: update, name: source.fingerprint.clone(), secret: String::new() })
+}
+
+fn url(call: &Call, field: &str, text: &str) -> Result<String, Error> {
+    if text.is_empty() {
+        return Err(Error::invalid(field, "is missing"));
+    }
+    call.tasks.remotes.check(text).map_err(|e| Error::invalid(field, e))?;
+    Ok(text.trim_end_matches('/').to_owned())
+}
+
+fn kind(text: &str) -> Result<Option<Kind>, Error> {
+    match text {
+        "" => Ok(None),
+        text => spec::kind(text).map(Some).map_err(|e| Error::invalid("source.image_type", e)),
+    }
+}
+
+fn start(call: Call, post: Post, wanted: RemoteImage) -> Outcome {
+    let requests = requests(&call, &post, Some(&wanted.source))?;
+    let new =
+        New { description: "Downloading image", project: Some(call.project()?), may_cancel: true, ..New::default() };
+    call.start(new, |call, handle| async move {
+        let fingerprint = pull::pull(&call.tasks, &wanted, &requests, &handle).await?;
+        added(&call, &fingerprint, &requests).await
+    })
+}

@@ -1,0 +1,37 @@
+//! `POST /1.0/images`: one file, or the two files of a split image as multipart. Bytes go directly to the image store;
+//! only the current chunk is held in memory.
+
+use basalt_model::ProjectName;
+use basalt_port::image::ImageUpload;
+
+use super::secret::Bearer;
+use crate::call::Call;
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::pull::ImageOptions;
+
+/// Checks the received files and adds the image to the cluster.
+pub fn keep(
+    call: &Call,
+    upload: Box<dyn ImageUpload>,
+    requests: ImageOptions,
+    project: ProjectName,
+    bearer: Bearer,
+) -> Outcome {
+    let secret = match bearer {
+        // With the secret, the sender may also wait for the end of the operation.
+        Bearer::Secret(secret, _) => Some(secret),
+        Bearer::Trusted => None,
+    };
+    let new =
+        New { description: "Downloading image", project: Some(project), secret: secret.clone(), ..New::default() };
+    call.start(new, |call, handle| {
+        if let Some(secret) = secret {
+            handle.private("secret", secret.into());
+        }
+        async move {
+            handle.progress("create_image_from_file_progress", "Checking the image");
+            super::register::stored(&call, upload.finish().await?, &requests).await
+        }
+    })
+}

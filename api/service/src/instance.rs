@@ -1,0 +1,177 @@
+//! Instances: list, get, update, rename, delete.
+
+mod adapt;
+mod address;
+mod copy;
+pub mod create;
+pub mod delete;
+mod find_snapshot;
+mod image_source;
+pub mod import;
+mod memory;
+pub mod metadata;
+pub mod migrate;
+pub mod new_instance;
+pub mod owner;
+mod petname;
+pub mod rebuild;
+mod refresh;
+mod restore;
+mod shared_volumes;
+mod size;
+pub mod snapshot;
+pub mod state;
+mod stopped;
+pub mod volatile;
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Devices, Instance, Spec};
+use basalt_model::{Command, Generation, InstanceName, ProfileName, keys};
+use basalt_types::instance::{Put, Rename};
+use serde_json::{Map, Value, json};
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance_resource::instance_resources;
+use crate::operation::New;
+use crate::outcome::{self, Outcome};
+use crate::spec;
+use migrate::send;
+
+impl Call {
+    /// Returns the instance of that name.
+    ///
+    /// # Errors
+    /// The project has no instance of that name, or the caller may not see it.
+    pub fn instance(&self, name: &str) -> Result<Instance, Error> {
+        let project = self.project()?;
+        let missing = || Error::NotFound("Instance".into());
+        let valid = InstanceName::new(name).map_err(|_| missing())?;
+        let found =
+            self.view.instance(&project, &valid).filter(|i| self.parameters.kind.is_none_or(|k| k == i.spec.kind));
+        found.cloned().ok_or_else(missing)
+    }
+
+    /// Returns the parameters of an operation on an instance.
+    pub fn instance_operation(&self, description: &'static str, instance: &Instance) -> New {
+        New {
+            description,
+            project: Some(instance.project.clone()),
+            resources: instance_resources(&instance.name),
+            ..New::default()
+        }
+    }
+}
+
+pub async fn put(call: Call, name: String, body: Put) -> Outcome {
+    let instance = call.instance(&name)?;
+    if let Some(snapshot) = body.restore.as_deref().filter(|name| !name.is_empty()) {
+        return restore::restore(&call, &instance, snapshot, body.stateful.unwrap_or_default()).await;
+    }
+    let (mut given, mut devices) = (body.config.unwrap_or_default(), body.devices.unwrap_or_default());
+    let warning = volatile::leave_out(&call, &instance, &mut given, &mut devices)?;
+    let changed = Spec {
+        architecture: match body.architecture.as_deref() {
+            Some("") | None => instance.spec.architecture.clone(),
+            Some(text) => spec::architecture(text)?,
+        },
+        description: body.description.unwrap_or_default(),
+        ephemeral: body.ephemeral.unwrap_or_default(),
+        config: spec::config(&call.view, spec::replaced_config(&instance.spec.config, given))?,
+        devices: spec::devices(&call.view, devices, &instance.spec.devices)?,
+        profiles: match &body.profiles {
+            Some(names) => spec::profiles(&call.view, &instance.project, names)?,
+
+            None => spec::profiles(&call.view, &instance.project, &["default".to_owned()])?,
+        },
+        ..instance.spec.clone()
+    };
+    let (concerns_guest, warnings) = update(&call, &instance, changed).await?;
+    let mut new = call.instance_operation("Updating instance", &instance);
+    new.metadata.extend(warning.clone().map(|warning| ("warning".to_owned(), Value::from(warning))));
+    let operation = call.start(new, |call, _| async move {
+        let Some(generation) = concerns_guest else { return Ok(Map::new()) };
+        let late = call.instance_changed(instance, generation).await?;
+        let all = late.map(|late| warning.into_iter().chain([late]).collect::<Vec<_>>().join("; "));
+        Ok(all.map(|warnings| ("warning".to_owned(), json!(warnings))).into_iter().collect())
+    });
+    outcome::warned(operation, warnings)
+}
+
+pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
+    let instance = call.instance(&name)?;
+    let (concerns_guest, warnings) = update(&call, &instance, patched(&call, &instance, body)?).await?;
+    let late = match concerns_guest {
+        Some(generation) => call.instance_changed(instance, generation).await?,
+        None => None,
+    };
+    outcome::warned(outcome::done(), late.into_iter().chain(warnings))
+}
+
+fn patched(call: &Call, instance: &Instance, body: Put) -> Result<Spec, Error> {
+    let present = &instance.spec;
+    let mut devices = present.devices.clone();
+    devices.extend(body.devices.unwrap_or_default());
+    let mut given = body.config.unwrap_or_default();
+    spec::plain_text("config", &given)?;
+    volatile::check_patch(&present.config, &given)?;
+    given.retain(|key, _| keys::instance::is_editable(key));
+    let merged = spec::merged(&present.config, given);
+    Ok(Spec {
+        architecture: match body.architecture.as_deref() {
+            Some("") | None => present.architecture.clone(),
+            Some(text) => spec::architecture(text)?,
+        },
+        description: body.description.unwrap_or_else(|| present.description.clone()),
+        ephemeral: body.ephemeral.unwrap_or(present.ephemeral),
+        config: spec::config(&call.view, spec::Given::over(&present.config, merged))?,
+        devices: spec::devices(&call.view, devices, &present.devices)?,
+        profiles: match &body.profiles {
+            Some(names) => spec::profiles(&call.view, &instance.project, names)?,
+            None => present.profiles.clone(),
+        },
+        ..present.clone()
+    })
+}
+
+/// Stores the new configuration. Returns its generation if it concerns the guest, and what to warn the user of.
+async fn update(call: &Call, instance: &Instance, changed: Spec) -> Result<(Option<Generation>, Vec<String>), Error> {
+    call.check_tag(|| volatile::tag(&call.view, instance))?;
+    let changed = spec::complete(&call.view, &instance.project, changed, Some(&instance.spec))?;
+    let expect = call.bound_to(instance.generation);
+    let concerns_guest = for_guest(&changed) != for_guest(&instance.spec);
+    let warnings = spec::warnings(&call.view, &instance.project, &changed, Some(instance));
+    let taken_back = volatile::taken_back(instance, &changed);
+    let spec = Box::new(volatile::without_present(&instance.spec, changed));
+    let update = InstanceCommand::UpdateSpec { id: instance.id, expect, spec };
+    for command in std::iter::once(Command::Instance(update)).chain(taken_back) {
+        call.propose(command).await?;
+    }
+    call.happened_to("instance-updated", instance);
+    let updated = call.latest().instances.get(&instance.id).map(|updated| updated.generation);
+    Ok((updated.filter(|_| concerns_guest), warnings))
+}
+
+/// Returns the part of a spec that the guest depends on: not the description, nor the keys that are free for users.
+fn for_guest(spec: &Spec) -> (Vec<(&String, &String)>, &Devices, &[ProfileName]) {
+    let config = spec.config.iter().filter(|(key, _)| keys::instance::USER.rest(key).is_none());
+    (config.collect(), &spec.devices, &spec.profiles)
+}
+
+/// Renames or moves an instance, or sends it to another server.
+pub async fn post(call: Call, name: String, body: Rename) -> Outcome {
+    if send::is_wanted(&call, &body) {
+        return send::instance(call, &name, body).await;
+    }
+    let instance = call.instance(&name)?;
+    if migrate::is_move(&call, &body) {
+        return migrate::relocate(call, instance, body).await;
+    }
+    let to = InstanceName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let rename = Command::Instance(InstanceCommand::Rename { id: instance.id, name: to.clone() });
+    stopped::check(&call, &instance, &rename, "Renaming of running instance not allowed")?;
+    call.propose(rename).await?;
+    call.happened("instance-renamed", format!("/1.0/instances/{to}"), Some(&instance.project));
+    let new = New { resources: instance_resources(&to), ..call.instance_operation("Renaming instance", &instance) };
+    call.finished(new)
+}

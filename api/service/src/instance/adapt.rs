@@ -1,0 +1,56 @@
+//! Adapts a stored configuration to the profiles and devices that exist now.
+
+use std::collections::BTreeMap;
+
+use basalt_model::device::{self, Reference};
+use basalt_model::instance::Spec;
+use basalt_model::volume::Volume;
+use basalt_model::{ProfileName, ProjectName, StateView};
+
+/// Gives `spec` the root disk of `present`: the instance has since moved to another pool, or `spec` does not have the
+/// profile that provided the disk.
+pub(crate) fn keep_root(view: &StateView, project: &ProjectName, present: &Spec, spec: &mut Spec) {
+    if let Some((old, _)) = view.root_device(project, spec) {
+        spec.devices.remove(&old);
+    }
+    if let Some((name, properties)) = view.root_device(project, present) {
+        spec.devices.insert(name, properties);
+    }
+}
+
+/// Returns the devices of a snapshot that need something that was deleted since, each with what that is.
+pub(crate) fn lost_devices(view: &StateView, project: &ProjectName, spec: &Spec) -> BTreeMap<String, String> {
+    let lost = |properties| {
+        let device = device::parse(properties).ok()?;
+        let missing = device.references().into_iter().find(|reference| !exists(view, project, *reference));
+        missing.map(|missing| missing.to_string())
+    };
+    spec.devices.iter().filter_map(|(name, properties)| Some((name.clone(), lost(properties)?))).collect()
+}
+
+/// Returns the profiles of a snapshot that were deleted since.
+pub(crate) fn lost_profiles(view: &StateView, project: &ProjectName, spec: &Spec) -> Vec<ProfileName> {
+    spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
+}
+
+/// Says what is left out.
+pub(crate) fn told(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
+    let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
+    let devices = devices.iter().map(|(name, missing)| format!("device {name}, which needs {missing}"));
+    profiles.chain(devices).collect()
+}
+
+fn exists(view: &StateView, project: &ProjectName, reference: Reference<'_>) -> bool {
+    match reference {
+        Reference::Pool(pool) => view.pools.contains_key(pool),
+        Reference::Volume(pool, volume) => view.volumes_named(pool, project, volume).any(Volume::is_ready),
+        Reference::Network(network) => view.network_of(project, network).is_some(),
+        Reference::Acl(acl) => view.acls.contains_key(&view.meant(project, acl)),
+        // Only their member can check these.
+        Reference::Bridge(_)
+        | Reference::Interface(_)
+        | Reference::Member
+        | Reference::Path(_)
+        | Reference::Hardware => true,
+    }
+}

@@ -1,0 +1,71 @@
+//! Fixed addresses of interfaces. No two interfaces on a network may have the same, but clients send those of another
+//! instance: the stock clients do when they copy it, and after `copy --refresh`.
+
+use basalt_model::device::{self, Parent};
+use basalt_model::instance::Devices;
+use basalt_model::keys::nic;
+use basalt_types::Map;
+
+/// Keys of fixed addresses.
+const FIXED: [&str; 3] = [nic::HWADDR.name(), nic::IPV4_ADDRESS.name(), nic::IPV6_ADDRESS.name()];
+
+/// Removes the fixed addresses of `source` from the interfaces in `given`. An interface that has its own in `present`
+/// keeps it, except for an IP address when it moves to another network. Returns a warning for each.
+pub(crate) fn leave_out(given: &mut Devices, source: &Devices, present: &Devices) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, properties) in given {
+        let Some(theirs) = source.get(name) else { continue };
+        let own = present.get(name);
+        let stays = own.is_some_and(|own| parent(own) == parent(properties));
+        for key in FIXED {
+            let own = own.and_then(|own| own.get(key)).filter(|_| stays || key == nic::HWADDR.name());
+            let is_theirs = |sent: &&String| theirs.get(key) == Some(*sent) && own != Some(*sent);
+            let Some(sent) = properties.get(key).filter(is_theirs) else { continue };
+            let what = own.map_or_else(|| "is left out".to_owned(), |own| format!("stays {own}"));
+            warnings.push(format!("devices.{name}.{key} {what}: {sent} belongs to the instance that was copied"));
+            match own {
+                Some(own) => properties.insert(key.to_owned(), own.clone()),
+                None => properties.remove(key),
+            };
+        }
+    }
+    warnings
+}
+
+/// Returns what an interface is attached to.
+fn parent(properties: &Map) -> Option<Parent> {
+    device::parse(properties).ok()?.nic().map(|nic| nic.parent.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    fn nic(network: &str, mac: &str, ip: &str) -> Devices {
+        let all = [("type", "nic"), ("network", network), ("hwaddr", mac), ("ipv4.address", ip)];
+        let set: Vec<_> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+        [("eth0".to_owned(), map(&set))].into()
+    }
+
+    #[test]
+    fn addresses_of_the_source_give_way_to_own_ones() {
+        let (one, two, three) = ("00:16:3e:00:00:01", "00:16:3e:00:00:02", "00:16:3e:00:00:03");
+        let source = nic("lab", one, "10.9.0.5");
+        for (given, present, left, warnings) in [
+            (source.clone(), Devices::new(), nic("lab", "", ""), 2),
+            (source.clone(), nic("lab", two, "10.9.0.6"), nic("lab", two, "10.9.0.6"), 2),
+            (source.clone(), nic("other", two, "10.8.0.6"), nic("lab", two, ""), 2),
+            (source.clone(), nic("lab", "", "10.9.0.5"), nic("lab", "", "10.9.0.5"), 1),
+            (nic("lab", three, "10.9.0.7"), nic("lab", two, "10.9.0.6"), nic("lab", three, "10.9.0.7"), 0),
+        ] {
+            let mut devices = given;
+            let told = leave_out(&mut devices, &source, &present);
+            assert_eq!((devices, told.len()), (left, warnings), "{present:?}: {told:?}");
+        }
+        let mut devices = source.clone();
+        assert!(leave_out(&mut devices, &Devices::new(), &Devices::new()).is_empty());
+        assert_eq!(devices, source, "another device");
+    }
+}

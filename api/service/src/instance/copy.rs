@@ -1,0 +1,149 @@
+//! `POST /1.0/instances` with `source.type=copy`: copies an instance, or one of its snapshots, within this cluster.
+
+use basalt_model::instance::{CopyOf, Devices, Instance, Origin, Spec};
+use basalt_model::keys::instance;
+use basalt_model::{InstanceName, ProfileName, ProjectName, SnapshotId, StateView};
+use basalt_types::Map;
+use basalt_types::instance::Post;
+
+use super::{adapt, address, find_snapshot, volatile};
+use crate::call::Call;
+use crate::error::Error;
+use crate::spec;
+
+/// Returns the instance to copy, the snapshot if one is named, and the spec to copy.
+pub(crate) fn source(
+    call: &Call,
+    project: &ProjectName,
+    body: &Post,
+) -> Result<(Instance, Option<SnapshotId>, Spec), Error> {
+    let wanted = &body.source;
+    let project = match wanted.project.as_str() {
+        "" => project.clone(),
+        text => {
+            let found = ProjectName::new(text).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
+            found.ok_or_else(|| Error::NotFound(format!("Project {text:?}")))?
+        }
+    };
+    let (name, point) = match wanted.source.split_once('/') {
+        Some((name, point)) => (name, Some(point)),
+        None => (wanted.source.as_str(), None),
+    };
+    if name.is_empty() {
+        return Err(Error::invalid("source.source", "names no instance"));
+    }
+    let missing = || Error::NotFound(format!("Instance {name:?}"));
+    let valid = InstanceName::new(name).map_err(|_| missing())?;
+    let instance = call.view.instance(&project, &valid).cloned().ok_or_else(missing)?;
+    match point {
+        None => {
+            let spec = instance.spec.clone();
+            Ok((instance, None, spec))
+        }
+        Some(point) => {
+            let found = find_snapshot::find(call, &instance, point)?;
+            Ok((instance, Some(found.id), found.spec))
+        }
+    }
+}
+
+/// Returns the copy's spec: the source's, overridden by the request. Values generated for the source are generated
+/// again.
+pub(crate) fn spec(call: &Call, project: &ProjectName, body: &Post) -> Result<Spec, Error> {
+    let (instance, point, from) = source(call, project, body)?;
+    if !body.kind.is_empty() && spec::kind(&body.kind)? != from.kind {
+        return Err(Error::invalid("type", format!("the source is a {}", from.kind.as_str())));
+    }
+    let mut config = from.config.clone();
+    config.extend(body.config.clone());
+    let mut config = spec::config(&call.view, spec::Given::over(&from.config, config))?;
+    config.retain(|key, _| stays(key, &body.config, &from.config));
+    if let Some(memory) = from.saved_memory() {
+        config.insert(instance::VOLATILE_LAST_STATE_MEMORY.to_string(), memory.to_string());
+    }
+    volatile::identify(&mut config);
+    let mut devices = from.devices.clone();
+    devices.extend(body.devices.clone());
+    let mut named = match &body.profiles {
+        Some(names) => names.clone(),
+        None => from.profiles.iter().map(ToString::to_string).collect(),
+    };
+    // A snapshot may refer to what was deleted since. Clients send that back.
+    let lost = adapt::lost_devices(&call.view, &instance.project, &from);
+    devices.retain(|name, properties| !lost.contains_key(name) || from.devices.get(name) != Some(properties));
+    let lost = adapt::lost_profiles(&call.view, &instance.project, &from);
+    let exists = |name: &ProfileName| call.view.profile_of(project, name).is_some();
+    named.retain(|named| !lost.iter().any(|name| name.as_str() == named && !exists(name)));
+    let alone = point.is_some() || body.source.instance_only || body.source.container_only;
+    let snapshots = if alone { Vec::new() } else { snapshots(call, &instance) };
+    let mut devices = spec::devices(&call.view, devices, &from.devices)?;
+    address::leave_out(&mut devices, &from.devices, &Devices::new());
+    let mut spec = Spec {
+        kind: from.kind,
+        architecture: from.architecture.clone(),
+        origin: Origin::Copy(Box::new(CopyOf { source: instance.id, point, snapshots })),
+        description: if body.description.is_empty() { from.description.clone() } else { body.description.clone() },
+        ephemeral: body.ephemeral,
+        config,
+        devices,
+        profiles: spec::profiles(&call.view, project, &named)?,
+    };
+    if call.view.root_disk(project, &spec).is_none() {
+        adapt::keep_root(&call.view, &instance.project, &instance.spec, &mut spec);
+    }
+    spec::complete(&call.view, project, spec, Some(&from))
+}
+
+/// Returns what a copy goes without because it was deleted since its source, a snapshot, was taken.
+pub(crate) fn left_out(call: &Call, body: &Post) -> Result<Option<String>, Error> {
+    if body.source.kind != "copy" {
+        return Ok(None);
+    }
+    let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
+    let profiles = adapt::lost_profiles(&call.view, &project, &from);
+    let left_out = adapt::told(&profiles, &adapt::lost_devices(&call.view, &project, &from));
+    Ok((!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; "))))
+}
+
+/// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
+pub(crate) fn lost_interface(view: &StateView, copy: &Instance) -> Option<String> {
+    let Origin::Copy(made_from) = &copy.spec.origin else { return None };
+    let source = view.instances.get(&made_from.source)?;
+    let from = match made_from.point {
+        Some(point) => &view.snapshots.get(&(source.id, point))?.spec,
+        None => &source.spec,
+    };
+    spec::lost_interface::warning(view, (&source.project, from), (&copy.project, &copy.spec))
+}
+
+/// Returns all snapshots to copy, each with its id in the copy. Ids grow with time, so the copy's snapshots keep the
+/// order of the source's.
+pub(crate) fn snapshots(call: &Call, source: &Instance) -> Vec<(SnapshotId, SnapshotId)> {
+    let ready = call.view.snapshots_of(source.id).filter(|s| s.is_ready());
+    ready.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
+}
+
+/// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and addresses that the
+/// request sets. Clients send the source's configuration back, so an address of the source was not asked for.
+fn stays(key: &str, asked: &Map, source: &Map) -> bool {
+    match instance::VOLATILE.rest(key) {
+        None => true,
+        Some(_) if key == instance::VOLATILE_BASE_IMAGE.name() => true,
+        Some(_) => instance::is_editable(key) && asked.contains_key(key) && asked.get(key) != source.get(key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn hardware_addresses_of_the_source_are_dropped() {
+        let (key, one, two) = ("volatile.eth0.hwaddr", "00:16:3e:00:00:01", "00:16:3e:00:00:02");
+        assert!(!stays(key, &map(&[(key, one)]), &map(&[(key, one)])));
+        assert!(stays(key, &map(&[(key, two)]), &map(&[(key, one)])));
+        assert!(!stays(key, &Map::new(), &map(&[(key, one)])));
+    }
+}

@@ -1,0 +1,86 @@
+//! Deletes an instance. Its member does the work; while that is offline, the cluster records that it has to.
+
+use basalt_model::Command;
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Intent, StopMode};
+use basalt_port::clock;
+use basalt_types::instance::running;
+use serde_json::{Map, json};
+
+use super::stopped;
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::{render, wait};
+
+/// Refuses to delete an instance that is protected by its own configuration or by a profile.
+pub(crate) fn may_be_deleted(call: &Call, instance: &Instance) -> Result<(), Error> {
+    if call.view.protected(instance) {
+        Err(Error::Refused(format!("instance {} is protected from deletion", instance.name)))
+    } else {
+        Ok(())
+    }
+}
+
+/// Refuses to replace the content of such an instance, which would lose it just the same.
+pub(crate) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Error> {
+    if call.view.protected(instance) {
+        Err(Error::Refused(format!(
+            "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
+             first",
+            instance.name
+        )))
+    } else {
+        Ok(())
+    }
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let instance = call.instance(&name)?;
+    may_be_deleted(&call, &instance)?;
+    let lost = wait::lost_home(&call.view, &instance);
+    let delete = Command::Instance(InstanceCommand::SetRun {
+        id: instance.id,
+        intent: Intent::Deleted,
+        restart: false,
+        stop: StopMode { force: lost.is_some(), timeout_secs: None },
+        at: clock::now(),
+    });
+    match &lost {
+        None => stopped::check(&call, &instance, &delete, running::DELETE)?,
+        Some(_) if call.view.is_off(&instance) || call.parameters.force => {}
+        Some(lost) => {
+            let why = format!("{lost}: with force, it is deleted when the member is back online");
+            return Err(Error::Unavailable(why));
+        }
+    }
+    call.propose(delete).await?;
+    match lost {
+        None => deleting(&call, instance),
+        Some(_) => put_off(&call, &instance),
+    }
+}
+
+fn deleting(call: &Call, instance: Instance) -> Outcome {
+    let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
+    let new = call.instance_operation("Deleting instance", &instance);
+    call.start(new, |call, _| async move {
+        wait::gone(&call.tasks, instance.id, request).await?;
+        call.happened_to("instance-deleted", &instance);
+        Ok(Map::new())
+    })
+}
+
+/// Says at once what is left to do: nobody knows when the member is back.
+fn put_off(call: &Call, instance: &Instance) -> Outcome {
+    let (view, name) = (call.latest(), &instance.name);
+    let member = render::member(&view, instance.placement.home().map(|(home, _)| home));
+    let warning = if view.instances.contains_key(&instance.id) {
+        format!("{name} is deleted when member {member} is back online, and keeps its name until then")
+    } else {
+        call.happened_to("instance-deleted", instance);
+        format!("the disk of {name} is deleted when member {member} is back online")
+    };
+    let result = Map::from_iter([("warning".to_owned(), json!(warning))]);
+    call.start(call.instance_operation("Deleting instance", instance), |_, _| async { Ok(result) })
+}

@@ -1,0 +1,78 @@
+//! Resolves the image from which an instance is created or rebuilt.
+
+use basalt_model::image::{Alias, Image};
+use basalt_model::{AliasKey, AliasName, Fingerprint, ImageKey, keys};
+use basalt_port::remote::RemoteImage;
+use basalt_types::instance::Source;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::image::source;
+use crate::pull::{self, ImageOptions};
+
+/// Returns the image of another server that a source names. If the image is already here, returns `None` and changes
+/// the source to name the local image.
+pub(crate) fn remote_copy(call: &Call, source: &mut Source, kind: &str) -> Result<Option<RemoteImage>, Error> {
+    let Some(wanted) = source::of_instance(call, source, kind)? else { return Ok(None) };
+    let project = call.image_project()?;
+    let here = pull::kept(&call.view, &project, &wanted).or_else(|| {
+        let named = Fingerprint::new(source.fingerprint.as_str()).ok();
+        named.filter(|fingerprint| call.view.images.contains_key(&call.view.image_key(&project, fingerprint)))
+    });
+    match here {
+        None => Ok(Some(wanted)),
+        Some(fingerprint) => {
+            *source = local(&fingerprint);
+            Ok(None)
+        }
+    }
+}
+
+/// Returns the options of an image that is downloaded for an instance.
+pub(crate) fn requests(call: &Call, wanted: &RemoteImage) -> Result<ImageOptions, Error> {
+    let keep = keys::cluster::IMAGES_AUTO_UPDATE_CACHED.of(&call.view.config);
+    Ok(ImageOptions {
+        cached: true,
+        // An image named by its fingerprint never changes.
+        auto_update: keep && wanted.name == wanted.source.alias && Fingerprint::new(wanted.name.as_str()).is_err(),
+        source: Some(wanted.source.clone()),
+        ..ImageOptions::of(call.image_project()?)
+    })
+}
+
+/// Returns a source that names a local image by its fingerprint.
+pub(crate) fn local(fingerprint: &Fingerprint) -> Source {
+    Source { kind: "image".into(), fingerprint: fingerprint.to_string(), ..Source::default() }
+}
+
+/// Returns the image that the source names; `None` for an empty root file system.
+pub(crate) fn source(call: &Call, source: &Source) -> Result<Option<Image>, Error> {
+    match source.kind.as_str() {
+        "none" => Ok(None),
+        "image" => image(call, source).map(Some),
+        "" => Err(Error::invalid("source.type", "is missing: image, copy or none")),
+        other => Err(Error::invalid("source.type", format!("{other:?} is not one of image, copy, none"))),
+    }
+}
+
+fn image(call: &Call, source: &Source) -> Result<Image, Error> {
+    let (view, project) = (&call.view, call.image_project()?);
+    let found: Option<ImageKey> = if !source.fingerprint.is_empty() {
+        view.find_image(&project, &source.fingerprint)
+    } else if !source.alias.is_empty() {
+        let name = AliasName::new(source.alias.as_str()).map_err(|e| Error::invalid("source.alias", e))?;
+        view.aliases.get(&AliasKey { project, name }).map(Alias::image)
+    } else if !source.properties.is_empty() {
+        let fits = |image: &&Image| source.properties.iter().all(|(k, v)| image.properties.get(k) == Some(v));
+        view.images_of(&project).filter(fits).max_by_key(|i| i.created_at).map(Image::id)
+    } else {
+        return Err(Error::invalid("source", "specify an image by alias, fingerprint or properties"));
+    };
+    match found.and_then(|id| view.images.get(&id)) {
+        Some(image) => Ok(image.clone()),
+        None => {
+            let text = if source.fingerprint.is_empty() { &source.alias } else { &source.fingerprint };
+            Err(Error::NotFound(format!("Image {text:?}")))
+        }
+    }
+}

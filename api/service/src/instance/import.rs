@@ -1,0 +1,180 @@
+//! `POST /1.0/instances` with a backup file as its body: of Basalt, LXD or Incus.
+//!
+//! ```text
+//!  index --translate--> what a user could ask for here ---> the same checks as for any new instance ---> record, volume
+//!                              '--> what this cluster lacks is left out, with a warning
+//! ```
+//! Nothing in the file is trusted: anybody may have written it.
+
+pub mod owner;
+mod translate;
+pub mod volumes;
+
+use basalt_model::instance::{Instance, Kind, Placement, Run};
+use basalt_model::snapshot::{Snapshot, Stage};
+use basalt_model::target::Target;
+use basalt_model::{
+    Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
+    device, keys, quota,
+};
+use basalt_port::backups::BackupFile;
+use basalt_port::clock;
+use basalt_types::backup_file::Index;
+use basalt_types::instance as wire;
+
+use super::shared_volumes;
+use crate::backup::progress::Arrived;
+use crate::backup::restore::{Record, Restore};
+use crate::backup::{moment, told};
+use crate::call::Call;
+use crate::error::Error;
+use crate::migration::snapshot_name;
+use crate::outcome::{self, Outcome};
+use crate::spec;
+use translate::{Foreign, Translated};
+
+/// What the request says besides the file.
+#[derive(Debug, Clone)]
+pub struct Wanted {
+    pub project: ProjectName,
+    pub target: Target,
+    /// Empty for that of the file.
+    pub name: String,
+    pub pool: String,
+}
+
+pub async fn restore(call: Call, wanted: Wanted, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
+    let (restore, warnings) = checked(&call, wanted, file)?;
+    outcome::warned(restore.upload(call, arrived).await, warnings)
+}
+
+/// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
+pub(crate) fn checked(call: &Call, wanted: Wanted, file: Box<dyn BackupFile>) -> Result<(Restore, Vec<String>), Error> {
+    let (view, index) = (&call.view, file.index());
+    let is_second = index.config.container.as_ref().is_some_and(|found| {
+        let is_renamed = !wanted.name.is_empty() && wanted.name != *old_name(index, found);
+        is_renamed || translate::is_here(view, &found.config)
+    });
+    let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
+    warnings.extend(told(if is_second {
+        shared_volumes::detach_all(view, &mut instance, &mut snapshots)
+    } else {
+        shared_volumes::detach_taken(view, &mut instance)
+    }));
+    warnings.extend(shared_volumes::warnings(view, &instance));
+    warnings.extend(spec::warnings(&call.view, &instance.project, &instance.spec, None));
+    Ok((Restore { record: Record::Instance(Box::new(instance), snapshots), file }, warnings))
+}
+
+/// Returns the name that the instance had when the backup was made.
+fn old_name<'a>(index: &'a Index, found: &'a wire::Instance) -> &'a String {
+    if found.name.is_empty() { &index.name } else { &found.name }
+}
+
+/// Returns the records of the instance and its snapshots, and what was left out.
+pub(crate) fn record(
+    call: &Call,
+    wanted: Wanted,
+    index: &Index,
+) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
+    index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
+    let Some(found) = &index.config.container else {
+        let why = "Backup file is missing required information: it contains a storage volume, not an instance. Import it \
+             with `basalt storage volume import POOL FILE`";
+        return Err(Error::Refused(why.into()));
+    };
+    let kind = match index.kind.as_str() {
+        "virtual-machine" => Kind::VirtualMachine,
+        _ => Kind::Container,
+    };
+    let Wanted { project, target, name, pool } = wanted;
+    let pool = self::pool(&call.view, &project, &pool, index)?;
+    let old_name = old_name(index, found);
+    let name = if name.is_empty() { old_name } else { &name };
+    let place = translate::Place { view: &call.view, project: &project, pool: &pool, kind };
+    let Translated { mut spec, mut left_out } = place.translate(&Foreign::from(found));
+    place.identify(&mut spec, &Foreign::from(found), name != old_name);
+    spec.devices = spec::devices(&call.view, spec.devices, &Default::default())?;
+    let spec = spec::complete(&call.view, &project, spec, None)?;
+    let (id, now) = (InstanceId(uuid::Uuid::now_v7()), clock::now());
+    let mut snapshots = Vec::new();
+    for old in &index.snapshots {
+        // The indexes of old releases say nothing of them.
+        let known = index.config.snapshots.iter().find(|snapshot| snapshot.name == *old);
+        let translated = place.translate(&known.map_or_else(|| Foreign::from(found), Foreign::from));
+        left_out.extend(translated.left_out);
+        let created_at = known.map_or(now, |snapshot| moment(&snapshot.created_at));
+        snapshots.push(Snapshot {
+            id: SnapshotId(uuid::Uuid::now_v7()),
+            instance: id,
+            name: snapshot_name(old)?,
+            created_at: if created_at == Timestamp::NEVER { now } else { created_at },
+            expires_at: known.map_or(Timestamp::NEVER, |snapshot| moment(&snapshot.expires_at)),
+            spec: translated.spec,
+            stage: Stage::Receiving,
+            size: 0,
+        });
+    }
+    let instance = Instance {
+        id,
+        project,
+        name: InstanceName::new(name.as_str()).map_err(|why| Error::invalid("name", why))?,
+        created_at: now,
+        last_used_at: Timestamp::NEVER,
+        generation: Generation(1),
+        spec,
+        target,
+        run: Run::stopped(),
+        placement: Placement::On { node: call.me(), epoch: Epoch(1) },
+        report: None,
+        pending: Default::default(),
+    };
+    Ok((instance, snapshots, told(left_out)))
+}
+
+/// Returns the pool of the request, or else that of the file if there is one of this name, or else that of the default
+/// profile.
+pub(crate) fn pool(view: &StateView, project: &ProjectName, wanted: &str, index: &Index) -> Result<PoolName, Error> {
+    let is_hidden = |name: &PoolName| view.projects.get(project).is_some_and(|p| quota::hides_pool(p, name));
+    let known = |name: &str| PoolName::new(name).ok().filter(|name| view.pools.contains_key(name) && !is_hidden(name));
+    let usual = || {
+        let profile = view.profile_of(project, &ProfileName::default_profile())?;
+        let root = profile.devices.values().find(|device| device::is_root(device))?;
+        keys::disk::POOL.of(root)
+    };
+    let found = match wanted {
+        "" => known(&index.pool).or_else(usual),
+        named => known(named),
+    };
+    found.ok_or_else(|| {
+        Error::NotFound(if wanted.is_empty() { "Storage pool".into() } else { format!("Storage pool {wanted:?}") })
+    })
+}
+
+impl<'a> From<&'a wire::Instance> for Foreign<'a> {
+    fn from(found: &'a wire::Instance) -> Self {
+        Foreign {
+            architecture: &found.architecture,
+            description: &found.description,
+            ephemeral: found.ephemeral,
+            config: &found.config,
+            devices: &found.devices,
+            expanded_devices: &found.expanded_devices,
+            profiles: &found.profiles,
+        }
+    }
+}
+
+impl<'a> From<&'a wire::Snapshot> for Foreign<'a> {
+    fn from(found: &'a wire::Snapshot) -> Self {
+        Foreign {
+            architecture: &found.architecture,
+            description: "",
+            ephemeral: found.ephemeral,
+            config: &found.config,
+            devices: &found.devices,
+            expanded_devices: &found.expanded_devices,
+            profiles: &found.profiles,
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Chooses the member that imports an instance: it unpacks a backup, or copies from another server. It becomes the
+//! instance's owner.
+
+use std::collections::BTreeSet;
+
+use basalt_model::member::{Duty, Member};
+use basalt_model::target::Target;
+use basalt_model::{GroupName, NodeId, ProjectName, keys, restriction};
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Returns this member if it may have the instance, otherwise another one that may.
+///
+/// # Errors
+/// There is none.
+pub fn choose(call: &Call, project: &ProjectName, target: &Target) -> Result<NodeId, Error> {
+    let groups = call.view.projects.get(project).and_then(restriction::groups);
+    let view = &call.view;
+    let able = view.members.values().filter(|member| view.online(member.id) && takes(member, target, groups.as_ref()));
+    let able: Vec<NodeId> = able.map(|member| member.id).collect();
+    let nobody =
+        || Error::Refused("no member that is online may host the instance: choose another with --target".into());
+    able.iter().find(|member| **member == call.me()).or(able.first()).copied().ok_or_else(nobody)
+}
+
+fn takes(member: &Member, target: &Target, groups: Option<&BTreeSet<GroupName>>) -> bool {
+    let open_to = keys::member::SCHEDULER_INSTANCE.text(&member.config).unwrap_or("all");
+    let is_meant = match target {
+        Target::Any => open_to == "all",
+        Target::Member(name) => *name == member.name,
+        Target::Group(group) => matches!(open_to, "all" | "group") && member.groups.contains(group),
+    };
+    is_meant && member.duty == Duty::Active && groups.is_none_or(|groups| !groups.is_disjoint(&member.groups))
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing;
+
+    use super::*;
+
+    #[test]
+    fn a_member_must_be_open_to_the_project() {
+        let group = |name: &str| GroupName::new(name).unwrap();
+        let member = Member { groups: [group("a")].into(), ..testing::member(NodeId(1), "m1") };
+        let any = |groups: &[&str]| {
+            let groups = groups.iter().map(|name| group(name)).collect();
+            takes(&member, &Target::Any, Some(&groups))
+        };
+        assert!(any(&["a", "b"]) && !any(&["b"]) && !any(&[]));
+        assert!(takes(&member, &Target::Group(group("a")), None) && !takes(&member, &Target::Group(group("b")), None));
+        let evacuated = Member { duty: Duty::Evacuated, ..member.clone() };
+        assert!(!takes(&evacuated, &Target::Any, None));
+        let config = [(keys::member::SCHEDULER_INSTANCE.name().to_owned(), "manual".to_owned())].into();
+        let manual = Member { config, ..member };
+        assert!(!takes(&manual, &Target::Any, None) && takes(&manual, &Target::Member(manual.name.clone()), None));
+    }
+}

@@ -1,0 +1,255 @@
+//! Turns the configuration of a foreign instance into one that a user could ask for here.
+
+use basalt_model::instance::{Devices, Kind, Origin, Spec};
+use basalt_model::keys::{self, InvalidKey, disk, instance};
+use basalt_model::{Mac, PoolName, ProfileName, ProjectName, StateView, device};
+use basalt_types::Map;
+use uuid::Uuid;
+
+use crate::instance::{adapt, address, volatile};
+use crate::spec;
+
+/// Configuration in a backup file, of the instance or of a snapshot.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Foreign<'a> {
+    pub(crate) architecture: &'a str,
+    pub(crate) description: &'a str,
+    pub(crate) ephemeral: bool,
+    pub(crate) config: &'a Map,
+    pub(crate) devices: &'a Devices,
+    pub(crate) expanded_devices: &'a Devices,
+    pub(crate) profiles: &'a [String],
+}
+
+/// What it becomes here.
+#[derive(Debug)]
+pub(crate) struct Translated {
+    pub(crate) spec: Spec,
+    /// What this cluster does not have, or does not know.
+    pub(crate) left_out: Vec<String>,
+}
+
+/// Where it will be placed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Place<'a> {
+    pub(crate) view: &'a StateView,
+    pub(crate) project: &'a ProjectName,
+    pub(crate) pool: &'a PoolName,
+    pub(crate) kind: Kind,
+}
+
+impl Place<'_> {
+    pub(crate) fn translate(&self, foreign: &Foreign<'_>) -> Translated {
+        let mut left_out = Vec::new();
+        let mut spec = Spec {
+            kind: self.kind,
+            // An unknown one is refused when the instance starts.
+            architecture: spec::architecture(foreign.architecture).unwrap_or_else(|_| foreign.architecture.to_owned()),
+            origin: Origin::External,
+            description: foreign.description.to_owned(),
+            ephemeral: foreign.ephemeral,
+            config: self.config(foreign.config, &mut left_out),
+            devices: Devices::new(),
+            profiles: self.profiles(foreign.profiles, &mut left_out),
+        };
+        for (name, properties) in foreign.devices.iter().filter(|(_, properties)| !is_root(properties)) {
+            let one = Devices::from([(name.clone(), properties.clone())]);
+            match spec::devices(self.view, one, &Devices::new()) {
+                Err(why) => left_out.push(why.to_string()),
+                Ok(checked) => match unsupported(&spec, &checked) {
+                    Some(why) => left_out.push(format!("devices.{name}.{}: {}", why.key, why.why)),
+                    None => spec.devices.extend(checked),
+                },
+            }
+        }
+        let lost = adapt::lost_devices(self.view, self.project, &spec);
+        spec.devices.retain(|name, _| !lost.contains_key(name));
+        left_out.extend(adapt::told(&[], &lost));
+        self.add_root(&mut spec, foreign, &mut left_out);
+        Translated { spec, left_out }
+    }
+
+    /// Keeps what all members accept. Volatile keys were set by the other server, except for those of the image.
+    fn config(&self, foreign: &Map, left_out: &mut Vec<String>) -> Map {
+        let mut config = foreign.clone();
+        config.retain(|key, value| {
+            let is_ours = instance::VOLATILE.rest(key).is_none() || key == instance::VOLATILE_BASE_IMAGE.name();
+            is_ours && !value.is_empty()
+        });
+        config.retain(|key, value| {
+            let one = Map::from([(key.clone(), value.clone())]);
+            let wrong = spec::config(self.view, one.clone()).err().map(|why| why.to_string());
+            let wrong = wrong.or_else(|| Some(keys::check_kind(&one, self.kind).err()?.first()?.to_string()));
+            let is_right = wrong.is_none();
+            left_out.extend(wrong);
+            is_right
+        });
+        config
+    }
+
+    fn profiles(&self, foreign: &[String], left_out: &mut Vec<String>) -> Vec<ProfileName> {
+        let mut profiles: Vec<ProfileName> = Vec::new();
+        for text in foreign {
+            let known = ProfileName::new(text.as_str()).ok();
+            match known.filter(|name| self.view.profile_of(self.project, name).is_some()) {
+                Some(name) if profiles.contains(&name) => {}
+                Some(name) => profiles.push(name),
+                None => left_out.push(format!("profile {text:?}")),
+            }
+        }
+        profiles
+    }
+
+    /// Gives the instance its root disk in the pool, unless a profile has the same.
+    fn add_root(&self, spec: &mut Spec, foreign: &Foreign<'_>, left_out: &mut Vec<String>) {
+        let mut all = foreign.devices.iter().chain(foreign.expanded_devices);
+        let (name, mut root) = match all.find(|(_, properties)| is_root(properties)) {
+            Some((name, properties)) => (name.clone(), properties.clone()),
+            None => ("root".to_owned(), Map::new()),
+        };
+        let whole = [(disk::TYPE.name(), "disk"), (disk::PATH.name(), "/"), (disk::POOL.name(), self.pool.as_str())];
+        let whole = whole.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        root.extend(whole.clone());
+        root.retain(|_, value| !value.is_empty());
+        if let Err(why) = spec::devices(self.view, [(name.clone(), root.clone())].into(), &Devices::new()) {
+            left_out.push(why.to_string());
+            root = whole.into();
+        }
+        let present = self.view.root_device(self.project, spec);
+        if present.as_ref().is_none_or(|(_, same)| *same != root) {
+            // In place of that of the profile: there can be only one.
+            let name = present.map_or(name, |(name, _)| name);
+            spec.devices.insert(name, root);
+        }
+    }
+
+    /// Lets the instance be the one that it was, or gives it numbers and addresses of its own if it is `renamed`, or the
+    /// other one is still here.
+    pub(crate) fn identify(&self, spec: &mut Spec, foreign: &Foreign<'_>, renamed: bool) {
+        let text = |key: &str| foreign.config.get(key).map(String::as_str).unwrap_or_default();
+        let [uuid, cloud] = [instance::VOLATILE_UUID.name(), instance::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()];
+        volatile::identify(&mut spec.config);
+        if renamed || is_here(self.view, foreign.config) {
+            address::leave_out(&mut spec.devices, foreign.devices, &Devices::new());
+            return;
+        }
+        for key in [uuid, cloud].into_iter().filter(|key| Uuid::parse_str(text(key)).is_ok()) {
+            spec.config.insert(key.to_owned(), text(key).to_owned());
+        }
+        spec.config.extend(macs(foreign.config).map(|(key, mac)| (key.clone(), mac.to_string())));
+    }
+}
+
+/// Whether the instance with this configuration is in the cluster, under whatever name.
+pub(crate) fn is_here(view: &StateView, config: &Map) -> bool {
+    let key = instance::VOLATILE_UUID.name();
+    let has_uuid = |uuid: &String| view.instances.values().any(|other| other.spec.config.get(key) == Some(uuid));
+    config.get(key).is_some_and(has_uuid) || macs(config).any(|(_, mac)| view.instances.has_mac(mac))
+}
+
+/// Returns the hardware addresses that were generated for an instance, with their keys.
+fn macs(config: &Map) -> impl Iterator<Item = (&String, Mac)> {
+    let macs = config.iter().filter(|(key, _)| instance::VOLATILE_HWADDR.rest(key).is_some());
+    macs.filter_map(|(key, mac)| Some((key, mac.parse().ok()?)))
+}
+
+/// Whether a device is the root disk of another server, whatever its pool is called.
+fn is_root(properties: &Map) -> bool {
+    disk::TYPE.text(properties) == Some("disk") && disk::PATH.text(properties) == Some("/")
+}
+
+/// Says why the instance's engine cannot have the device.
+fn unsupported(spec: &Spec, devices: &Devices) -> Option<InvalidKey> {
+    let parsed = devices.values().find_map(|properties| device::parse(properties).ok())?;
+    parsed.check_engine(spec.engine()).err()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::testing::{self, map};
+    use basalt_model::{ClusterState, Version};
+
+    use super::*;
+
+    fn view() -> StateView {
+        let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        for pool in [testing::pool("default"), testing::pool("fast")] {
+            state.pools.insert(pool.name.clone(), pool);
+        }
+        let mut profile = testing::profile("default");
+        profile.devices = testing::root_disk("default");
+        state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
+        StateView::new(Version(1), Arc::new(state))
+    }
+
+    fn translated(pool: &str, foreign: &Foreign<'_>) -> Translated {
+        let (view, pool) = (view(), PoolName::new(pool).unwrap());
+        let project = ProjectName::default_project();
+        let place = Place { view: &view, project: &project, pool: &pool, kind: Kind::Container };
+        let mut translated = place.translate(foreign);
+        place.identify(&mut translated.spec, foreign, false);
+        translated
+    }
+
+    #[test]
+    fn what_this_cluster_lacks_is_left_out() {
+        let config = map(&[
+            ("limits.memory", "64MiB"),
+            ("nonsense", "1"),
+            ("snapshots.schedule", "@Daily, 0 6 * * MON-FRI"),
+            ("volatile.last_state.idmap", "[]"),
+            ("volatile.uuid", "84dbfe1b-6d38-4488-b896-0be6d13335d8"),
+            ("volatile.eth0.hwaddr", "00:16:3e:00:00:01"),
+        ]);
+        let devices = Devices::from([
+            ("root".to_owned(), map(&[("type", "disk"), ("path", "/"), ("pool", "an other/pool"), ("size", "1GiB")])),
+            ("data".to_owned(), map(&[("type", "disk"), ("path", "/data"), ("pool", "default"), ("source", "lost")])),
+            ("odd".to_owned(), map(&[("type", "wheel")])),
+            ("none".to_owned(), map(&[("type", "none")])),
+        ]);
+        let profiles = ["default".to_owned(), "lost".to_owned(), "default".to_owned()];
+        let foreign = Foreign {
+            architecture: "amd64",
+            description: "d",
+            ephemeral: false,
+            config: &config,
+            devices: &devices,
+            expanded_devices: &Devices::new(),
+            profiles: &profiles,
+        };
+        let Translated { spec, left_out } = translated("fast", &foreign);
+        assert_eq!(left_out.len(), 4, "{left_out:?}");
+        assert_eq!(spec.architecture, "x86_64");
+        assert_eq!(spec.profiles, [ProfileName::default_profile()]);
+        let root = map(&[("type", "disk"), ("path", "/"), ("pool", "fast"), ("size", "1GiB")]);
+        assert_eq!(
+            spec.devices,
+            Devices::from([("root".to_owned(), root), ("none".to_owned(), map(&[("type", "none")]))])
+        );
+        for kept in ["snapshots.schedule", "volatile.uuid", "volatile.eth0.hwaddr"] {
+            assert_eq!(spec.config.get(kept), config.get(kept), "{kept}");
+        }
+        assert!(!spec.config.contains_key("volatile.last_state.idmap") && !spec.config.contains_key("nonsense"));
+    }
+
+    #[test]
+    fn the_root_disk_stays_in_the_profile() {
+        let (none, devices, profiles) = (Map::new(), testing::root_disk("dir0"), ["default".to_owned()]);
+        let foreign = Foreign {
+            architecture: "x86_64",
+            description: "",
+            ephemeral: false,
+            config: &none,
+            devices: &Devices::new(),
+            expanded_devices: &devices,
+            profiles: &profiles,
+        };
+        assert!(translated("default", &foreign).spec.devices.is_empty());
+        assert_eq!(translated("fast", &foreign).spec.devices, testing::root_disk("fast"));
+        let alone = Foreign { profiles: &[], ..foreign };
+        assert_eq!(translated("default", &alone).spec.devices, testing::root_disk("default"));
+    }
+}

@@ -1,0 +1,41 @@
+//! Memory of virtual machines that clients want to keep (`stateful`).
+
+use basalt_model::ClusterState;
+use basalt_model::instance::{Instance, Kind, Memory};
+use basalt_model::keys::instance::MIGRATION_STATEFUL;
+use basalt_types::instance::StatePut;
+use basalt_types::state::Action;
+
+use crate::error::Error;
+
+/// Checks that the memory of an instance can be saved.
+///
+/// # Errors
+/// Says what keeps it from that.
+pub(crate) fn check(state: &ClusterState, instance: &Instance) -> Result<(), Error> {
+    let config = state.expanded_config(&instance.project, &instance.spec);
+    let why = match instance.spec.kind {
+        Kind::Container => "is for virtual machines: the memory of containers cannot be saved",
+        Kind::VirtualMachine if MIGRATION_STATEFUL.of(&config) => return Ok(()),
+        Kind::VirtualMachine => "needs migration.stateful=true in the configuration of the virtual machine",
+    };
+    Err(Error::invalid("stateful", why))
+}
+
+/// Returns what becomes of an instance's memory when its state changes.
+///
+/// # Errors
+/// It cannot be saved, or this action has nothing to do with it.
+pub(crate) fn wanted(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<Memory, Error> {
+    match (body.action, body.stateful) {
+        (Some(Action::Stop), true) if instance.spec.ephemeral => Err(Error::invalid(
+            "stateful",
+            "is not supported for ephemeral instances, which are deleted when they stop",
+        )),
+        (Some(Action::Stop), true) => check(state, instance).map(|()| Memory::Save),
+        // Clients say so if they have seen that there is some.
+        (Some(Action::Start), false) if instance.spec.saved_memory().is_some() => Ok(Memory::Forget),
+        (Some(Action::Start), _) | (_, false) => Ok(Memory::Usual),
+        (_, true) => Err(Error::invalid("stateful", "applies only to start and stop")),
+    }
+}

@@ -1,0 +1,76 @@
+//! Image metadata and templates of an instance. They are on the instance's owner.
+
+use basalt_model::instance::Instance;
+use basalt_port::parts::is_template_name;
+use basalt_types::image_metadata::{ImageMetadata, Patch};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::etag;
+use crate::outcome::{self, Outcome, Shown};
+
+pub async fn get(mut call: Call, name: String) -> Shown<ImageMetadata> {
+    let instance = call.local_instance(&name).await?;
+    let metadata = call.ports.parts.metadata(instance.id).await?;
+    call.happened_to("instance-metadata-retrieved", &instance);
+    let etag = etag::of(&metadata);
+    outcome::tagged(metadata, &etag)
+}
+
+pub async fn put(mut call: Call, name: String, given: ImageMetadata) -> Outcome {
+    let instance = call.local_instance(&name).await?;
+    let _lock = turn(&call, &instance).await?;
+    update(&call, &instance, given).await
+}
+
+pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
+    let instance = call.local_instance(&name).await?;
+    let _lock = turn(&call, &instance).await?;
+    let mut metadata = call.ports.parts.metadata(instance.id).await?;
+    metadata.architecture = given.architecture.unwrap_or(metadata.architecture);
+    metadata.creation_date = given.creation_date.unwrap_or(metadata.creation_date);
+    metadata.expiry_date = given.expiry_date.unwrap_or(metadata.expiry_date);
+    metadata.properties = crate::spec::merged(&metadata.properties, given.properties);
+    metadata.templates.extend(given.templates);
+    update(&call, &instance, metadata).await
+}
+
+/// Acquires the lock: changes to an instance's metadata are serialized, whichever member and URL path they came
+/// through.
+async fn turn(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
+    call.locks.take(format!("metadata of {}", instance.id)).await
+}
+
+async fn update(call: &Call, instance: &Instance, wanted: ImageMetadata) -> Outcome {
+    if call.parameters.tag.is_some() {
+        let present = call.ports.parts.metadata(instance.id).await?;
+        call.check_tag(|| etag::of(&present))?;
+    }
+    check(&wanted)?;
+    call.ports.parts.set_metadata(instance.id, wanted).await?;
+    call.happened_to("instance-metadata-updated", instance);
+    outcome::done()
+}
+
+fn check(metadata: &ImageMetadata) -> Result<(), Error> {
+    let texts = metadata.properties.values().chain(metadata.templates.values().flat_map(|t| t.properties.values()));
+    if texts.chain([&metadata.architecture]).any(|text| text.contains('\0')) {
+        return Err(Error::invalid("metadata", "strings must not contain a NUL byte"));
+    }
+    for (path, template) in &metadata.templates {
+        let field = || format!("templates.{path}");
+        if !path.starts_with('/') || path.contains('\0') || path.split('/').any(|part| part == "..") {
+            return Err(Error::invalid(field(), "is not the absolute path of a file"));
+        }
+        if !is_template_name(&template.template) {
+            return Err(Error::invalid(field(), format!("{:?} is not the name of a template", template.template)));
+        }
+        // Images exist whose list holds an empty text; it means nothing.
+        let known = ["", "create", "copy", "rename", "start"];
+        if let Some(other) = template.when.iter().find(|when| !known.contains(&when.as_str())) {
+            return Err(Error::invalid(field(), format!("when: {other:?} is not create, copy, rename or start")));
+        }
+    }
+    Ok(())
+}

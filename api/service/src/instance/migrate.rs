@@ -1,0 +1,345 @@
+//! `POST` of an instance that does more than rename it: moves to another member, pool or project, and copies to and from
+//! other servers.
+
+mod downtime;
+pub mod plan;
+pub(crate) mod receive;
+pub(crate) mod send;
+
+use std::time::Duration;
+
+use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::instance::{Instance, MovePlan, Phase, Spec};
+use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
+use basalt_model::level::LEVEL_9;
+use basalt_model::snapshot::Snapshot;
+use basalt_model::target::Target;
+use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
+use basalt_port::Downtime;
+use basalt_types::instance::Rename;
+use serde_json::{Map, json};
+
+use super::{adapt, new_instance, stopped};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::instance_resource::instance_resources;
+use crate::operation::{Handle, New};
+use crate::outcome::{self, Outcome};
+use crate::{spec, wait};
+
+/// Whether the request does more than rename the instance.
+pub(crate) fn is_move(call: &Call, body: &Rename) -> bool {
+    body.migration || call.target().is_some() || !body.pool.is_empty() || !body.project.is_empty()
+}
+
+/// A move as this member would propose it.
+struct Proposal {
+    command: Command,
+    /// What the instance becomes.
+    plan: MovePlan,
+    guest: Guest,
+}
+
+/// What happens to the guest of an instance that is moved.
+enum Guest {
+    /// It runs on until the last changes are copied.
+    RunsOn,
+    /// Its user has to stop it first, for this reason.
+    Stops(String),
+    /// It does not run.
+    Down,
+}
+
+impl Proposal {
+    /// Converts a request into its command. `known` is how long the guest takes to shut down and start.
+    ///
+    /// # Errors
+    /// The instance cannot be changed as requested, or its owner is offline.
+    fn of(call: &Call, instance: &Instance, body: &Rename, known: Downtime) -> Result<Self, Error> {
+        refuse(wait::lost_home(&call.view, instance))?;
+        let plan = plan(call, instance, body)?;
+        let to = match call.target() {
+            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == home(instance)),
+            None => home(instance),
+        };
+        if plan.project != instance.project && to.is_some_and(|home| !call.view.may_be_on(&plan.project, home)) {
+            let why = format!(
+                "project {} may not use the instance's member ({RESTRICTED_CLUSTER_GROUPS}): choose another one \
+                 with --target",
+                plan.project
+            );
+            return Err(Error::invalid("target", why));
+        }
+        let same = (&plan.project, &plan.name, &plan.spec) == (&instance.project, &instance.name, &instance.spec);
+        let is_settled = instance.runs() && instance.placement.moving().is_none();
+        if same && is_settled && to.is_some() && call.target().is_some() {
+            return Err(Error::Refused(format!("Instance {} is on that member already", instance.name)));
+        }
+        let guest = guest(&call.view, instance, &plan, to);
+        let (id, expect) = (instance.id, Some(instance.generation));
+        let planned = Box::new(plan.clone());
+        let command = Command::Instance(match guest {
+            Guest::RunsOn => {
+                let budget_ms = downtime::for_changes(body.max_downtime_ms, known)?;
+                InstanceCommand::MoveRunning { id, to, plan: planned, expect, budget_ms, may_restart: false }
+            }
+            Guest::Stops(_) | Guest::Down => InstanceCommand::Move { id, to, plan: planned, expect },
+        });
+        Ok(Proposal { command, plan, guest })
+    }
+}
+
+/// Returns what happens to the guest. Clients send `live` for stopped instances, too, and some never send it: what counts
+/// is whether the instance runs. `to` is its own member, if it stays there.
+fn guest(view: &StateView, instance: &Instance, plan: &MovePlan, to: Option<NodeId>) -> Guest {
+    let stops = |why: &str| Guest::Stops(why.to_owned());
+    match view.bound_device(&plan.project, &plan.spec) {
+        _ if !instance.runs() => Guest::Down,
+        _ if to.is_some() => stops("it stays on its member, where nothing else can change while it is running"),
+        Some(device) => Guest::Stops(format!("device {device} is tied to this member")),
+        None if view.feature_level < LEVEL_9 => stops("not all members are upgraded yet"),
+        None if instance.can_move_live() => {
+            view.volume_that_stops(instance, (&plan.project, &plan.spec)).map_or(Guest::RunsOn, Guest::Stops)
+        }
+        None if instance.phase() == Some(Phase::Frozen) => stops("it is frozen"),
+        None => stops("it is about to start or stop"),
+    }
+}
+
+/// Starts a move, and waits for its end in an operation.
+pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Outcome {
+    let known = match body.max_downtime_ms {
+        Some(_) => call.ports.telemetry.live().await.remove(&instance.id).unwrap_or_default().downtime,
+        None => Downtime::default(),
+    };
+    let Proposal { command, plan, guest } = Proposal::of(&call, &instance, &body, known)?;
+    let live = matches!(guest, Guest::RunsOn);
+    if let Guest::Stops(why) = guest {
+        stopped::check(&call, &instance, &command, &format!("Stop the instance to move it: {why}"))?;
+    }
+    let (before, after) = ((&instance.project, &instance.spec), (&plan.project, &plan.spec));
+    let warning = spec::lost_interface::warning(&call.view, before, after);
+    let MovePlan { name, project, .. } = plan;
+    let alone = body.instance_only || body.container_only;
+    let landing = begin(&call, &instance, command).await?;
+    // The operation stays in the project of the request, where the client looks for it.
+    let new = New {
+        resources: instance_resources(&name),
+        may_cancel: live,
+        ..call.instance_operation("Migrating instance", &instance)
+    };
+    let operation = call.start(new, |call, handle| async move {
+        let mut result = Map::new();
+        if let Some(landing) = landing
+            && let Some(down) = end(&call, (instance.id, landing), live, &handle).await?
+        {
+            result.insert("downtime_ms".to_owned(), json!(u64::try_from(down.as_millis()).unwrap_or(u64::MAX)));
+            if let Some(rounds) = wait::rounds(&call.tasks, instance.id).await {
+                result.insert("rounds".to_owned(), json!(rounds));
+            }
+        }
+        let url = format!("/1.0/instances/{name}");
+        call.happened("instance-migrated", url.clone(), Some(&project));
+        if alone {
+            delete_snapshots(&call, instance.id, (&url, &project)).await?;
+        }
+        Ok(result)
+    });
+    outcome::warned(operation, warning)
+}
+
+/// Moves a running instance to another member within an operation. Where its user wants it does not change.
+pub(crate) async fn shift(call: &Call, instance: &Instance, to: NodeId, handle: &Handle) -> Result<(), Error> {
+    let Instance { id, generation, target, project, name, spec, .. } = instance.clone();
+    let url = format!("/1.0/instances/{name}");
+    let plan = Box::new(MovePlan { target, project, name, spec });
+    let (to, expect) = (Some(to), Some(generation));
+    let shift = InstanceCommand::MoveRunning { id, to, plan, expect, budget_ms: None, may_restart: false };
+    if let Some(landing) = begin(call, instance, Command::Instance(shift)).await? {
+        end(call, (id, landing), true, handle).await?;
+    }
+    call.happened("instance-migrated", url, Some(&instance.project));
+    Ok(())
+}
+
+/// Begins a move. Returns the epoch that the instance gets with its new volume; `None` if there is nothing to transfer, and
+/// the move is done.
+async fn begin(call: &Call, instance: &Instance, command: Command) -> Result<Option<Epoch>, Error> {
+    call.propose(command).await?;
+    // A quick move may have ended by now.
+    let given = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
+    Ok(given.filter(|landing| *landing > instance.pending.highest_epoch))
+}
+
+/// Waits for the end of a move. Returns how long the guest was down, if it was `live`.
+async fn end(
+    call: &Call,
+    (id, landing): (InstanceId, Epoch),
+    live: bool,
+    handle: &Handle,
+) -> Result<Option<Duration>, Error> {
+    let cancelled = live.then(|| Cancelled::new(call, id, landing));
+    let moved = wait::moved(&call.tasks, (id, landing), live, handle).await;
+    cancelled.into_iter().for_each(Cancelled::over);
+    moved
+}
+
+/// Aborts a move when its operation is cancelled, which ends whatever waits for it.
+struct Cancelled {
+    call: Call,
+    abort: Option<InstanceCommand>,
+}
+
+impl Cancelled {
+    fn new(call: &Call, id: InstanceId, target_epoch: Epoch) -> Self {
+        Cancelled { call: call.clone(), abort: Some(abort(id, target_epoch)) }
+    }
+
+    fn over(mut self) {
+        self.abort = None;
+    }
+}
+
+impl Drop for Cancelled {
+    fn drop(&mut self) {
+        // This member's operations also end when it is restarted, which is no reason to abort a move.
+        let is_stopping = self.call.tasks.spawner.shutdown().is_cancelled();
+        let Some(abort) = self.abort.take().filter(|_| !is_stopping) else { return };
+        let call = self.call.clone();
+        self.call.tasks.spawner.spawn("abort move", async move {
+            if let Err(error) = call.propose(Command::Instance(abort)).await {
+                tracing::info!(%error, "a move could not be cancelled");
+            }
+        });
+    }
+}
+
+/// Returns the command with which a user ends a move.
+pub(crate) fn abort(id: InstanceId, target_epoch: Epoch) -> InstanceCommand {
+    InstanceCommand::AbortMove { id, target_epoch, reason: "it was cancelled".into() }
+}
+
+/// Deletes the snapshots that an instance had before its move. They are kept until the move has succeeded.
+async fn delete_snapshots(call: &Call, id: InstanceId, (url, project): (&str, &ProjectName)) -> Result<(), Error> {
+    let snapshots: Vec<Snapshot> = call.view.snapshots_of(id).cloned().collect();
+    for snapshot in snapshots {
+        match call.propose(Command::Snapshot(SnapshotCommand::Delete { instance: id, id: snapshot.id })).await {
+            Ok(_) | Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+        wait::snapshot_gone(&call.tasks, id, snapshot.id).await?;
+        call.happened("instance-snapshot-deleted", format!("{url}/snapshots/{}", snapshot.name), Some(project));
+    }
+    Ok(())
+}
+
+fn home(instance: &Instance) -> Option<NodeId> {
+    instance.placement.home().map(|(node, _)| node)
+}
+
+fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
+    match target {
+        Target::Member(name) => view.member_named(name).map(|m| m.id),
+        Target::Any | Target::Group(_) => None,
+    }
+}
+
+/// Returns the target, project, name and spec that the instance gets.
+fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
+    let project = match body.project.as_str() {
+        "" => instance.project.clone(),
+        text => {
+            let found = ProjectName::new(text).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
+            found.ok_or_else(|| Error::NotFound(format!("Project {text:?}")))?
+        }
+    };
+    let name = match body.name.as_str() {
+        "" => instance.name.clone(),
+        text => InstanceName::new(text).map_err(|e| Error::invalid("name", e))?,
+    };
+    let target = match call.target() {
+        Some(_) => new_instance::target(call, &project)?,
+        None => instance.target.clone(),
+    };
+    let spec = planned_spec(call, instance, &project, body)?;
+    Ok(MovePlan { target, project, name, spec })
+}
+
+fn planned_spec(call: &Call, instance: &Instance, project: &ProjectName, body: &Rename) -> Result<Spec, Error> {
+    let present = &instance.spec;
+    let mut given = present.config.clone();
+    given.extend(body.config.clone().unwrap_or_default());
+    let mut devices = present.devices.clone();
+    devices.extend(body.devices.clone().unwrap_or_default());
+    let named: Vec<String> = match &body.profiles {
+        Some(names) => names.clone(),
+        None => present.profiles.iter().map(ToString::to_string).collect(),
+    };
+    let mut spec = Spec {
+        config: spec::config(&call.view, spec::replaced_config(&present.config, given))?,
+        devices: spec::devices(&call.view, devices, &present.devices)?,
+        profiles: spec::profiles(&call.view, project, &named)?,
+        ..present.clone()
+    };
+    if call.view.root_disk(project, &spec).is_none() {
+        adapt::keep_root(&call.view, &instance.project, present, &mut spec);
+    }
+    if !body.pool.is_empty() {
+        let pool = PoolName::new(body.pool.as_str()).map_err(|e| Error::invalid("pool", e))?;
+        if !call.view.pools.contains_key(&pool) {
+            return Err(Error::NotFound(format!("Storage pool {:?}", pool.as_str())));
+        }
+        into_pool(&call.view, project, &mut spec, &pool)?;
+    } else if !body.devices.iter().flatten().any(|(_, properties)| device::is_root(properties)) {
+        // Clients send the current profiles in every move. Only different profiles count as a request for their pool.
+        let chosen = spec.profiles != present.profiles;
+        stay_in_pool(&call.view, instance, project, &mut spec, chosen)?;
+    }
+    spec::complete(&call.view, project, spec, Some(present))
+}
+
+/// Keeps the pool of an instance whose root disk comes from a profile, whichever pool the profiles of `project` name,
+/// unless they were `chosen`.
+///
+/// # Errors
+/// The instance cannot stay there.
+fn stay_in_pool(
+    view: &StateView,
+    instance: &Instance,
+    project: &ProjectName,
+    spec: &mut Spec,
+    chosen: bool,
+) -> Result<(), Error> {
+    let Some(present) = view.root_pool(&instance.project, &instance.spec) else { return Ok(()) };
+    let devices = view.parsed_devices(project, spec);
+    let mut named = devices.iter().filter_map(|(_, device)| Some(&device.root()?.pool));
+    match (named.next(), named.next()) {
+        (Some(one), Some(other)) => {
+            let why = format!(
+                "the instance would have two root disks, in the pools {one} and {other}: choose other profiles with \
+                 --profile, or --no-profiles"
+            );
+            Err(Error::invalid("profiles", why))
+        }
+        (Some(named), None) if *named != present && !chosen => {
+            if view.projects.get(project).is_some_and(|project| quota::hides_pool(project, &present)) {
+                let why = format!(
+                    "the instance is in pool {present}, which project {project} may not use: move it to the pool of \
+                     its profiles with --storage {named}"
+                );
+                return Err(Error::invalid("pool", why));
+            }
+            into_pool(view, project, spec, &present)
+        }
+        (Some(_) | None, _) => Ok(()),
+    }
+}
+
+/// Gives `spec` its own root disk in `pool`, otherwise identical to the current one.
+fn into_pool(view: &StateView, project: &ProjectName, spec: &mut Spec, pool: &PoolName) -> Result<(), Error> {
+    let root = view.root_device(project, spec);
+    let (name, mut properties) = root.ok_or_else(|| Error::invalid("pool", "the instance has no root disk"))?;
+    properties.insert("pool".into(), pool.to_string());
+    spec.devices.insert(name, properties);
+    Ok(())
+}

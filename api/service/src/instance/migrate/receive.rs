@@ -1,0 +1,45 @@
+//! `POST /1.0/instances` with `source.type=migration`: takes an instance from another server, or brings an earlier copy of
+//! it up to date.
+//!
+//! ```text
+//!  request: configuration -------.              .--> Import  --> a new instance
+//!                                 >-- records --+
+//!  other server: its snapshots --'              '--> Receive --> the new content of an old one
+//! ```
+
+mod wanted;
+
+use basalt_types::instance::Post;
+use basalt_types::volume::Target;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance::import::owner;
+use crate::instance::{new_instance, refresh};
+use crate::migration::{Mode, receive};
+use crate::outcome::Outcome;
+use wanted::Wanted;
+
+/// The member that handles the request owns a new instance, so the whole request is forwarded if that should be another
+/// member.
+pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
+    let old = if body.source.refresh { refresh::target(&call, &body)? } else { None };
+    let home = match &old {
+        Some(old) => old.placement.home().map(|(home, _)| home),
+        None => {
+            let project = call.project()?;
+            Some(owner::choose(&call, &project, &new_instance::target(&call, &project)?)?)
+        }
+    };
+    let home = home.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
+    call.on(home)?;
+    let source = &mut body.source;
+    let other = Target {
+        operation: std::mem::take(&mut source.operation),
+        certificate: std::mem::take(&mut source.certificate),
+        secrets: std::mem::take(&mut source.secrets),
+    };
+    let mode = Mode::of(&call, &source.mode, other)?;
+    let wanted = Wanted::of(&call, old, body)?;
+    receive::receive(call, mode, wanted).await
+}

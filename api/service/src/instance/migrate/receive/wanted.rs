@@ -1,0 +1,267 @@
+//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
+//! of a backup file: what this cluster does not have is omitted, with a warning.
+
+use async_trait::async_trait;
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Devices, Instance, Intent, Kind, Run};
+use basalt_model::snapshot::Snapshot;
+use basalt_model::{
+    ClusterState, Command, InstanceId, InstanceName, ProfileName, ProjectName, SnapshotId, StateView, Timestamp,
+    device, keys,
+};
+use basalt_port::migration::{Incoming, Offered, PayloadKind};
+use basalt_types::backup_file::{Config, Index};
+use basalt_types::instance as wire;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance::migrate::send;
+use crate::instance::{delete, import, new_instance, refresh, size, stopped};
+use crate::migration::is_same;
+use crate::migration::receive::{self, Begun, Delivery};
+use crate::operation::{Handle, New};
+use crate::{instance_resource, spec, wait};
+
+/// What a request asks for.
+pub(crate) struct Wanted {
+    /// The earlier copy that is brought up to date.
+    old: Option<Instance>,
+    payload_kind: PayloadKind,
+    name: InstanceName,
+    place: import::Wanted,
+    config: wire::Instance,
+    start: bool,
+    /// Without snapshots.
+    alone: bool,
+    exclude_older: bool,
+}
+
+/// An instance that waits for its content.
+pub(crate) struct Record {
+    id: InstanceId,
+    /// Number of the refresh, if that is what it is.
+    refresh: Option<u64>,
+}
+
+impl Wanted {
+    pub(crate) fn of(call: &Call, old: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
+        if body.stateful {
+            return Err(Error::invalid(
+                "stateful",
+                "saved memory cannot leave its cluster: start the VM there, then stop it without --stateful",
+            ));
+        }
+        size::add(&mut body.config, &body.instance_type)?;
+        let project = call.project()?;
+        let name = new_instance::name(call, &project, &body.name)?;
+        if old.is_none() && call.view.instance(&project, &name).is_some() {
+            return Err(Error::Conflict(format!("Instance {:?} already exists", name.as_str())));
+        }
+        let kind = match (&old, body.kind.as_str()) {
+            (Some(old), _) => old.spec.kind,
+            (None, "") => Kind::Container,
+            (None, text) => spec::kind(text)?,
+        };
+        let pool = match &old {
+            Some(old) => call.view.root_pool(&old.project, &old.spec).map(|pool| pool.to_string()),
+            None => pool(&call.view, &project, &body),
+        };
+        let architecture = if body.architecture.is_empty() {
+            call.ports.membership.host().kernel_architecture
+        } else {
+            body.architecture
+        };
+        let target = new_instance::target(call, &project)?;
+        let place = import::Wanted { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
+        let config = wire::Instance {
+            name: name.to_string(),
+            description: body.description,
+            kind: kind.as_str().into(),
+            architecture,
+            config: body.config,
+            devices: body.devices,
+            ephemeral: body.ephemeral,
+            profiles: body.profiles.unwrap_or_else(|| vec![ProfileName::default_profile().to_string()]),
+            ..wire::Instance::default()
+        };
+        let source = &body.source;
+        Ok(Wanted {
+            old,
+            payload_kind: send::payload_kind(kind),
+            name,
+            place,
+            config,
+            start: body.start,
+            alone: source.instance_only || source.container_only,
+            exclude_older: source.refresh_exclude_older,
+        })
+    }
+
+    fn at_rest(&self, call: &Call, command: &Command) -> Result<(), Error> {
+        match &self.old {
+            Some(old) => stopped::check(call, old, command, refresh::RUNS),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the command that makes the records. `known` describes the `chosen` snapshots.
+    fn command(
+        &self,
+        call: &Call,
+        known: Vec<wire::Snapshot>,
+        (chosen, obsolete): (Vec<Offered>, Vec<SnapshotId>),
+    ) -> Result<(Command, Begun<Record>), Error> {
+        let index = Index {
+            kind: self.config.kind.clone(),
+            snapshots: chosen.iter().map(|offered| offered.name.clone()).collect(),
+            config: Config { container: Some(self.config.clone()), snapshots: known, ..Config::default() },
+            ..Index::default()
+        };
+        let (instance, mut snapshots, mut warnings) = import::record(call, self.place.clone(), &index)?;
+        for (snapshot, offered) in snapshots.iter_mut().zip(&chosen) {
+            // A later refresh compares the times.
+            if !same(offered, snapshot) {
+                snapshot.created_at = offered.created_at;
+            }
+        }
+        let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let old = self.old.as_ref().map(|old| call.view.instances.get(&old.id).unwrap_or(old));
+        let (id, refresh, command) = match old {
+            Some(old) => {
+                delete::may_be_replaced(call, old)?;
+                let (id, request) = (old.id, old.run.request + 1);
+                for snapshot in &mut snapshots {
+                    snapshot.instance = id;
+                }
+                // The old one keeps its configuration: clients change it themselves.
+                warnings = Vec::new();
+                (id, Some(request), InstanceCommand::Receive { id, request, snapshots, obsolete })
+            }
+            None => {
+                let intent = if self.start { Intent::Running } else { Intent::Stopped };
+                let instance = Instance { run: Run { intent, ..Run::stopped() }, ..instance };
+                (instance.id, None, InstanceCommand::Import { instance: Box::new(instance), snapshots })
+            }
+        };
+        Ok((
+            Command::Instance(command),
+            Begun { record: Record { id, refresh }, volume: id.into(), snapshots: ids, warnings },
+        ))
+    }
+}
+
+#[async_trait]
+impl receive::Wanted for Wanted {
+    type Record = Record;
+
+    fn payload_kind(&self) -> PayloadKind {
+        self.payload_kind
+    }
+
+    fn operation(&self, call: &Call) -> Result<New, Error> {
+        Ok(match &self.old {
+            Some(old) => call.instance_operation("Refreshing instance", old),
+            None => instance_resource::operation(&self.name, &self.place.project),
+        })
+    }
+
+    fn check(&self, call: &Call) -> Result<(), Error> {
+        let (command, _) = self.command(call, Vec::new(), Default::default())?;
+        self.at_rest(call, &command)?;
+        Ok(ClusterState::clone(&call.view).apply(&command)?)
+    }
+
+    async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
+        let offered = incoming.snapshots().to_vec();
+        let (chosen, obsolete) = match &self.old {
+            _ if self.alone => Default::default(),
+            None => (offered, Vec::new()),
+            Some(old) => {
+                let held: Vec<&Snapshot> = call.view.snapshots_of(old.id).filter(|held| held.is_ready()).collect();
+                differences(offered, &held, self.exclude_older)
+            }
+        };
+        let names: Vec<String> = chosen.iter().map(|offered| offered.name.clone()).collect();
+        let found = incoming.choose(&names, self.old.is_some()).await?;
+        let (command, begun) = self.command(call, found.snapshots, (chosen, obsolete))?;
+        self.at_rest(call, &command)?;
+        call.propose(command).await?;
+        Ok(begun)
+    }
+
+    async fn finish(call: &Call, record: Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error> {
+        let Record { id, refresh } = record;
+        let event = match refresh {
+            Some(request) => {
+                wait::received(&call.tasks, id, request, delivery).await?;
+                "instance-updated"
+            }
+            None => {
+                wait::backup::unpacked(&call.tasks, id, delivery, handle).await?;
+                "instance-created"
+            }
+        };
+        if let Some(instance) = call.latest().instances.get(&id) {
+            call.happened_to(event, instance);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the pool of the root disk in the request, or else in its profiles.
+fn pool(view: &StateView, project: &ProjectName, body: &wire::Post) -> Option<String> {
+    let root = |devices: &Devices| {
+        let root = devices.values().find(|properties| device::is_root(properties))?;
+        keys::disk::POOL.text(root).map(str::to_owned)
+    };
+    let profiles = body.profiles.iter().flatten().rev();
+    let of_profile = |name: &String| root(&view.profile_of(project, &ProfileName::new(name.as_str()).ok()?)?.devices);
+    root(&body.devices).or_else(|| profiles.clone().find_map(of_profile))
+}
+
+fn same(offered: &Offered, held: &Snapshot) -> bool {
+    is_same(offered, held.name.as_str(), held.created_at)
+}
+
+/// Returns the snapshots that are missing here, and those here that the other server does not have any more.
+fn differences(offered: Vec<Offered>, held: &[&Snapshot], exclude_older: bool) -> (Vec<Offered>, Vec<SnapshotId>) {
+    let is_offered = |held: &&Snapshot| offered.iter().any(|offered| same(offered, held));
+    let (common, obsolete): (Vec<&Snapshot>, Vec<&Snapshot>) = held.iter().copied().partition(is_offered);
+    let newest = common.iter().map(|held| held.created_at).max().filter(|_| exclude_older);
+    let is_missing = |offered: &Offered| {
+        let is_newer = |newest| offered.created_at == Timestamp::NEVER || offered.created_at > newest;
+        !common.iter().any(|held| same(offered, held)) && newest.is_none_or(is_newer)
+    };
+    (offered.into_iter().filter(is_missing).collect(), obsolete.iter().map(|held| held.id).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::snapshot::Stage;
+    use basalt_model::{SnapshotName, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_refresh_makes_the_snapshots_those_of_the_source() {
+        let second = |at: u64| Timestamp(at * 1_000_000);
+        let held = |name: &str, at| Snapshot {
+            id: SnapshotId(uuid::Uuid::now_v7()),
+            instance: InstanceId(uuid::Uuid::nil()),
+            name: SnapshotName::new(name).unwrap(),
+            created_at: Timestamp(second(at).0 + 5),
+            expires_at: Timestamp::NEVER,
+            spec: testing::instance("c1").spec,
+            stage: Stage::Ready,
+            size: 0,
+        };
+        let held = [held("s1", 2), held("s2", 3), held("s9", 9)];
+        let offered = [("s0", 1), ("s1", 2), ("s2", 4), ("s3", 5)];
+        for (exclude_older, expected) in [(false, &["s0", "s2", "s3"][..]), (true, &["s2", "s3"][..])] {
+            let offered = offered.map(|(name, at)| Offered { name: name.into(), created_at: second(at) });
+            let (missing, obsolete) = differences(offered.into(), &held.each_ref(), exclude_older);
+            let missing: Vec<&str> = missing.iter().map(|offered| offered.name.as_str()).collect();
+            assert_eq!((missing.as_slice(), obsolete), (expected, vec![held[1].id, held[2].id]));
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The name and the target member of a new instance.
+
+use std::str::FromStr;
+
+use basalt_model::target::Target;
+use basalt_model::{GroupName, InstanceName, MemberName, ProjectName, keys, restriction};
+
+use super::petname;
+use crate::call::Call;
+use crate::error::Error;
+
+/// Returns the name in the request, or a free one.
+pub(crate) fn name(call: &Call, project: &ProjectName, given: &str) -> Result<InstanceName, Error> {
+    let taken = |text: &str| InstanceName::new(text).is_ok_and(|name| call.view.instance(project, &name).is_some());
+    match given.is_empty() {
+        true => InstanceName::new(petname::generate(taken)),
+        false => InstanceName::new(given),
+    }
+    .map_err(|e| Error::invalid("name", e))
+}
+
+/// Returns the target in `?target=member` or `?target=@group`, if the project allows it.
+pub fn target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
+    let wanted = named_target(call)?;
+    // Callers with full access may place instances anywhere.
+    let Some(project) = call.view.projects.get(project).filter(|_| !call.who.full()) else { return Ok(wanted) };
+    let open = match &wanted {
+        Target::Any => true,
+        Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
+        Target::Group(group) => restriction::groups(project).is_none_or(|groups| groups.contains(group)),
+    };
+    if open {
+        Ok(wanted)
+    } else {
+        Err(Error::Forbidden(format!("Project {:?} does not allow this target", project.name.as_str())))
+    }
+}
+
+fn named_target(call: &Call) -> Result<Target, Error> {
+    match call.target().map(|t| (t, t.strip_prefix('@'))) {
+        None => Ok(Target::Any),
+        Some((_, Some(group))) if call.view.means_everybody(group) => Ok(Target::Any),
+        Some((_, Some(group))) => {
+            let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
+            if call.view.groups.contains_key(&name) {
+                Ok(Target::Group(name))
+            } else {
+                Err(Error::NotFound(format!("Cluster group {group:?}")))
+            }
+        }
+        Some((member, None)) => {
+            let name = MemberName::from_str(member).map_err(|e| Error::invalid("target", e))?;
+            match call.view.member_named(&name) {
+                Some(_) => Ok(Target::Member(name)),
+                None => Err(Error::NotFound(format!("Cluster member {member:?}"))),
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Requests that only an instance's owner can answer.
+
+use basalt_model::instance::{Instance, Phase};
+
+use crate::call::Call;
+use crate::error::Error;
+
+impl Call {
+    /// Returns the instance if this member owns it. An instance that is unknown here, or has no owner yet, may just have
+    /// been created or placed through another member, so the quorum is consulted before either is reported.
+    ///
+    /// # Errors
+    /// The instance does not exist, has no owner, or is [`Error::Elsewhere`]; or a change would be lost because the root file
+    /// system is being replaced.
+    pub async fn local_instance(&mut self, name: &str) -> Result<Instance, Error> {
+        if !self.instance(name).is_ok_and(|instance| instance.placement.home().is_some()) {
+            self.confirm().await?;
+        }
+        let instance = self.instance(name)?;
+        let replaces = match instance.pending.refresh {
+            Some(_) => Some("refreshed"),
+            None => instance.is_being_rebuilt().then_some("rebuilt"),
+        };
+        if let Some(replaces) = replaces.filter(|_| self.parameters.writes) {
+            return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait for that to finish")));
+        }
+        let (owner, _) =
+            instance.placement.home().ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
+        self.on(owner).map(|()| instance)
+    }
+}
+
+/// Refuses a request that needs a running guest if the guest is not running. Asks the quorum before refusing: another
+/// member may have reported the start a moment before this member learns of it.
+pub async fn must_run(call: &mut Call, name: &str, instance: &Instance) -> Result<(), Error> {
+    if runs(instance).is_ok() {
+        return Ok(());
+    }
+    call.confirm().await?;
+    runs(&call.instance(name)?)
+}
+
+fn runs(instance: &Instance) -> Result<(), Error> {
+    match instance.phase() {
+        Some(Phase::Running) => Ok(()),
+        Some(Phase::Frozen) => Err(Error::Refused("Instance is frozen".into())),
+        // A failed request says nothing about the guest, so the guest itself is asked.
+        Some(Phase::Failed) => Ok(()),
+        Some(Phase::Stopped) | None => Err(Error::Refused("Instance is not running".into())),
+    }
+}

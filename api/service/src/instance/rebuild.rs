@@ -1,0 +1,109 @@
+//! Rebuilds root file systems: `POST …/rebuild`.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::image::Image;
+use basalt_model::instance::{Instance, Origin, Spec};
+use basalt_model::keys::instance;
+use basalt_model::{Command, Epoch};
+use basalt_port::clock;
+use basalt_types::instance::{Rebuild, Source, running};
+use serde_json::Map;
+
+use super::{delete, image_source, stopped, volatile};
+use crate::call::Call;
+use crate::error::Error;
+use crate::operation::{Handle, New};
+use crate::outcome::{Metadata, Outcome};
+use crate::{pull, wait};
+
+/// Handles `POST …/rebuild`: replaces the root file system with an empty one or with that of an image.
+pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
+    let instance = call.instance(&name)?;
+    delete::may_be_replaced(&call, &instance)?;
+    reachable(&call, &instance)?;
+    let mut source = body.source;
+    if !matches!(source.kind.as_str(), "image" | "none") {
+        return Err(Error::invalid("source.type", format!("{:?} is not one of image, none", source.kind)));
+    }
+    let remote_copy = image_source::remote_copy(&call, &mut source, instance.spec.kind.as_str())?;
+    let Some(wanted) = remote_copy else {
+        let spec = rebuilt(&call, &instance, &source)?;
+        let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
+        return finish(&call, instance, "Rebuilding instance", epoch);
+    };
+    // Everything except the image is checked before the response.
+    if call.view.snapshots_of(instance.id).next().is_some() {
+        return Err(Error::Refused(format!("Instance {name} has snapshots, which would be lost: delete them")));
+    }
+    let requests = image_source::requests(&call, &wanted)?;
+    let empty = Spec { origin: Origin::Empty, ..instance.spec.clone() };
+    stopped::check(&call, &instance, &request(&instance, (empty, false)), running::REBUILD)?;
+    let new = New { may_cancel: true, ..call.instance_operation("Rebuilding instance", &instance) };
+    call.start(new, |call, handle| async move {
+        let mut call = call;
+        let fingerprint = pull::pull(&call.tasks, &wanted, &requests, &handle).await?;
+        handle.commit();
+        call.view = call.latest();
+        let instance = call.instance(&name)?;
+        delete::may_be_replaced(&call, &instance)?;
+        let spec = rebuilt(&call, &instance, &image_source::local(&fingerprint))?;
+        let epoch = begin(&call, &instance, (spec, false), running::REBUILD).await?;
+        done(&call, &instance, epoch, &handle).await
+    })
+}
+
+/// Checks that the instance's owner is online.
+pub(crate) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
+    wait::lost_home(&call.view, instance).map_or(Ok(()), Err)
+}
+
+fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {
+    let image = image_source::source(call, source)?;
+    let mut spec = instance.spec.clone();
+    if let Some(image) = image.as_ref().filter(|image| image.kind != spec.kind) {
+        return Err(Error::invalid("source", format!("the image is for a {}", image.kind.as_str())));
+    }
+    let fingerprint = image.as_ref().map(|image| image.fingerprint.clone());
+    spec.origin = fingerprint.map_or(Origin::Empty, Origin::Image);
+    spec.describe_image(image.iter().flat_map(said).collect());
+    if let Some(image) = image {
+        spec.architecture = image.architecture;
+    }
+    Ok(spec)
+}
+
+/// Returns the config keys that describe an image.
+fn said(image: &Image) -> impl Iterator<Item = (String, String)> {
+    let own = image.properties.iter().map(|(key, value)| (instance::IMAGE.with(key), value.clone()));
+    own.chain([(instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string())])
+}
+
+/// Returns the command that rebuilds the instance as `spec` says; the flag allows to replace its snapshots.
+fn request(instance: &Instance, (mut spec, snapshots_too): (Spec, bool)) -> Command {
+    volatile::change_past(&mut spec.config);
+    let (id, expect) = (instance.id, Some(instance.generation));
+    let rebuild = InstanceCommand::Rebuild { id, spec: Box::new(spec), snapshots_too, at: clock::now(), expect };
+    Command::Instance(rebuild)
+}
+
+/// Requests a rebuild and returns its epoch. `why` is the refusal if the instance runs.
+pub(crate) async fn begin(call: &Call, instance: &Instance, wanted: (Spec, bool), why: &str) -> Result<Epoch, Error> {
+    let command = request(instance, wanted);
+    stopped::check(call, instance, &command, why)?;
+    call.propose(command).await?;
+    // The rebuild may have failed by now, but no epoch is given out twice.
+    let found = call.latest().instances.get(&instance.id).map(|i| i.pending.highest_epoch);
+    found.ok_or_else(|| Error::Refused("the instance was deleted meanwhile".into()))
+}
+
+pub(crate) fn finish(call: &Call, instance: Instance, description: &'static str, epoch: Epoch) -> Outcome {
+    let new = call.instance_operation(description, &instance);
+
+    call.start(new, |call, handle| async move { done(&call, &instance, epoch, &handle).await })
+}
+
+async fn done(call: &Call, instance: &Instance, epoch: Epoch, handle: &Handle) -> Metadata {
+    wait::rebuilt(&call.tasks, instance.id, epoch, handle).await?;
+    call.happened_to("instance-updated", instance);
+    Ok(Map::new())
+}

@@ -1,0 +1,99 @@
+//! Restores a snapshot of an instance: content, configuration, devices and profiles. What the snapshot refers to may have
+//! been deleted since: it is left out, and the operation says so.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Intent, Phase, Spec, StopMode};
+use basalt_model::keys::instance as keys;
+use basalt_model::snapshot::Snapshot;
+use basalt_model::{Command, InstanceId, StateView};
+use basalt_port::clock;
+use serde_json::{Map, json};
+
+use super::adapt::{keep_root, lost_devices, lost_profiles, told};
+use super::{delete, find_snapshot, volatile};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::wait;
+
+/// A running guest is killed: its changes since the snapshot are discarded anyway.
+const KILL: StopMode = StopMode { force: true, timeout_secs: None };
+
+/// Handles `PUT` with `restore`: the name of a snapshot, with or without the instance name in front.
+pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Outcome {
+    let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
+    let wanted = find_snapshot::find(call, instance, short)?;
+    delete::may_be_replaced(call, instance)?;
+    refuse(wait::lost_home(&call.view, instance))?;
+    let memory = wanted.spec.saved_memory().filter(|_| stateful);
+    if stateful && memory.is_none() {
+        return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));
+    }
+    if stateful
+        && let Some((device, missing)) = lost_devices(&call.view, &instance.project, &wanted.spec).first_key_value()
+    {
+        let why =
+            format!("its memory depends on device {device}, which needs {missing}: restore it without --stateful");
+        return Err(Error::invalid("stateful", why));
+    }
+    let (mut spec, left_out) = spec(&call.view, instance, &wanted);
+    if memory.is_some() || instance.spec.saved_memory().is_some() {
+        // An empty value replaces what was saved with the disk until now.
+        spec.config
+            .insert(keys::VOLATILE_LAST_STATE_MEMORY.to_string(), memory.map_or_else(String::new, |m| m.to_string()));
+    }
+    let command = InstanceCommand::Restore { id: instance.id, snapshot: wanted.id, spec: Box::new(spec), stop: KILL };
+    call.propose(Command::Instance(command)).await?;
+    let new = New { ..call.instance_operation("Restoring snapshot", instance) };
+    let (id, name, project) = (instance.id, instance.name.clone(), instance.project.clone());
+    let asked = call.latest().instances.get(&id).map(|i| (i.pending.restore.map_or(0, |r| r.request), i.run.intent));
+
+    call.start(new, |call, handle| async move {
+        handle.progress("restore_progress", format!("Restoring {}", wanted.name));
+        if !left_out.is_empty() {
+            tracing::warn!(instance = %name, snapshot = %wanted.name, ?left_out, "restoring without what was deleted");
+            handle.metadata("left_out", json!(left_out));
+        }
+        // An instance that was running is started again by the request that follows the restore.
+        let (request, phase) = match asked {
+            Some((restored, Intent::Running)) => (restored + 1, Phase::Running),
+            Some((restored, Intent::Stopped | Intent::Frozen | Intent::Deleted)) => (restored, Phase::Stopped),
+            None => return Err(Error::Refused("the instance was deleted meanwhile".into())),
+        };
+        wait::restored(&call.tasks, id, request, phase).await?;
+        if memory.is_some() && phase == Phase::Stopped {
+            start(&call, id).await?;
+        }
+        call.happened("instance-restored", format!("/1.0/instances/{name}"), Some(&project));
+        Ok(Map::new())
+    })
+}
+
+/// Starts an instance that has got the memory of a snapshot, which ran.
+async fn start(call: &Call, id: InstanceId) -> Result<(), Error> {
+    let (intent, stop, at) = (Intent::Running, StopMode::default(), clock::now());
+    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+    let request = call.latest().instances.get(&id).map_or(0, |instance| instance.run.request);
+    wait::settled(&call.tasks, id, request, Phase::Running).await.map_err(wait::not_started)
+}
+
+/// Returns the spec of the snapshot, except for what must not change: the kind, the origin and the current pool. Also
+/// returns what was left out of it because it no longer exists.
+fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<String>) {
+    let (project, present) = (&instance.project, &instance.spec);
+    let mut spec = Spec { kind: present.kind, origin: present.origin.clone(), ..wanted.spec.clone() };
+    // A copied snapshot has the numbers and hardware addresses of its source.
+    let own = |key: &str| keys::VOLATILE.rest(key).is_some() && key != keys::VOLATILE_BASE_IMAGE.name();
+    spec.config.retain(|key, _| !own(key));
+    spec.config.extend(present.config.iter().filter(|(key, _)| own(key)).map(|(k, v)| (k.clone(), v.clone())));
+    volatile::change_past(&mut spec.config);
+    let profiles = lost_profiles(view, project, &spec);
+    spec.profiles.retain(|profile| !profiles.contains(profile));
+    if view.root_pool(project, &spec) != view.root_pool(project, present) {
+        keep_root(view, project, present, &mut spec);
+    }
+    let devices = lost_devices(view, project, &spec);
+    spec.devices.retain(|name, _| !devices.contains_key(name));
+    (spec, told(&profiles, &devices))
+}

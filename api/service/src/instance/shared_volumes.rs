@@ -1,0 +1,95 @@
+//! Storage volumes that a new instance would share with others. Two guests that both take a volume for their own, such as two
+//! database servers, destroy its data.
+
+use std::collections::BTreeSet;
+
+use basalt_model::device::VolumeDisk;
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::keys::{disk, volume};
+use basalt_model::snapshot::Snapshot;
+use basalt_model::volume::{Content, Volume};
+use basalt_model::{ProjectName, StateView};
+
+/// Most instances that a warning names, and most warnings: they are headers of a response.
+const NAMED: usize = 5;
+
+const WARNINGS: usize = 20;
+
+/// Takes all volumes from an instance that comes back beside its original, and from its snapshots, which would attach them
+/// again when they are restored. Returns what was left out.
+pub(crate) fn detach_all(view: &StateView, instance: &mut Instance, snapshots: &mut [Snapshot]) -> Vec<String> {
+    let mut left_out = Vec::new();
+    for spec in snapshots.iter_mut().map(|snapshot| &mut snapshot.spec).chain([&mut instance.spec]) {
+        for (device, VolumeDisk { pool, volume, .. }) in view.volume_disks(&instance.project, spec) {
+            detach(view, &instance.project, spec, &device);
+            left_out.push(format!(
+                "device {device}: storage volume {pool}/{volume} belongs to the original instance. Restore or copy the \
+                 volume under a new name, and attach that"
+            ));
+        }
+    }
+    left_out
+}
+
+/// Takes the block volumes from an instance that another one has now, and that only one may have. Returns what was left out.
+pub(crate) fn detach_taken(view: &StateView, instance: &mut Instance) -> Vec<String> {
+    let is_exclusive = |found: &Volume| found.content == Content::Block && !volume::SECURITY_SHARED.of(&found.config);
+    let taken = volumes(view, instance).into_iter().filter(|(_, found)| is_exclusive(found));
+    let mut left_out = Vec::new();
+    for (device, found) in taken {
+        let Some(users) = users(view, instance, found) else { continue };
+        detach(view, &instance.project, &mut instance.spec, &device);
+        left_out.push(format!("device {device}: storage volume {}/{} is a disk of {users}", found.pool, found.name));
+    }
+    left_out
+}
+
+/// Says which volumes a new instance shares with others. Nobody can change an ISO image.
+pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
+    let warning = |(device, found): (String, &Volume)| {
+        let (name, users) = (&instance.name, users(view, instance, found)?);
+        Some(format!(
+            "{name} shares storage volume {}/{} with {users}. If they must not use the same data, replace device {device} \
+             before you start {name}",
+            found.pool, found.name
+        ))
+    };
+    let writable = volumes(view, instance).into_iter().filter(|(_, found)| found.content != Content::Iso);
+    writable.filter_map(warning).take(WARNINGS).collect()
+}
+
+/// Returns the volumes that the devices of an instance mean on its member, or on any if it has none yet.
+fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Volume)> {
+    let home = instance.placement.home().map(|(node, _)| node);
+    let mut all = Vec::new();
+    for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
+        let named = view.volumes_named(&disk.pool, &instance.project, &disk.volume);
+        let meant = named.filter(|found| home.is_none_or(|home| found.home == home));
+        all.extend(meant.map(|found| (device.clone(), found)));
+    }
+    all
+}
+
+/// Names the other instances that have a volume, if there are any. The caller may not be allowed to see other projects.
+fn users(view: &StateView, instance: &Instance, volume: &Volume) -> Option<String> {
+    let others = view.instances_with(volume).filter(|user| user.id != instance.id);
+    let name = |user: &Instance| {
+        if user.project == instance.project {
+            user.name.to_string()
+        } else {
+            "an instance of another project".to_owned()
+        }
+    };
+    let names: BTreeSet<String> = others.map(name).collect();
+    let more = (names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED));
+    let names: Vec<String> = names.into_iter().take(NAMED).chain(more).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// Removes a device. If a profile has one of this name, a device of type `none` hides that.
+fn detach(view: &StateView, project: &ProjectName, spec: &mut Spec, device: &str) {
+    spec.devices.remove(device);
+    if view.expanded_devices(project, spec).contains_key(device) {
+        spec.devices.insert(device.to_owned(), [(disk::TYPE.name().to_owned(), "none".to_owned())].into());
+    }
+}

@@ -1,0 +1,79 @@
+//! Size of a new instance in one word, `instance_type`: `c2-m4` is 2 CPUs and 4 GiB of memory.
+
+use basalt_model::keys::instance::{LIMITS_CPU, LIMITS_CPU_ALLOWANCE, LIMITS_MEMORY};
+use basalt_types::Map;
+
+use crate::error::Error;
+
+/// Adds the limits that an instance type stands for, except for those that `config` has.
+///
+/// # Errors
+/// It is not such a size; names of clouds' types are unknown.
+pub(crate) fn add(config: &mut Map, instance_type: &str) -> Result<(), Error> {
+    if instance_type.is_empty() {
+        return Ok(());
+    }
+    let why = || format!("{instance_type:?} is not a size such as c2-m4 (2 CPUs, 4 GiB of memory)");
+    for (key, value) in limits(instance_type).ok_or_else(|| Error::invalid("instance_type", why()))? {
+        if config.get(key).is_none_or(String::is_empty) {
+            config.insert(key.to_owned(), value);
+        }
+    }
+    Ok(())
+}
+
+fn limits(instance_type: &str) -> Option<Vec<(&'static str, String)>> {
+    let (mut cpus, mut memory) = (None, None);
+    for part in instance_type.split('-') {
+        let (unit, number) = part.split_at_checked(1)?;
+        let number = number.parse::<f64>().ok().filter(|number| (0.01..=100_000.0).contains(number))?;
+        let taken = match unit {
+            "c" => cpus.replace(number),
+            "m" => memory.replace(number),
+            _ => return None,
+        };
+        if taken.is_some() {
+            return None;
+        }
+    }
+    let mut limits = Vec::new();
+    if let Some(cpus) = cpus {
+        let whole = cpus.ceil();
+        limits.push((LIMITS_CPU.name(), whole.to_string()));
+        if cpus < whole {
+            limits.push((LIMITS_CPU_ALLOWANCE.name(), format!("{:.0}%", cpus / whole * 100.0)));
+        }
+    }
+    limits.extend(memory.map(|gib| (LIMITS_MEMORY.name(), format!("{:.0}MiB", gib * 1024.0))));
+    Some(limits)
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn a_type_is_cpus_and_gib_of_memory() {
+        for (given, limits) in [
+            ("c2-m4", map(&[("limits.cpu", "2"), ("limits.memory", "4096MiB")])),
+            ("m0.5", map(&[("limits.memory", "512MiB")])),
+            ("c1.5", map(&[("limits.cpu", "2"), ("limits.cpu.allowance", "75%")])),
+        ] {
+            let mut config = Map::new();
+            add(&mut config, given).unwrap();
+            assert_eq!(config, limits, "{given}");
+        }
+        for bad in ["t2.micro", "c2-", "c2m4", "c0", "m-1", "c1-c2", "cinf", "é"] {
+            assert!(add(&mut Map::new(), bad).unwrap_err().to_string().contains("c2-m4"), "{bad}");
+        }
+    }
+
+    #[test]
+    fn limits_in_the_request_take_precedence() {
+        let mut config = map(&[("limits.cpu", "1"), ("limits.memory", "")]);
+        add(&mut config, "c2-m4").unwrap();
+        assert_eq!(config, map(&[("limits.cpu", "1"), ("limits.memory", "4096MiB")]));
+    }
+}

@@ -1,0 +1,156 @@
+//! Live state of guests; starts, stops and freezes them.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Intent, Memory, Phase, Report, StopMode};
+use basalt_model::{ClusterState, Command};
+use basalt_port::clock;
+use basalt_types::instance::{BulkState, StatePut};
+use basalt_types::state::Action;
+use serde_json::Map;
+
+use super::memory;
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::Outcome;
+use crate::{instance_resource, wait};
+
+/// A parsed request for a state change.
+#[derive(Debug, Clone, Copy)]
+struct StateChange {
+    intent: Intent,
+    restart: bool,
+    stop: StopMode,
+    memory: Memory,
+    /// Phase of the guest once the request has been executed.
+    phase: Phase,
+    description: &'static str,
+    event: &'static str,
+}
+
+fn requested(state: &ClusterState, instance: &Instance, body: &StatePut) -> Result<StateChange, Error> {
+    let action =
+        body.action.ok_or_else(|| Error::invalid("action", "is missing: start, stop, restart, freeze or unfreeze"))?;
+    let memory = memory::wanted(state, instance, body)?;
+    let (runs, frozen) = (instance.runs(), instance.phase() == Some(Phase::Frozen));
+    let starts = instance.current_report().is_some_and(Report::starts_by_itself);
+    let refuse = |why: &str| Err(Error::Refused(why.into()));
+    let stop = stop_mode(body)?;
+    let requested = |intent, phase, description, event| {
+        let restart = false;
+        StateChange { intent, restart, stop, memory, phase, description, event }
+    };
+    match action {
+        Action::Start if runs => refuse("The instance is already running"),
+        Action::Start => Ok(requested(Intent::Running, Phase::Running, "Starting instance", "instance-started")),
+        // An instance that is still starting may be stopped too, and one that starts by itself.
+        Action::Stop if !runs && instance.settled() && !starts => refuse("The instance is already stopped"),
+        Action::Stop if stop.force => {
+            Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-stopped"))
+        }
+        Action::Stop => Ok(requested(Intent::Stopped, Phase::Stopped, "Stopping instance", "instance-shutdown")),
+        Action::Restart if !runs => refuse("Instance is not running"),
+        Action::Restart => Ok(StateChange {
+            restart: true,
+            ..requested(Intent::Running, Phase::Running, "Restarting instance", "instance-restarted")
+        }),
+        Action::Freeze if frozen => refuse("The instance is already frozen"),
+        Action::Freeze if !runs => refuse("Instance is not running"),
+        Action::Freeze => Ok(requested(Intent::Frozen, Phase::Frozen, "Freezing instance", "instance-paused")),
+        Action::Unfreeze if !frozen => refuse("The instance is not frozen"),
+        Action::Unfreeze => Ok(requested(Intent::Running, Phase::Running, "Unfreezing instance", "instance-resumed")),
+    }
+}
+
+/// A timeout of 0, or none, kills the guest, as on stock servers; a negative one waits forever.
+fn stop_mode(body: &StatePut) -> Result<StopMode, Error> {
+    let timeout_secs = match body.timeout {
+        ..0 => None,
+        seconds => Some(u32::try_from(seconds).map_err(|_| Error::invalid("timeout", "is too long"))?),
+    };
+    Ok(StopMode { force: body.force || timeout_secs == Some(0), timeout_secs })
+}
+
+pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
+    let instance = call.instance(&name)?;
+    // There is nothing left whose memory could be saved.
+    if body.action == Some(Action::Stop) && !body.stateful && call.view.is_off(&instance) {
+        return stay_stopped(&call, &instance).await;
+    }
+    let requested = match (requested(&call.view, &instance, &body), wait::lost_home(&call.view, &instance)) {
+        // What its member last said about it does not count any more.
+        (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
+        (requested, _) => requested?,
+    };
+    let request = ask(&call, &instance, requested).await?;
+    call.start(call.instance_operation(requested.description, &instance), |call, _| async move {
+        wait::settled(&call.tasks, instance.id, request, requested.phase).await?;
+        call.happened_to(requested.event, &instance);
+        Ok(Map::new())
+    })
+}
+
+/// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
+/// before deleting it.
+async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
+    let (id, intent, at) = (instance.id, Intent::Stopped, clock::now());
+    let stop = StopMode { force: true, timeout_secs: None };
+    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+    call.happened_to("instance-stopped", instance);
+    let new = call.instance_operation("Stopping instance", instance);
+    call.finished(new)
+}
+
+/// Stores the requested change in the replicated state and returns the number of the request.
+async fn ask(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
+    refuse(wait::lost_home(&call.view, instance))?;
+    let (id, StateChange { intent, restart, stop, .. }, at) = (instance.id, requested, clock::now());
+    let set = match requested.memory {
+        Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },
+        memory @ (Memory::Save | Memory::Forget) => InstanceCommand::SetRunAndMemory { id, intent, memory, at },
+    };
+    call.propose(Command::Instance(set)).await?;
+    // The proposal is already applied here; a later request of another user would only have a higher number.
+    Ok(call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request))
+}
+
+/// Changes the state of all instances of a project; skips those that are already in the requested state.
+pub async fn bulk(call: Call, body: BulkState) -> Outcome {
+    let project = call.project()?;
+    let all = call.view.instances.values().filter(|i| i.project == project);
+    let mine = all.filter(|i| call.parameters.kind.is_none_or(|k| k == i.spec.kind));
+    if body.state.action.is_none() {
+        return Err(Error::invalid("state.action", "is missing: start, stop, restart, freeze or unfreeze"));
+    }
+    stop_mode(&body.state)?;
+    // The instances were not reviewed individually: all resume from any saved memory.
+    let stateful = body.state.stateful || body.state.action == Some(Action::Start);
+    let wanted = StatePut { stateful, ..body.state };
+    let chosen = mine.filter_map(|i| match requested(&call.view, i, &wanted) {
+        Err(Error::Refused(_)) => None,
+        requested => Some(requested.map(|requested| (i.clone(), requested))),
+    });
+    let chosen: Vec<(Instance, StateChange)> = chosen.collect::<Result<_, _>>()?;
+    let resources = chosen.iter().flat_map(|(i, _)| instance_resource::instance_resources(&i.name)).collect();
+    let new = New { description: "Updating instances", project: Some(project), resources, ..New::default() };
+    call.start(new, |call, _| async move {
+        let each = chosen.into_iter().map(|(instance, requested)| change(&call, instance, requested));
+        let failed: Vec<String> = futures_util::future::join_all(each).await.into_iter().flatten().collect();
+        if failed.is_empty() { Ok(Map::new()) } else { Err(Error::Refused(failed.join("; "))) }
+    })
+}
+
+/// Changes one instance of a bulk request; returns the error text if that fails.
+async fn change(call: &Call, instance: Instance, requested: StateChange) -> Option<String> {
+    let done = async {
+        let request = ask(call, &instance, requested).await?;
+        wait::settled(&call.tasks, instance.id, request, requested.phase).await
+    };
+    match done.await {
+        Ok(()) => {
+            call.happened_to(requested.event, &instance);
+            None
+        }
+        Err(error) => Some(format!("{}: {error}", instance.name)),
+    }
+}

@@ -1,0 +1,33 @@
+//! Requests that need a stopped instance. Whether it runs is checked last: nobody should stop a guest for a request
+//! that then fails for another reason.
+
+use basalt_model::instance::{Instance, Intent, Phase};
+use basalt_model::{ClusterState, Command, InstanceId};
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Checks that no running guest is in the way of `command`.
+///
+/// # Errors
+/// The guest runs. The error is `why`, or what the cluster would refuse the command for if the guest were stopped.
+pub(crate) fn check(call: &Call, instance: &Instance, command: &Command, why: &str) -> Result<(), Error> {
+    if !instance.runs() {
+        return Ok(());
+    }
+    let mut state = ClusterState::clone(&call.view);
+    stop(&mut state, instance.id);
+    state.apply(command)?;
+    Err(Error::Refused(why.into()))
+}
+
+/// Makes a copy of the state what it would be if the guest were stopped.
+pub(crate) fn stop(state: &mut ClusterState, id: InstanceId) {
+    if let Some(mut stopped) = state.instances.get_mut(&id) {
+        let request = stopped.run.request;
+        stopped.run.intent = Intent::Stopped;
+        if let Some(report) = &mut stopped.report {
+            (report.phase, report.request) = (Phase::Stopped, request);
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Volatile keys in changes of an instance. They belong to Basalt, except for the hardware addresses of interfaces and
+//! the request for templates, but clients send them back with the rest of the configuration.
+//!
+//! ```text
+//!  missing, or as it is now                    nothing to do
+//!  from another instance (copy --refresh)      left out, with its addresses, in devices too if it is here
+//!  changed by Basalt since the client read it  left out
+//!  changed by the client                       refused
+//! ```
+//! The ETag distinguishes the last two: it has a part for these keys. Without `If-Match`, the values may be of any age.
+//! The operation warns about everything that was left out. A `PATCH` names what to change, unless it contains
+//! everything.
+//!
+//! A start removes the request for templates (`volatile.apply_template`), so one that is older than the instance is
+//! left out, too. A client that has read the instance as it is now withdraws the request by leaving it out.
+
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Spec};
+use basalt_model::keys::instance as keys;
+use basalt_model::level::LEVEL_9;
+use basalt_model::{ClusterState, Command, StateView};
+use basalt_types::{Devices, Map};
+
+use super::address;
+use crate::call::Call;
+use crate::error::Error;
+use crate::{etag, render, spec};
+
+const TEMPLATES: &str = keys::VOLATILE_APPLY_TEMPLATE.name();
+
+/// Gives a new instance its own numbers.
+pub(crate) fn identify(config: &mut Map) {
+    let id = uuid::Uuid::new_v4().to_string();
+    for key in [&keys::VOLATILE_CLOUD_INIT_INSTANCE_ID, &keys::VOLATILE_UUID, &keys::VOLATILE_UUID_GENERATION] {
+        config.insert(key.to_string(), id.clone());
+    }
+}
+
+/// Records that the disk no longer continues the past that the guest remembers.
+pub(crate) fn change_past(config: &mut Map) {
+    config.insert(keys::VOLATILE_UUID_GENERATION.to_string(), uuid::Uuid::new_v4().to_string());
+}
+
+/// Whether clients may send any value of `key`: users may change it, or it is only shown and not stored.
+fn is_free(key: &str) -> bool {
+    keys::is_editable(key) || key == keys::VOLATILE_LAST_STATE_POWER.name()
+}
+
+/// Returns the ETag of an instance. A change of volatile keys alone does not make an edit fail.
+pub fn tag(view: &StateView, instance: &Instance) -> String {
+    let edited = etag::of(&render::editable(instance));
+    // Members of earlier releases compare the whole ETag.
+    if view.feature_level < LEVEL_9 {
+        return edited;
+    }
+    let config = &instance.spec.config;
+    let own: Vec<_> = config.iter().filter(|(key, _)| keys::VOLATILE.rest(key).is_some()).collect();
+    format!("{edited}-{}", &etag::of(&own)[..8])
+}
+
+/// Removes the volatile keys that stay as they are from the configuration in a `PUT`, and fixed addresses of another
+/// instance from its devices. Returns a warning if that ignores a value.
+///
+/// # Errors
+/// Names a key that the client has changed.
+pub(crate) fn leave_out(
+    call: &Call,
+    instance: &Instance,
+    given: &mut Map,
+    devices: &mut Devices,
+) -> Result<Option<String>, Error> {
+    let present = &instance.spec.config;
+    let source = source(&call.view, instance, given);
+    let read = has_read(call, instance);
+    let is_foreign = source.is_none() && read.is_some() && is_foreign(present, given);
+    let of_source =
+        |key: &str| is_foreign || source.is_some_and(|source| source.spec.config.get(key) == given.get(key));
+    let is_older = read == Some(false);
+    let may_set = |key: &str| is_free(key) && !of_source(key) && !(is_older && key == TEMPLATES);
+    let is_own = source.is_none() && !is_foreign && read == Some(true);
+    if is_own {
+        spec::keep_volatile(present, given, may_set)?;
+    }
+    let ignored = spec::changed_volatile(present, given, may_set);
+    given.retain(|key, _| keys::is_editable(key) && !ignored.contains(key));
+    if is_own {
+        given.entry(TEMPLATES.to_owned()).or_default();
+    }
+    let theirs = source.map(|source| address::leave_out(devices, &source.spec.devices, &instance.spec.devices));
+    let warning = || format!("not changed, because Basalt manages them: {}", ignored.join(", "));
+    let ours = (!ignored.is_empty()).then(warning);
+    let warnings: Vec<String> = theirs.into_iter().flatten().chain(ours).collect();
+    Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
+}
+
+/// Omits unchanged volatile keys from an update: the cluster keeps the instance's values, which its owner may have
+/// changed since this member read them.
+pub(crate) fn without_present(present: &Spec, mut changed: Spec) -> Spec {
+    let stays = |key: &str, value: &str| {
+        keys::VOLATILE.rest(key).is_some() && present.config.get(key).is_some_and(|held| held == value)
+    };
+    changed.config.retain(|key, value| !stays(key, value));
+    changed
+}
+
+/// Returns the command that removes a request for templates which `changed` no longer has: the cluster keeps volatile
+/// keys that an update leaves out.
+pub(crate) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> {
+    let had = present.spec.config.contains_key(TEMPLATES) && !changed.config.contains_key(TEMPLATES);
+    let (_, epoch) = present.placement.home().filter(|_| had)?;
+    let set = [(TEMPLATES.to_owned(), None)].into();
+    Some(Command::Instance(InstanceCommand::SetVolatile { id: present.id, epoch, set }))
+}
+
+/// Checks the configuration in a `PATCH`.
+///
+/// # Errors
+/// Names a key that the client wants to change.
+pub(crate) fn check_patch(present: &Map, given: &Map) -> Result<(), Error> {
+    // Nobody writes the key that is only shown: the whole configuration was read, and may be older than the instance.
+    if given.contains_key(keys::VOLATILE_LAST_STATE_POWER.name()) {
+        Ok(())
+    } else {
+        Ok(spec::keep_volatile(present, given, is_free)?)
+    }
+}
+
+/// Whether the client has read the current volatile keys; `None` if there is no ETag with a part for them.
+fn has_read(call: &Call, instance: &Instance) -> Option<bool> {
+    let given = call.parameters.tag.as_deref().filter(|tag| tag.contains('-'))?;
+    Some(given == tag(&call.view, instance))
+}
+
+/// Returns the other instance that a configuration was read from: after `copy --refresh`, the stock clients send that
+/// of the source. Both can have the same number: earlier releases gave a copy that of its source when a copied snapshot
+/// was restored.
+fn source<'a>(state: &'a ClusterState, instance: &Instance, given: &Map) -> Option<&'a Instance> {
+    const UUID: &str = keys::VOLATILE_UUID.name();
+    let uuid = given.get(UUID)?;
+    state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
+}
+
+/// Whether a configuration was read from an instance on another server: all instance identifiers differ.
+fn is_foreign(present: &Map, given: &Map) -> bool {
+    let is_other = |key: &str| given.get(key).is_some_and(|id| !id.is_empty() && present.get(key) != Some(id));
+    [keys::VOLATILE_UUID.name(), keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name()].into_iter().all(is_other)
+}

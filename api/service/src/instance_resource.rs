@@ -1,0 +1,20 @@
+//! How operations refer to an instance.
+
+use basalt_model::{InstanceName, ProjectName};
+
+use crate::operation::New;
+
+/// Returns the URLs of an instance, without `?project=`: lxc takes everything after the last slash as the name.
+pub(crate) fn instance_resources(name: &InstanceName) -> Vec<(&'static str, String)> {
+    vec![("instances", format!("/1.0/instances/{name}")), ("containers", format!("/1.0/containers/{name}"))]
+}
+
+/// Returns the parameters of an operation that makes an instance.
+pub(crate) fn operation(name: &InstanceName, project: &ProjectName) -> New {
+    New {
+        description: "Creating instance",
+        project: Some(project.clone()),
+        resources: instance_resources(name),
+        ..New::default()
+    }
+}

@@ -1,0 +1,33 @@
+//! Questions for the leader, which alone knows the load of all members: where instances would be placed.
+
+use basalt_model::NodeId;
+use basalt_model::level::LEVEL_9;
+use basalt_model::port::{Liveness, Load};
+use basalt_port::Telemetry;
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// The load of members, as far as this one knows it.
+pub(crate) struct Loads<'a>(Option<&'a dyn Telemetry>);
+
+impl Liveness for Loads<'_> {
+    fn load(&self, node: NodeId) -> Option<Load> {
+        self.0?.load(node)
+    }
+}
+
+impl Call {
+    /// Checks that this member should respond to a question for the leader.
+    pub(crate) fn on_leader(&self) -> Result<(), Error> {
+        // A leader of an earlier release does not know the question.
+        let asks = self.view.feature_level >= LEVEL_9 && !self.who.from_member;
+        self.tasks.cluster.standing().leader.filter(|_| asks).map_or(Ok(()), |leader| self.on(leader))
+    }
+
+    /// Returns the load of all members if this one leads. Others have at most old heartbeats.
+    pub(crate) fn loads(&self) -> Loads<'_> {
+        let standing = self.tasks.cluster.standing();
+        Loads((standing.leader == Some(standing.me)).then_some(&*self.ports.telemetry))
+    }
+}

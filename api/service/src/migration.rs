@@ -1,0 +1,147 @@
+//! Copies to and from other servers: what instances and storage volumes have in common.
+//!
+//! ```text
+//!          who connects                  source                          target
+//!  pull    target to source              websocket operation             POST with its URL and secrets
+//!  push    source to target              POST with its URL and secrets   websocket operation
+//!  relay   the client, to both           websocket operation             websocket operation
+//! ```
+
+pub(crate) mod receive;
+
+use basalt_model::{SnapshotName, Timestamp};
+use basalt_port::PortError;
+use basalt_port::migration::{Incoming, Offered, Payload, Peer, Telling, Way};
+use basalt_types::operation::Class;
+use basalt_types::volume::Target;
+use serde_json::{Map, json};
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::identity::lease::Lease;
+use crate::operation::{Handle, New};
+use crate::outcome::Outcome;
+
+/// Metadata key in which clients look for progress.
+const PROGRESS: &str = "fs_progress";
+
+/// Names of the two websockets of an operation.
+const CONTROL: &str = "control";
+
+const FILES: &str = "fs";
+
+/// Returns the operation of another server that `field` of a request names.
+///
+/// # Errors
+/// A secret is missing, or this member may not connect to the server.
+fn peer(call: &Call, field: &str, target: Target) -> Result<Peer, Error> {
+    let Target { operation, certificate, mut secrets } = target;
+    let mut secret = |name: &str| {
+        let found = secrets.remove(name).filter(|secret| !secret.is_empty());
+        found.ok_or_else(|| Error::invalid(format!("{field}.secrets"), format!("has no {name}")))
+    };
+    let peer = Peer { operation, certificate, control: secret(CONTROL)?, files: secret(FILES)? };
+    call.ports.migrations.check(&peer)?;
+    Ok(peer)
+}
+
+/// Lets another server, or its client, connect to an operation that is about to start. Only the response has the secrets.
+fn awaited(handle: &Handle) -> Way {
+    let (secret, control) = handle.socket();
+    handle.private(CONTROL, json!(secret));
+    let (secret, files) = handle.socket();
+    handle.private(FILES, json!(secret));
+    Way::Awaited { control, files }
+}
+
+/// Does `work` for as long as the caller may ask for it.
+async fn permitted<T>(lease: &Lease, work: impl Future<Output = Result<T, PortError>>) -> Result<T, PortError> {
+    tokio::select! {
+        done = work => done,
+        () = lease.ended() => Err(PortError::Unavailable("the permissions of the client that requested the copy have changed".into())),
+    }
+}
+
+/// Shows the progress of a transfer in its operation.
+fn telling(handle: &Handle) -> Box<Telling> {
+    let handle = handle.clone();
+    Box::new(move |text| handle.progress(PROGRESS, text))
+}
+
+/// Sends a volume in an operation: to `target`, or to whoever connects.
+pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Payload) -> Outcome {
+    let peer = target.map(|target| peer(call, "target", target)).transpose()?;
+    let class = if peer.is_some() { Class::Task } else { Class::Websocket };
+    let lease = call.lease();
+    call.start(New { class, may_cancel: true, ..new }, |call, handle| {
+        let way = match peer {
+            Some(peer) => Way::Dialled(peer),
+            None => awaited(&handle),
+        };
+        async move {
+            let tell = telling(&handle);
+            permitted(&lease, call.ports.migrations.send(way, payload, &*tell)).await?;
+            Ok(Map::new())
+        }
+    })
+}
+
+/// How a new copy comes here.
+#[derive(Debug)]
+pub(crate) enum Mode {
+    /// This member connects to the other server.
+    Pull(Peer),
+    /// The other server connects to this member, or a client connects both.
+    Push,
+}
+
+impl Mode {
+    /// Reads the mode from the source of a request.
+    pub(crate) fn of(call: &Call, mode: &str, source: Target) -> Result<Self, Error> {
+        match mode {
+            "pull" | "" => peer(call, "source", source).map(Mode::Pull),
+            "push" => Ok(Mode::Push),
+            other => Err(Error::invalid("source.mode", format!("{other:?} is neither pull nor push"))),
+        }
+    }
+}
+
+/// Notifies the other server if the records for what it sends could not be created.
+async fn or_refuse<T>(incoming: Box<dyn Incoming>, begun: Result<T, Error>) -> Result<(Box<dyn Incoming>, T), Error> {
+    match begun {
+        Ok(begun) => Ok((incoming, begun)),
+        Err(error) => {
+            incoming.refuse(&error.to_string()).await;
+            Err(error)
+        }
+    }
+}
+
+/// Whether a snapshot that the other server offers is one that is here already. Servers compare times to the second, and
+/// some do not say them.
+pub(crate) fn is_same(offered: &Offered, name: &str, created_at: Timestamp) -> bool {
+    let second = |at: Timestamp| at.0 / 1_000_000;
+    let called = snapshot_name(&offered.name).is_ok_and(|known| known.as_str() == name);
+    called && (offered.created_at == Timestamp::NEVER || second(offered.created_at) == second(created_at))
+}
+
+/// Returns the name of a snapshot, with hyphens for what it cannot hold here.
+pub(crate) fn snapshot_name(old: &str) -> Result<SnapshotName, Error> {
+    let fits = |char: char| char.is_ascii_alphanumeric() || "-_.:+".contains(char);
+    let name: String = old.chars().map(|char| if fits(char) { char } else { '-' }).collect();
+    SnapshotName::new(name).map_err(|why| Error::invalid("snapshots", format!("{old:?} {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_known_by_its_name_and_second() {
+        let offered = |at| Offered { name: "before upgrade".into(), created_at: Timestamp(at) };
+        assert!(is_same(&offered(5_000_000), "before-upgrade", Timestamp(5_700_000)));
+        assert!(!is_same(&offered(5_000_000), "before-upgrade", Timestamp(6_000_000)));
+        assert!(!is_same(&offered(5_000_000), "other", Timestamp(5_000_000)));
+        assert!(is_same(&offered(Timestamp::NEVER.0), "before-upgrade", Timestamp(9)));
+    }
+}

@@ -1,0 +1,98 @@
+//! Instances and storage volumes that another server sends: their records first, then their content.
+//!
+//! ```text
+//!  pull   connect, make the records --> response --> content
+//!  push   response with secrets --> the other server connects, make the records --> content
+//! ```
+
+use async_trait::async_trait;
+use basalt_model::{SnapshotId, VolumeId};
+use basalt_port::PortError;
+use basalt_port::migration::{Incoming, PayloadKind, Way};
+use basalt_types::operation::Class;
+use futures_util::future::BoxFuture;
+use serde_json::json;
+
+use super::{Mode, awaited, or_refuse, permitted, telling};
+use crate::call::Call;
+use crate::error::Error;
+use crate::identity::lease::Lease;
+use crate::operation::{Handle, New};
+use crate::outcome::{self, Metadata, Outcome};
+
+/// What a request wants from another server.
+#[async_trait]
+pub(crate) trait Wanted: Send + Sync + Sized + 'static {
+    /// What is known of the new or refreshed object while its content comes.
+    type Record: Send + 'static;
+
+    fn payload_kind(&self) -> PayloadKind;
+
+    fn operation(&self, call: &Call) -> Result<New, Error>;
+
+    /// Checks what can be checked before the other server says anything.
+    fn check(&self, call: &Call) -> Result<(), Error>;
+
+    /// Chooses among the snapshots that the other server has, and makes the records.
+    async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Self::Record>, Error>;
+
+    /// Waits for the content, and until its owner has confirmed it.
+    async fn finish(call: &Call, record: Self::Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error>;
+}
+
+/// The content in transit.
+pub(crate) type Delivery<'a> = BoxFuture<'a, Result<(), PortError>>;
+
+/// Records that wait for their content.
+pub(crate) struct Begun<R> {
+    pub(crate) record: R,
+    pub(crate) volume: VolumeId,
+    pub(crate) snapshots: Vec<SnapshotId>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Starts the operation that receives what is wanted.
+pub(crate) async fn receive<W: Wanted>(call: Call, mode: Mode, wanted: W) -> Outcome {
+    let (new, payload_kind) = (wanted.operation(&call)?, wanted.payload_kind());
+    let lease = call.lease();
+    match mode {
+        Mode::Pull(peer) => {
+            // Before the response: if this fails, clients try the next address of the other server.
+            let mut incoming = call.ports.migrations.open(Way::Dialled(peer), payload_kind).await?;
+            let begun = wanted.begin(&call, &mut *incoming).await;
+            let (incoming, mut begun) = or_refuse(incoming, begun).await?;
+            let warnings = std::mem::take(&mut begun.warnings);
+            let started = call
+                .start(new, |call, handle| async move { finish::<W>(&call, incoming, begun, (&lease, &handle)).await });
+            outcome::warned(started, warnings)
+        }
+        Mode::Push => {
+            wanted.check(&call)?;
+            call.start(New { class: Class::Websocket, ..new }, |call, handle| {
+                let way = awaited(&handle);
+                async move {
+                    let mut call = call;
+                    let mut incoming = permitted(&lease, call.ports.migrations.open(way, payload_kind)).await?;
+                    call.view = call.latest();
+                    let begun = wanted.begin(&call, &mut *incoming).await;
+                    let (incoming, begun) = or_refuse(incoming, begun).await?;
+                    finish::<W>(&call, incoming, begun, (&lease, &handle)).await
+                }
+            })
+        }
+    }
+}
+
+async fn finish<W: Wanted>(
+    call: &Call,
+    incoming: Box<dyn Incoming>,
+    begun: Begun<W::Record>,
+    (lease, handle): (&Lease, &Handle),
+) -> Metadata {
+    let Begun { record, volume, snapshots, warnings } = begun;
+    let incoming_volume = incoming.bring(volume, snapshots, telling(handle));
+    let delivery = Box::pin(permitted(lease, incoming_volume.deliver()));
+    W::finish(call, record, delivery, handle).await?;
+    let warning = (!warnings.is_empty()).then(|| ("warning".to_owned(), json!(warnings.join("; "))));
+    Ok(warning.into_iter().collect())
+}

@@ -1,0 +1,189 @@
+//! Access control lists. A project with its own networks has its own lists; others share those of the default project.
+
+use std::collections::BTreeSet;
+
+use basalt_model::acl::{Acl, Rule, RuleState};
+use basalt_model::command::{AclCommand, Expect};
+use basalt_model::network::Network;
+use basalt_model::{AclKey, AclName, ClusterState, Command, NetworkKey};
+use basalt_types::acl as wire;
+use basalt_types::network::Rename;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::{etag, spec};
+
+fn show(call: &Call, acl: &Acl) -> wire::Acl {
+    wire::Acl {
+        name: acl.name.to_string(),
+        description: acl.description.clone(),
+        config: acl.config.clone(),
+        ingress: acl.ingress.iter().map(show_rule).collect(),
+        egress: acl.egress.iter().map(show_rule).collect(),
+        used_by: call.seen(call.view.acl_users(&acl.id())),
+        project: acl.project.to_string(),
+    }
+}
+
+fn show_rule(rule: &Rule) -> wire::Rule {
+    wire::Rule {
+        action: rule.action.as_str().into(),
+        source: rule.source.clone(),
+        destination: rule.destination.clone(),
+        protocol: rule.protocol.clone(),
+        source_port: rule.source_port.clone(),
+        destination_port: rule.destination_port.clone(),
+        icmp_type: rule.icmp_type.clone(),
+        icmp_code: rule.icmp_code.clone(),
+        description: rule.description.clone(),
+        state: rule.state.as_str().into(),
+    }
+}
+
+/// Parses rules. Only the syntax is checked here; whether a rule makes sense is checked where it is applied.
+fn rules(list: &str, given: Vec<wire::Rule>) -> Result<Vec<Rule>, Error> {
+    let rule = |(at, rule): (usize, wire::Rule)| {
+        let field = |name: &str| format!("{list}[{at}].{name}");
+        let action = rule.action.parse().map_err(|why| Error::invalid(field("action"), why))?;
+        let state = match rule.state.as_str() {
+            "" => RuleState::Enabled,
+            word => word.parse().map_err(|why| Error::invalid(field("state"), why))?,
+        };
+        // Lists are shown without spaces, and clients compare them with what they sent.
+        let plain = |text: String| text.split(',').map(str::trim).collect::<Vec<_>>().join(",");
+        Ok(Rule {
+            action,
+            state,
+            description: rule.description,
+            source: plain(rule.source),
+            destination: plain(rule.destination),
+            protocol: rule.protocol,
+            source_port: plain(rule.source_port),
+            destination_port: plain(rule.destination_port),
+            icmp_type: rule.icmp_type,
+            icmp_code: rule.icmp_code,
+        })
+    };
+    given.into_iter().enumerate().map(rule).collect()
+}
+
+pub fn find(call: &Call, name: &str) -> Result<Acl, Error> {
+    let missing = || Error::NotFound("Network ACL".into());
+    let name = AclName::new(name).map_err(|_| missing())?;
+    let id = AclKey { project: call.network_project()?, name };
+    call.view.acls.get(&id).cloned().ok_or_else(missing)
+}
+
+pub fn path(id: &AclKey) -> String {
+    format!("/1.0/network-acls/{}", id.name)
+}
+
+fn url(id: &AclKey) -> String {
+    path(id) + &id.project.suffix()
+}
+
+fn tag(acl: &Acl) -> String {
+    let lists = [&acl.ingress, &acl.egress].map(|rules| rules.iter().map(show_rule).collect::<Vec<_>>());
+    etag::of(&(&acl.description, &acl.config, lists))
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Acl> {
+    let projects = call.network_projects()?;
+    let acls = call.view.acls.values().filter(|acl| projects.contains(&acl.project));
+    filter.select(acls.map(|acl| (url(&acl.id()), show(&call, acl))))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Acl> {
+    let acl = find(&call, &name)?;
+    outcome::tagged(show(&call, &acl), &tag(&acl))
+}
+
+pub async fn create(call: Call, body: wire::Acl) -> Outcome {
+    let name = AclName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    spec::plain_text("config", &body.config)?;
+    let acl = Acl {
+        description: body.description,
+        config: body.config,
+        ingress: rules("ingress", body.ingress)?,
+        egress: rules("egress", body.egress)?,
+        project: call.network_project()?,
+        ..Acl::new(name)
+    };
+    let id = acl.id();
+    call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect: Expect::Absent })).await?;
+    call.happened_in("network-acl-created", path(&id), &id.project);
+    outcome::created(&url(&id))
+}
+
+pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
+    let present = find(&call, &name)?;
+    let acl = Acl {
+        description: body.description.unwrap_or_default(),
+        config: body.config.unwrap_or_default(),
+        ingress: rules("ingress", body.ingress.unwrap_or_default())?,
+        egress: rules("egress", body.egress.unwrap_or_default())?,
+        ..present.clone()
+    };
+    update(&call, &present, acl).await
+}
+
+pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
+    let present = find(&call, &name)?;
+    let mut acl = present.clone();
+    acl.description = body.description.unwrap_or(acl.description);
+    acl.config = spec::merged(&present.config, body.config.unwrap_or_default());
+    if let Some(given) = body.ingress {
+        acl.ingress = rules("ingress", given)?;
+    }
+    if let Some(given) = body.egress {
+        acl.egress = rules("egress", given)?;
+    }
+    update(&call, &present, acl).await
+}
+
+async fn update(call: &Call, present: &Acl, acl: Acl) -> Outcome {
+    call.check_tag(|| tag(present))?;
+    spec::plain_text("config", &acl.config)?;
+    let expect = Expect::Present(call.bound_to(present.generation));
+    let updated = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect })).await?;
+    call.happened_in("network-acl-updated", path(&present.id()), &present.project);
+    let networks = networks_with(&call.view, &BTreeSet::from([present.id()]));
+    call.networks_changed(networks, updated.version).await?.tell(outcome::done())
+}
+
+/// Returns the networks that have one of the lists, or have an interface with one.
+pub(crate) fn networks_with(state: &ClusterState, acls: &BTreeSet<AclKey>) -> BTreeSet<NetworkKey> {
+    if acls.is_empty() {
+        return BTreeSet::new();
+    }
+    let has_one = |network: &&Network| network.acls().0.iter().any(|acl| acls.contains(acl));
+    let own = state.networks.values().filter(has_one).map(Network::id);
+    let of_interfaces = state.instances.values().flat_map(|instance| {
+        let devices = state.parsed_devices(&instance.project, &instance.spec).into_iter();
+        devices.filter_map(|(_, device)| {
+            let nic = device.nic().filter(|nic| !nic.logical.acls.is_empty())?;
+            let network = state.meant(&instance.project, nic.network()?);
+            let named = nic.logical.acls.iter().any(|name| acls.contains(&network.beside(name.clone())));
+            named.then_some(network)
+        })
+    });
+    own.chain(of_interfaces).collect()
+}
+
+pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
+    let acl = find(&call, &name)?;
+    let to = AclName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let fresh = acl.id().beside(to.clone());
+    call.propose(Command::Acl(AclCommand::Rename { name: acl.id(), to })).await?;
+    call.happened_in("network-acl-renamed", path(&fresh), &fresh.project);
+    outcome::created(&url(&fresh))
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let id = find(&call, &name)?.id();
+    call.propose(Command::Acl(AclCommand::Remove(id.clone()))).await?;
+    call.happened_in("network-acl-deleted", path(&id), &id.project);
+    outcome::done()
+}

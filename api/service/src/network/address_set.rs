@@ -1,0 +1,124 @@
+//! Address sets. A project with its own networks has its own sets; others share those of the default project.
+
+use std::collections::BTreeSet;
+
+use basalt_model::acl::Acl;
+use basalt_model::address_set::AddressSet;
+use basalt_model::command::{AddressSetCommand, Expect};
+use basalt_model::{AclKey, Command, SetKey, SetName, Version};
+use basalt_types::address_set as wire;
+use basalt_types::network::Rename;
+
+use super::acl::networks_with;
+use super::listen::config;
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::{etag, spec};
+
+fn show(call: &Call, set: &AddressSet) -> wire::AddressSet {
+    wire::AddressSet {
+        name: set.name.to_string(),
+        description: set.description.clone(),
+        config: set.config.clone(),
+        addresses: set.addresses.clone(),
+        used_by: call.seen(call.view.address_set_users(&set.id())),
+        project: set.project.to_string(),
+    }
+}
+
+fn find(call: &Call, name: &str) -> Result<AddressSet, Error> {
+    let missing = || Error::NotFound("Network address set".into());
+    let name = SetName::new(name).map_err(|_| missing())?;
+    let id = SetKey { project: call.network_project()?, name };
+    call.view.address_sets.get(&id).cloned().ok_or_else(missing)
+}
+
+fn tag(set: &AddressSet) -> String {
+    etag::of(&(&set.description, &set.config, &set.addresses))
+}
+
+fn path(id: &SetKey) -> String {
+    format!("/1.0/network-address-sets/{}", id.name)
+}
+
+fn url(id: &SetKey) -> String {
+    path(id) + &id.project.suffix()
+}
+
+fn trimmed(addresses: Vec<String>) -> Vec<String> {
+    addresses.into_iter().map(|address| address.trim().to_owned()).collect()
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::AddressSet> {
+    let projects = call.network_projects()?;
+    let sets = call.view.address_sets.values().filter(|set| projects.contains(&set.project));
+    filter.select(sets.map(|set| (url(&set.id()), show(&call, set))))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::AddressSet> {
+    let set = find(&call, &name)?;
+    outcome::tagged(show(&call, &set), &tag(&set))
+}
+
+pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
+    let name = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let (description, addresses) = (body.description, trimmed(body.addresses));
+    let (config, project) = (config(body.config)?, call.network_project()?);
+    let set = AddressSet { description, project, config, addresses, ..AddressSet::new(name) };
+    let id = set.id();
+    propose(&call, set, Expect::Absent).await?;
+    call.happened_in("network-address-set-created", path(&id), &id.project);
+    outcome::created(&url(&id))
+}
+
+pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
+    let present = find(&call, &name)?;
+    let set = AddressSet {
+        description: body.description.unwrap_or_default(),
+        config: config(body.config.unwrap_or_default())?,
+        addresses: trimmed(body.addresses.unwrap_or_default()),
+        ..present.clone()
+    };
+    update(&call, &present, set).await
+}
+
+pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
+    let present = find(&call, &name)?;
+    let mut set = present.clone();
+    set.description = body.description.unwrap_or(set.description);
+    set.config = config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
+    set.addresses = body.addresses.map_or(set.addresses, trimmed);
+    update(&call, &present, set).await
+}
+
+async fn update(call: &Call, present: &AddressSet, set: AddressSet) -> Outcome {
+    call.check_tag(|| tag(present))?;
+    let expect = Expect::Present(call.bound_to(present.generation));
+    let updated = propose(call, set, expect).await?;
+    call.happened_in("network-address-set-updated", path(&present.id()), &present.project);
+    let acls: BTreeSet<AclKey> = call.view.acls_naming(&present.id()).map(Acl::id).collect();
+    call.networks_changed(networks_with(&call.view, &acls), updated).await?.tell(outcome::done())
+}
+
+async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {
+    let put = AddressSetCommand::Put { set: Box::new(set), expect };
+    call.propose(Command::AddressSet(put)).await.map(|applied| applied.version)
+}
+
+pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
+    let set = find(&call, &name)?;
+    let to = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let fresh = set.id().beside(to.clone());
+    call.propose(Command::AddressSet(AddressSetCommand::Rename { name: set.id(), to })).await?;
+    call.happened_in("network-address-set-renamed", path(&fresh), &fresh.project);
+    outcome::created(&url(&fresh))
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let id = find(&call, &name)?.id();
+    call.propose(Command::AddressSet(AddressSetCommand::Remove(id.clone()))).await?;
+    call.happened_in("network-address-set-deleted", path(&id), &id.project);
+    outcome::done()
+}

@@ -1,0 +1,142 @@
+//! Forwards of a network: addresses on its uplink whose traffic goes to addresses inside.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use basalt_model::command::{Expect, NetworkCommand};
+use basalt_model::network::balance::{Forward, ForwardPort};
+use basalt_model::{Command, Generation, NetworkKey};
+use basalt_types::balance as wire;
+
+use super::{listen, reach};
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::spec::taken_port::of_forward;
+use crate::{etag, spec};
+
+fn show(forward: &Forward) -> wire::Forward {
+    let port = |port: &ForwardPort| wire::ForwardPort {
+        description: port.description.clone(),
+        protocol: port.protocol.as_str().into(),
+        listen_port: port.listen_port.clone(),
+        target_port: port.target_port.clone(),
+        target_address: port.target_address.to_string(),
+    };
+    wire::Forward {
+        listen_address: forward.listen.to_string(),
+        location: String::new(),
+        description: forward.description.clone(),
+        config: forward.config.clone(),
+        ports: forward.ports.iter().map(port).collect(),
+    }
+}
+
+fn ports(given: Vec<wire::ForwardPort>) -> Result<Vec<ForwardPort>, Error> {
+    let port = |(at, port): (usize, wire::ForwardPort)| {
+        let field = |name: &str| format!("ports[{at}].{name}");
+        Ok(ForwardPort {
+            description: port.description,
+            protocol: port.protocol.parse().map_err(|why| Error::invalid(field("protocol"), why))?,
+            listen_port: port.listen_port,
+            target_port: port.target_port,
+            target_address: listen::address(&field("target_address"), &port.target_address)?,
+        })
+    };
+    given.into_iter().enumerate().map(port).collect()
+}
+
+fn find(call: &Call, name: &str, listen: &str) -> Result<(NetworkKey, Forward), Error> {
+    let network = call.network(name)?;
+    let missing = || Error::NotFound("Network forward".into());
+    let listen: IpAddr = listen.parse().map_err(|_| missing())?;
+    network.forwards.get(&listen).cloned().map(|forward| (network.id(), forward)).ok_or_else(missing)
+}
+
+fn path(network: &NetworkKey, listen: IpAddr) -> String {
+    format!("/1.0/networks/{}/forwards/{listen}", network.name)
+}
+
+fn url(network: &NetworkKey, listen: IpAddr) -> String {
+    path(network, listen) + &network.project.suffix()
+}
+
+fn tag(forward: &Forward) -> String {
+    etag::of(&show(forward))
+}
+
+pub async fn list(call: Call, name: String) -> Listed<wire::Forward> {
+    let network = call.network(&name)?;
+    Ok(network.forwards.iter().map(|(listen, forward)| (url(&network.id(), *listen), show(forward))).collect())
+}
+
+pub async fn get(call: Call, name: String, listen: String) -> Shown<wire::Forward> {
+    let (_, forward) = find(&call, &name, &listen)?;
+    outcome::tagged(show(&forward), &tag(&forward))
+}
+
+pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
+    let network = call.network(&name)?.id();
+    let forward = Forward {
+        listen: listen::address("listen_address", &body.listen_address)?,
+        description: body.description,
+        config: listen::config(body.config)?,
+        ports: ports(body.ports)?,
+        generation: Generation(1),
+    };
+    let location = url(&network, forward.listen);
+    let (source, project) = (path(&network, forward.listen), network.project.clone());
+    let removal = Command::Network(NetworkCommand::RemoveForward { network: network.clone(), listen: forward.listen });
+    let (made, expect) = (Box::new(forward.clone()), Expect::Absent);
+    let put = NetworkCommand::PutForward { network: network.clone(), forward: made, expect };
+    let added = call.propose(Command::Network(put)).await?;
+    let late = call.network_created(network.clone(), added.version, removal).await?;
+    call.happened_in("network-forward-created", source, &project);
+    let mut warnings = reach::warnings(&call, &network, &forward, None).await;
+    warnings.extend(listen::warnings(&call, &network, &of_forward(&forward), &BTreeSet::new()));
+    outcome::warned(late.tell(outcome::created(&location)), warnings)
+}
+
+pub async fn put(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
+    let (network, present) = find(&call, &name, &listen)?;
+    let forward = Forward {
+        description: body.description.unwrap_or_default(),
+        config: listen::config(body.config.unwrap_or_default())?,
+        ports: ports(body.ports.unwrap_or_default())?,
+        ..present.clone()
+    };
+    update(&call, network, &present, forward).await
+}
+
+pub async fn patch(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
+    let (network, present) = find(&call, &name, &listen)?;
+    let mut forward = present.clone();
+    forward.description = body.description.unwrap_or(forward.description);
+    forward.config = listen::config(spec::merged(&present.config, body.config.unwrap_or_default()))?;
+    if let Some(given) = body.ports {
+        forward.ports = ports(given)?;
+    }
+    update(&call, network, &present, forward).await
+}
+
+async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Forward) -> Outcome {
+    call.check_tag(|| tag(present))?;
+    let (source, project) = (path(&network, present.listen), network.project.clone());
+    let expect = Expect::Present(call.bound_to(present.generation));
+    let put = NetworkCommand::PutForward { network: network.clone(), forward: Box::new(forward.clone()), expect };
+    let updated = call.propose(Command::Network(put)).await?;
+    call.happened_in("network-forward-updated", source, &project);
+    let late = call.networks_changed([network.clone()], updated.version).await?;
+    let mut warnings = reach::warnings(call, &network, &forward, Some(present)).await;
+    warnings.extend(listen::warnings(call, &network, &of_forward(&forward), &of_forward(present)));
+    outcome::warned(late.tell(outcome::done()), warnings)
+}
+
+pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
+    let (network, Forward { listen, .. }) = find(&call, &name, &listen)?;
+    let (source, project) = (path(&network, listen), network.project.clone());
+    let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
+    let deleted = call.propose(Command::Network(removal)).await?;
+    call.happened_in("network-forward-deleted", source, &project);
+    call.networks_changed([network], deleted.version).await?.tell(outcome::done())
+}

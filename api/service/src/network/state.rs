@@ -1,0 +1,115 @@
+//! Live state of networks on a member, and leases.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use basalt_model::instance::Instance;
+use basalt_model::network::{Network, NetworkKind};
+use basalt_model::{Mac, NetworkKey, NodeId, keys};
+use basalt_types::network::Lease;
+use ipnet::IpNet;
+
+use super::logical;
+use crate::call::Call;
+use crate::outcome::{self, Shown};
+use crate::render;
+
+/// Returns the leases of all members: the gateway's, static ones, and those that DHCP assigned.
+pub async fn leases(call: Call, name: String) -> Shown<Vec<Lease>> {
+    let network = call.network(&name)?;
+    outcome::shown(all(&call, &network).await)
+}
+
+/// Returns the leases of a network that the caller may see.
+pub(crate) async fn all(call: &Call, network: &Network) -> Vec<Lease> {
+    match network.kind {
+        NetworkKind::Ovn => return logical::leases(call, network),
+        NetworkKind::Physical => return logical::routers(call, network),
+        NetworkKind::Bridge => {}
+    }
+    let mut leases = dynamic(call, &network.name).await;
+    if !call.who.full() {
+        // A lease reveals that a guest exists, so the caller does not see those of other projects.
+        let own = addresses_of_guests(call);
+        leases.retain(|lease| own.contains(&lease.hwaddr));
+    }
+    if !call.who.from_member {
+        let me = call.me();
+        let others = call.view.members.keys().copied().filter(|id| *id != me && call.view.online(*id));
+        let asked = others.map(|node| of_member(call, network.name.as_str(), node));
+        leases.extend(futures_util::future::join_all(asked).await.into_iter().flatten());
+        let fixed = fixed(call, &network.id());
+        leases.retain(|l| !fixed.iter().any(|f| f.address == l.address));
+        leases.extend(fixed);
+        leases.extend(gateway(call, &network.config));
+        leases.extend(logical::routers(call, network));
+    }
+    leases.sort_by(|a, b| (&a.hostname, &a.address).cmp(&(&b.hostname, &b.address)));
+    leases
+}
+
+async fn dynamic(call: &Call, network: &basalt_model::NetworkName) -> Vec<Lease> {
+    let given = call.ports.telemetry.leases(network).await;
+    let location = call.tasks.events.location();
+    let lease = |(mac, address, hostname): (Mac, IpAddr, String)| Lease {
+        hostname,
+        hwaddr: mac.to_string(),
+        address: address.to_string(),
+        kind: "dynamic".into(),
+        location: location.clone(),
+    };
+    given.into_iter().map(lease).collect()
+}
+
+async fn of_member(call: &Call, name: &str, node: NodeId) -> Vec<Lease> {
+    let asked = async { call.members.leases(&call.who, node, &call.project()?, name).await };
+    asked.await.unwrap_or_else(|error| {
+        tracing::warn!(%node, %error, "cannot list the leases of a member");
+        Vec::new()
+    })
+}
+
+/// Returns the MAC addresses of the guests that the caller may see.
+fn addresses_of_guests(call: &Call) -> BTreeSet<String> {
+    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
+    let of = |instance: &Instance| {
+        let devices = call.view.parsed_devices(&instance.project, &instance.spec).into_iter();
+        let given = devices.filter_map(|(_, device)| Some(device.nic()?.mac?.to_string()));
+        let drawn = instance.spec.config.iter().filter(|(key, _)| key.ends_with(".hwaddr"));
+        given.chain(drawn.map(|(_, mac)| mac.clone())).collect::<Vec<_>>()
+    };
+    visible.flat_map(of).collect()
+}
+
+/// Returns the static addresses that users set on interfaces.
+fn fixed(call: &Call, network: &NetworkKey) -> Vec<Lease> {
+    let visible = call.view.instances.values().filter(|i| call.who.sees(&i.project));
+    let leases = visible.flat_map(|instance| {
+        let devices = call.view.parsed_devices(&instance.project, &instance.spec);
+        let location = render::location(&call.view, instance);
+        devices.into_iter().filter_map(move |(name, device)| {
+            let nic = device.nic()?;
+            let used = call.view.network_on(&instance.project, nic)?;
+            let address = nic.ipv4.filter(|_| used.goes_by(network))?;
+            Some(Lease {
+                hostname: instance.name.to_string(),
+                hwaddr: instance.spec.mac(&name, nic.mac).map(|mac| mac.to_string()).unwrap_or_default(),
+                address: address.to_string(),
+                kind: "static".into(),
+                location: location.clone(),
+            })
+        })
+    });
+    leases.collect()
+}
+
+fn gateway(call: &Call, config: &basalt_types::Map) -> Option<Lease> {
+    let net: IpNet = config.get(keys::bridge::IPV4_ADDRESS.name())?.parse().ok()?;
+    Some(Lease {
+        hostname: format!("{}.gw", call.my_name()),
+        hwaddr: String::new(),
+        address: net.addr().to_string(),
+        kind: "gateway".into(),
+        location: String::new(),
+    })
+}

@@ -1,0 +1,209 @@
+//! Chooses subnets: `auto` becomes a private subnet that neither the cluster nor this host uses.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use basalt_model::keys::{instance, logical};
+use basalt_model::network::{Network, NetworkKind, nat_key};
+use basalt_model::{ProjectName, StateView};
+use basalt_types::Map;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use rand::Rng;
+
+use crate::call::Call;
+use crate::error::Error;
+
+const ADDRESS4: &str = logical::IPV4_ADDRESS.name();
+
+const ADDRESS6: &str = logical::IPV6_ADDRESS.name();
+
+const UPLINK: &str = logical::NETWORK.name();
+
+/// Number of random subnets to try.
+const TRIES: usize = 1000;
+
+/// Returns a warning if a network was `before` in another subnet, and fixed addresses were left behind there.
+pub(crate) fn left_behind(call: &Call, before: &Network) -> Option<String> {
+    let (view, id) = (call.latest(), before.id());
+    view.networks.get(&id).filter(|now| !now.subnets().eq(before.subnets()))?;
+    let users = call.seen(view.stranded_on(&id));
+    let (first, more) = users.split_first()?;
+    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+    Some(format!("the subnet does not contain fixed addresses of {first}{more}: DHCP assigns them different ones"))
+}
+
+/// Resolves every `auto` in the configuration. A new network without explicit addresses gets one of each family, except
+/// a bridge on a host without IPv6, and one that should have no IPv4; a logical network also gets an uplink. An
+/// existing network that is set to `auto` again keeps its addresses.
+pub(crate) fn concrete(
+    view: &StateView,
+    project: &ProjectName,
+    kind: NetworkKind,
+    mut config: Map,
+    present: Option<&Network>,
+) -> Result<Map, Error> {
+    config.retain(|key, value| !value.is_empty() && instance::VOLATILE.rest(key).is_none());
+    if kind == NetworkKind::Physical {
+        return Ok(config);
+    }
+    if kind == NetworkKind::Ovn && !config.contains_key(UPLINK) {
+        config.insert(UPLINK.into(), only_uplink(view, project)?);
+    }
+    let translated = config.get(UPLINK).is_none_or(|uplink| uplink != "none");
+    let wanted = |config: &Map, key: &str, default: &str| config.get(key).map_or(default, String::as_str) == "auto";
+    let kept = |key: &str| present.and_then(|n| n.config.get(key)).filter(|v| v.parse::<IpNet>().is_ok()).cloned();
+    let default4 = if present.is_some() { "none" } else { "auto" };
+    if wanted(&config, ADDRESS4, default4) {
+        let address = match kept(ADDRESS4) {
+            Some(address) => address,
+            None => free4(&used(view)).ok_or_else(|| exhausted(ADDRESS4))?.to_string(),
+        };
+        config.insert(ADDRESS4.into(), address);
+        if translated {
+            config.entry(nat_key(true).into()).or_insert_with(|| "true".into());
+        }
+    }
+    let routed = config.get(ADDRESS4).is_some_and(|address| address != "none");
+    let default6 = match kind {
+        NetworkKind::Ovn if present.is_none() => "auto",
+        NetworkKind::Bridge if present.is_none() && routed && has_ipv6() => "auto",
+        NetworkKind::Ovn | NetworkKind::Bridge | NetworkKind::Physical => "none",
+    };
+    if wanted(&config, ADDRESS6, default6) {
+        let address = match kept(ADDRESS6) {
+            Some(address) => address,
+            None => free6(&used(view)).ok_or_else(|| exhausted(ADDRESS6))?.to_string(),
+        };
+        config.insert(ADDRESS6.into(), address);
+        if translated {
+            config.entry(nat_key(false).into()).or_insert_with(|| "true".into());
+        }
+    }
+    bridge_address(&config)?;
+    Ok(config)
+}
+
+/// Whether this host has IPv6. The others are taken to be like it.
+fn has_ipv6() -> bool {
+    std::fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6").is_ok_and(|disabled| disabled.trim() == "0")
+}
+
+/// Returns the uplink of a logical network that names none: the only physical network open to the project.
+fn only_uplink(view: &StateView, project: &ProjectName) -> Result<String, Error> {
+    let open = |n: &&Network| n.kind == NetworkKind::Physical && view.may_lead_out(project, &n.name);
+    let mut physical = view.networks.values().filter(open);
+    match (physical.next(), physical.next()) {
+        (Some(only), None) => Ok(only.name.to_string()),
+        (None, _) | (Some(_), Some(_)) => {
+            let why = "is missing: specify the uplink, a network of type physical or bridge, or none for an isolated \
+                 network";
+            Err(Error::invalid("config.network", why))
+        }
+    }
+}
+
+fn exhausted(key: &str) -> Error {
+    Error::invalid(key, "no free private subnet was found: specify one")
+}
+
+/// Checks that the bridge's own address is a valid host address.
+fn bridge_address(config: &Map) -> Result<(), Error> {
+    for key in [ADDRESS4, ADDRESS6] {
+        let Some(net) = config.get(key).and_then(|v| v.parse::<IpNet>().ok()) else { continue };
+        let small = net.max_prefix_len() - net.prefix_len() < 2;
+        if small || net.addr() == net.network() || (net.addr().is_ipv4() && net.addr() == net.broadcast()) {
+            return Err(Error::invalid(key, format!("{net} is not the address of a host in its subnet")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the subnets in use: those of the cluster's networks and this host's interfaces, those that are routed to
+/// networks, and the members' addresses.
+fn used(view: &StateView) -> Vec<IpNet> {
+    let networks = view
+        .networks
+        .values()
+        .flat_map(|n| [n.subnet4().map(IpNet::V4), n.subnet6().map(IpNet::V6)].into_iter().flatten());
+    let members = view.members.values().flat_map(|member| member.addresses()).map(|own| IpNet::from(own.ip()));
+    let routed = view.networks.values().flat_map(Network::routes);
+    networks.chain(routed).chain(members).chain(super::host::addresses(|_| true)).collect()
+}
+
+fn overlaps(candidate: IpNet, used: &[IpNet]) -> bool {
+    used.iter().any(|u| u.contains(&candidate.network()) || candidate.contains(&u.network()))
+}
+
+fn free4(used: &[IpNet]) -> Option<IpNet> {
+    let mut random = rand::rng();
+    (0..TRIES).find_map(|_| {
+        let address = Ipv4Addr::new(10, random.random_range(1..255), random.random_range(0..255), 1);
+        let net = IpNet::V4(Ipv4Net::new(address, 24).ok()?);
+        (!overlaps(net, used)).then_some(net)
+    })
+}
+
+fn free6(used: &[IpNet]) -> Option<IpNet> {
+    let mut random = rand::rng();
+    (0..TRIES).find_map(|_| {
+        // A unique local address with a random global id (RFC 4193).
+        let part = |random: &mut rand::rngs::ThreadRng| random.random::<u16>();
+        let id = [0xfd42, part(&mut random), part(&mut random), part(&mut random)];
+        let address = Ipv6Addr::new(id[0], id[1], id[2], id[3], 0, 0, 0, 1);
+        let net = IpNet::V6(Ipv6Net::new(address, 64).ok()?);
+        (!overlaps(net, used)).then_some(net)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::testing::map;
+
+    use super::*;
+
+    #[test]
+    fn auto_becomes_concrete_and_masqueraded() {
+        let config =
+            concrete(&StateView::default(), &ProjectName::default_project(), NetworkKind::Bridge, Map::new(), None)
+                .unwrap();
+        let net: IpNet = config["ipv4.address"].parse().unwrap();
+        assert_eq!(net.prefix_len(), 24);
+        assert_eq!(config["ipv4.nat"], "true");
+        for key in ["ipv6.address", "ipv6.nat"] {
+            assert_eq!(config.contains_key(key), has_ipv6(), "{key}");
+        }
+    }
+
+    #[test]
+    fn none_stays_none_and_own_addresses_are_kept() {
+        let (view, all) = (StateView::default(), ProjectName::default_project());
+        let config = concrete(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", "none")]), None).unwrap();
+        assert_eq!(config, map(&[("ipv4.address", "none")]));
+        let given = map(&[("ipv4.address", "10.3.4.1/24"), ("ipv6.address", "none")]);
+        assert_eq!(concrete(&view, &all, NetworkKind::Bridge, given.clone(), None).unwrap(), given);
+        for bad in ["10.3.4.0/24", "10.3.4.255/24", "10.3.4.1/32"] {
+            assert!(concrete(&view, &all, NetworkKind::Bridge, map(&[("ipv4.address", bad)]), None).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn logical_networks_get_both_families_and_an_uplink() {
+        let (view, all) = (StateView::default(), ProjectName::default_project());
+        assert!(concrete(&view, &all, NetworkKind::Ovn, Map::new(), None).unwrap_err().to_string().contains("network"));
+        let config = concrete(&view, &all, NetworkKind::Ovn, map(&[("network", "none")]), None).unwrap();
+        assert!(config["ipv4.address"].ends_with("/24") && config["ipv6.address"].ends_with("/64"));
+        assert!(!config.contains_key("ipv4.nat") && !config.contains_key("ipv6.nat"));
+        let config =
+            concrete(&view, &all, NetworkKind::Ovn, map(&[("network", "up"), ("ipv6.address", "none")]), None).unwrap();
+        assert_eq!((config["ipv4.nat"].as_str(), config.get("ipv6.nat")), ("true", None));
+    }
+
+    #[test]
+    fn used_subnets_are_avoided() {
+        let used: Vec<IpNet> = (1..255)
+            .filter(|second| *second != 77)
+            .map(|second| format!("10.{second}.0.0/16").parse().unwrap())
+            .collect();
+        let net = (0..50).find_map(|_| free4(&used)).unwrap();
+        assert!(net.to_string().starts_with("10.77."), "{net}");
+    }
+}

@@ -1,0 +1,32 @@
+//! Locks that serialize changes to the same object on one member.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::OwnedMutexGuard;
+
+use crate::error::Error;
+
+/// How long a change may wait for the lock.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Locks of objects that are being changed on this member, by name.
+#[derive(Debug, Default)]
+pub struct Locks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
+
+impl Locks {
+    /// Waits until no other request is changing `what`. Do not hold the lock while calling a member that may need it.
+    ///
+    /// # Errors
+    /// Other changes take too long.
+    pub async fn take(&self, what: String) -> Result<OwnedMutexGuard<()>, Error> {
+        let turn = {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, turn| Arc::strong_count(turn) > 1);
+            all.entry(what).or_default().clone()
+        };
+        let late = |_| Error::Unavailable("timed out waiting for other changes: try again".into());
+        tokio::time::timeout(TIMEOUT, turn.lock_owned()).await.map_err(late)
+    }
+}

@@ -1,0 +1,198 @@
+//! Storage pools.
+
+pub mod edit;
+
+use std::collections::BTreeMap;
+
+use basalt_model::command::PoolCommand;
+use basalt_model::keys::{self, pool};
+use basalt_model::pool::{Pool, PoolKind, PoolStatus};
+use basalt_model::{Command, Generation, NodeId, PoolName, quota};
+use basalt_types::pool as wire;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::pending::{Waiting, What};
+use crate::volume::edit::all_removed;
+use crate::{etag, spec};
+
+/// Returns the overall status of a pool: clients know Created, Pending, Errored.
+fn status(call: &Call, pool: &Pool) -> &'static str {
+    let of = |id: &NodeId| pool.status.get(id);
+    let all: Vec<_> = call.view.members.keys().map(of).collect();
+    if all.iter().any(|s| matches!(s, Some(PoolStatus::Failed { .. }))) {
+        return "Errored";
+    }
+    if all.iter().any(Option::is_none) { "Pending" } else { "Created" }
+}
+
+/// Returns the configuration; with `node`, that member's own keys override it.
+fn shown_config(pool: &Pool, node: Option<NodeId>) -> basalt_types::Map {
+    let mut config = pool.config.clone();
+    if let Some(own) = node.and_then(|id| pool.member_config.get(&id)) {
+        config.extend(own.clone());
+    }
+    config
+}
+
+fn show(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
+    let locations = match call.view.members.len() {
+        0 | 1 => vec!["none".to_owned()],
+        _ => call.view.members.values().map(|m| m.name.to_string()).collect(),
+    };
+    wire::Pool {
+        name: pool.name.to_string(),
+        driver: pool.kind.as_str().into(),
+        description: pool.description.clone(),
+        config: shown_config(pool, node),
+        status: status(call, pool).into(),
+        locations,
+        used_by: call.seen(call.view.pool_users(&pool.name)),
+    }
+}
+
+fn show_pending(call: &Call, name: &str, waiting: &Waiting) -> wire::Pool {
+    let members = waiting.members.keys().filter_map(|id| call.view.members.get(id));
+    wire::Pool {
+        name: name.to_owned(),
+        driver: waiting.driver.clone(),
+        status: "Pending".into(),
+        locations: members.map(|m| m.name.to_string()).collect(),
+        ..wire::Pool::default()
+    }
+}
+
+impl Call {
+    /// Returns the pool of that name.
+    ///
+    /// # Errors
+    /// The pool does not exist, or the project's limit hides it.
+    pub fn pool(&self, name: &str) -> Result<Pool, Error> {
+        let missing = || Error::NotFound("Storage pool".into());
+        let name = PoolName::new(name).map_err(|_| missing())?;
+        self.view.pools.get(&name).filter(|p| self.shows_pool(p)).cloned().ok_or_else(missing)
+    }
+
+    fn shows_pool(&self, pool: &Pool) -> bool {
+        let project = self.project().ok().and_then(|name| self.view.projects.get(&name));
+        !project.is_some_and(|project| quota::hides_pool(project, &pool.name))
+    }
+
+    /// Returns the member whose part is requested: the one in `target=`, or the only member of the cluster.
+    fn part(&self) -> Result<Option<NodeId>, Error> {
+        let named = self.target().is_some();
+        let alone = self.view.members.len() == 1;
+        Ok(self.other_target()?.or_else(|| (named || alone).then(|| self.me())))
+    }
+}
+
+fn tag(pool: &Pool, node: Option<NodeId>) -> String {
+    etag::of(&(&pool.description, shown_config(pool, node)))
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Pool> {
+    let part = call.part()?;
+    let mut pools: Vec<wire::Pool> = {
+        let open = call.view.pools.values().filter(|p| call.shows_pool(p));
+        open.map(|p| show(&call, p, part)).collect()
+    };
+    let waiting = call.pending.list(What::Pool);
+    pools.extend(waiting.iter().map(|(name, waiting)| show_pending(&call, name, waiting)));
+    filter.select(pools.into_iter().map(|pool| (format!("/1.0/storage-pools/{}", pool.name), pool)))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Pool> {
+    if let Some(waiting) = call.pending.get(What::Pool, &name) {
+        return outcome::shown(show_pending(&call, &name, &waiting));
+    }
+    let (pool, part) = (call.pool(&name)?, call.part()?);
+    outcome::tagged(show(&call, &pool, part), &tag(&pool, part))
+}
+
+/// Whether a key may have a different value on each member.
+fn is_local(key: &str) -> bool {
+    keys::find(pool::TABLE, key).is_some_and(|entry| entry.local)
+}
+
+/// Checks the configuration that replaces the `present` one, and removes unset keys.
+fn checked(call: &Call, config: basalt_types::Map, present: &basalt_types::Map) -> Result<basalt_types::Map, Error> {
+    spec::check_new(&call.view, pool::TABLE, &config, present)?;
+    Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
+}
+
+pub async fn create(call: Call, body: wire::Post) -> Outcome {
+    let name = PoolName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let kind = PoolKind::named(&body.driver).ok_or_else(|| match body.driver.as_str() {
+        "" => Error::invalid("driver", "is missing: btrfs, dir or zfs"),
+        other => Error::invalid("driver", format!("{other:?} is not supported: use btrfs, dir or zfs")),
+    })?;
+    let config = checked(&call, body.config, &basalt_types::Map::new())?;
+    let (location, outdated) =
+        (format!("/1.0/storage-pools/{name}"), spec::root_disk::on_fuse(&call.view, &name, kind));
+    let waiting = call.pending.get(What::Pool, name.as_str()).unwrap_or_default();
+    if !waiting.driver.is_empty() && waiting.driver != kind.as_str() {
+        return Err(Error::invalid("driver", format!("must be {}, as set for the members", waiting.driver)));
+    }
+    if let Some(member) = call.target() {
+        let member = call.view.members.values().find(|m| m.name.as_str() == member);
+        let node = member.ok_or_else(|| Error::NotFound("Cluster member".into()))?.id;
+        if call.view.pools.contains_key(&name) {
+            return Err(Error::Conflict("The storage pool already exists".into()));
+        }
+        if let Some(key) = config.keys().find(|k| !is_local(k)) {
+            return Err(Error::invalid(
+                format!("config.{key}"),
+                "is not member-specific: set it in the final request, without target",
+            ));
+        }
+        call.pending.add(What::Pool, name.as_str(), kind.as_str(), (node, config));
+        return outcome::created(&location);
+    }
+    let member_config: BTreeMap<NodeId, basalt_types::Map> =
+        waiting.members.into_iter().filter(|(_, config)| !config.is_empty()).collect();
+    let pool = Pool {
+        name: name.clone(),
+        kind,
+        description: body.description,
+        config,
+        member_config,
+        status: BTreeMap::new(),
+        generation: Generation(1),
+    };
+    call.propose(Command::Pool(PoolCommand::Add(pool))).await?;
+    let (of, part) = (call.clone(), (What::Pool, name.to_string()));
+    let late = call.complete(part, async move { of.pool_created(name).await }).await?;
+    call.happened("storage-pool-created", location.clone(), None);
+    outcome::warned(late.tell(outcome::created(&location)), outdated)
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    if call.pending.take(What::Pool, &name).is_some() {
+        return outcome::done();
+    }
+    let pool = call.pool(&name)?;
+    if call.view.pool_users(&pool.name).is_empty() {
+        all_removed(&call, &pool.name).await;
+    }
+    call.propose(Command::Pool(PoolCommand::Remove(pool.name))).await?;
+    call.happened("storage-pool-deleted", format!("/1.0/storage-pools/{name}"), None);
+    outcome::done()
+}
+
+/// Returns the space of one member's share of the pool.
+pub async fn resources(call: Call, name: String) -> Shown<wire::Resources> {
+    let pool = call.pool(&name)?;
+    call.on_target()?;
+    if let Some(PoolStatus::Failed { reason }) = pool.status.get(&call.me()) {
+        return Err(Error::Unavailable(format!("storage pool {} is not available: {reason}", pool.name)));
+    }
+    let space = call.ports.telemetry.pool_space();
+    let (free, total) = space
+        .get(pool.name.as_str())
+        .copied()
+        .ok_or_else(|| Error::Unavailable("the pool is not ready on this member yet".into()))?;
+    let space = wire::Usage { used: total.saturating_sub(free), total };
+    outcome::shown(wire::Resources { space, inodes: wire::Usage::default() })
+}

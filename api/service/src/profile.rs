@@ -1,0 +1,144 @@
+//! Profiles.
+
+use std::collections::BTreeSet;
+
+use basalt_model::command::ProfileCommand;
+use basalt_model::profile::Profile;
+use basalt_model::{Command, Generation, ProfileName};
+use basalt_types::network::Rename;
+use basalt_types::{Map, profile as wire};
+
+use crate::await_applied::{self, Late};
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::{etag, render, spec};
+
+fn show(call: &Call, profile: &Profile) -> wire::Profile {
+    let users = call.view.profile_users(&profile.project, &profile.name);
+    wire::Profile {
+        name: profile.name.to_string(),
+        description: profile.description.clone(),
+        config: profile.config.clone(),
+        devices: profile.devices.clone(),
+        used_by: call.seen(users.map(render::instance_url).collect()),
+        project: profile.project.to_string(),
+    }
+}
+
+fn find(call: &Call, name: &str) -> Result<Profile, Error> {
+    let missing = || Error::NotFound("Profile".into());
+    let name = ProfileName::new(name).map_err(|_| missing())?;
+    call.view.profiles.get(&(call.profile_project()?, name)).cloned().ok_or_else(missing)
+}
+
+fn tag(profile: &Profile) -> String {
+    etag::of(&(&profile.description, &profile.config, &profile.devices))
+}
+
+fn url(profile: &Profile) -> String {
+    format!("/1.0/profiles/{}{}", profile.name, profile.project.suffix())
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Profile> {
+    let projects: BTreeSet<_> = call.projects()?.iter().map(|project| call.view.profile_project(project)).collect();
+    let profiles = call.view.profiles.values().filter(|p| projects.contains(&p.project));
+    filter.select(profiles.map(|profile| (url(profile), show(&call, profile))))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Profile> {
+    let profile = find(&call, &name)?;
+    outcome::tagged(show(&call, &profile), &tag(&profile))
+}
+
+/// Checks the configuration that a profile gets. Volatile keys belong to single instances; those that an earlier release
+/// has stored may stay.
+fn config(call: &Call, present: &Map, given: Map) -> Result<Map, Error> {
+    spec::keep_volatile(present, &given, |_| false)?;
+    spec::config(&call.view, spec::Given::over(present, given))
+}
+
+pub async fn create(call: Call, body: wire::Profile) -> Outcome {
+    let profile = Profile {
+        project: call.profile_project()?,
+        name: ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?,
+        description: body.description,
+        config: config(&call, &Map::new(), body.config)?,
+        devices: spec::devices(&call.view, body.devices, &Default::default())?,
+        generation: Generation(1),
+    };
+    let (location, project) = (format!("/1.0/profiles/{}", profile.name), profile.project.clone());
+    let unlimited = spec::root_disk::warning(&call.view, None, &profile.devices, &Default::default());
+    call.propose(Command::Profile(ProfileCommand::Add(profile))).await?;
+    call.happened("profile-created", location.clone(), Some(&project));
+    outcome::warned(outcome::created(&location), unlimited)
+}
+
+pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
+    let profile = find(&call, &name)?;
+    let changed = Profile {
+        description: body.description.unwrap_or_default(),
+        config: body.config.unwrap_or_default(),
+        devices: body.devices.unwrap_or_default(),
+        ..profile.clone()
+    };
+    update(&call, &profile, changed).await
+}
+
+pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
+    let profile = find(&call, &name)?;
+    let mut changed = profile.clone();
+    changed.config = spec::merged(&changed.config, body.config.unwrap_or_default());
+    changed.devices.extend(body.devices.unwrap_or_default());
+    if let Some(description) = body.description {
+        changed.description = description;
+    }
+    update(&call, &profile, changed).await
+}
+
+async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
+    call.check_tag(|| tag(present))?;
+    let devices = spec::devices(&call.view, changed.devices, &present.devices)?;
+    let hidden = spec::check_users(&call.view, present, &devices, |project| call.who.sees(project))?;
+    let config = config(call, &present.config, changed.config)?;
+    let after = Profile { config: config.clone(), devices: devices.clone(), ..present.clone() };
+    spec::vm::check_users(&call.view, present, &after)?;
+    let mut warnings = spec::taken_port::warnings(&call.view, &devices, &present.devices);
+    warnings.extend(hidden);
+    warnings.extend(spec::root_disk::warning(&call.view, None, &devices, &present.devices));
+    let concerned =
+        await_applied::concerns_hosts((&present.description, &present.config), (&changed.description, &config))
+            || devices != present.devices;
+    let update = ProfileCommand::Update {
+        project: changed.project,
+        name: changed.name,
+        expect: call.bound_to(present.generation),
+        description: changed.description,
+        config,
+        devices,
+    };
+    let updated = call.propose(Command::Profile(update)).await?;
+    call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
+    let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
+    late.tell(outcome::warned(outcome::done(), warnings))
+}
+
+pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
+    let profile = find(&call, &name)?;
+    let to = ProfileName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let location = format!("/1.0/profiles/{to}");
+    let rename = ProfileCommand::Rename { project: profile.project.clone(), name: profile.name, to };
+    call.propose(Command::Profile(rename)).await?;
+    call.happened("profile-renamed", location.clone(), Some(&profile.project));
+    outcome::created(&location)
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let profile = find(&call, &name)?;
+    let source = format!("/1.0/profiles/{}", profile.name);
+    let remove = ProfileCommand::Remove { project: profile.project.clone(), name: profile.name };
+    call.propose(Command::Profile(remove)).await?;
+    call.happened("profile-deleted", source, Some(&profile.project));
+    outcome::done()
+}

@@ -1,0 +1,235 @@
+//! Projects.
+
+mod clear;
+
+use basalt_model::command::ProjectCommand;
+use basalt_model::keys::{Entry, project};
+use basalt_model::network::NetworkKind;
+use basalt_model::project::Project;
+use basalt_model::quota::{self, Resource, Share};
+use basalt_model::restriction::uplink_subnet;
+use basalt_model::{Command, Generation, GroupName, NetworkKey, NetworkName, PoolName, ProjectName, StateView};
+use basalt_port::clock;
+use basalt_types::network::{Put, Rename};
+use basalt_types::project as wire;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::filter::Filter;
+use crate::operation::New;
+use crate::outcome::{self, Listed, Outcome, Shown};
+use crate::{etag, spec};
+
+/// Feature keys with their defaults: what each project has for itself, and what all projects share.
+const FEATURES: [Entry; 5] = [
+    project::FEATURES_IMAGES.entry,
+    project::FEATURES_NETWORKS.entry,
+    project::FEATURES_NETWORKS_ZONES.entry,
+    project::FEATURES_PROFILES.entry,
+    project::FEATURES_STORAGE_VOLUMES.entry,
+];
+
+/// The key that gives a project its own images.
+const IMAGES: &str = project::FEATURES_IMAGES.name();
+
+fn show(call: &Call, project: &Project) -> wire::Project {
+    let mut held = call.view.held_by(&project.name);
+    held.sort_by_key(|object| object.section);
+    let suffix = project.name.suffix();
+    wire::Project {
+        name: project.name.to_string(),
+        description: project.description.clone(),
+        config: shown_config(project),
+        used_by: held.iter().map(|object| object.path() + &suffix).collect(),
+    }
+}
+
+fn shown_config(project: &Project) -> basalt_types::Map {
+    let mut config: basalt_types::Map =
+        FEATURES.iter().map(|key| (key.name.to_owned(), key.default.to_owned())).collect();
+    if project.name == ProjectName::default_project() {
+        // Clients expect the default project to hold what all projects share.
+        config.values_mut().for_each(|v| *v = "true".into());
+    }
+    config.extend(project.config.clone());
+    config
+}
+
+fn find(call: &Call, name: &str) -> Result<Project, Error> {
+    let missing = || Error::NotFound("Project".into());
+    let name = ProjectName::new(name).map_err(|_| missing())?;
+    call.view.projects.get(&name).filter(|p| call.who.sees(&p.name)).cloned().ok_or_else(missing)
+}
+
+fn tag(project: &Project) -> String {
+    etag::of(&(&project.description, shown_config(project)))
+}
+
+/// Returns the part of a configuration to store: features that always apply need no record. Values that are in the
+/// `present` one may name what has been deleted since.
+fn config(
+    view: &StateView,
+    name: &ProjectName,
+    mut given: basalt_types::Map,
+    present: &basalt_types::Map,
+) -> Result<basalt_types::Map, Error> {
+    spec::check_new(view, project::TABLE, &given, present)?;
+    let default = *name == ProjectName::default_project();
+    given.retain(|key, value| {
+        let fixed = FEATURES.iter().find(|feature| feature.name == key);
+        !value.is_empty() && !fixed.is_some_and(|feature| feature.default == value || (default && value == "true"))
+    });
+    known(view, &spec::new_values(&given, present))?;
+    Ok(given)
+}
+
+/// Checks that the objects named in a project's keys exist: a typo would allow or forbid something else.
+fn known(view: &StateView, config: &basalt_types::Map) -> Result<(), Error> {
+    let missing = |key: &str, what: &str, name: &str| {
+        Err(Error::invalid(format!("config.{key}"), format!("there is no {what} {name:?}")))
+    };
+    let words = |key: &str| {
+        let value = config.get(key).map(String::as_str).unwrap_or_default();
+        value.split(',').map(str::trim).filter(|word| !word.is_empty()).collect::<Vec<_>>()
+    };
+    for key in config.keys() {
+        if let Some(pool) = project::LIMITS_DISK_POOL.rest(key)
+            && !PoolName::new(pool).is_ok_and(|name| view.pools.contains_key(&name))
+        {
+            return missing(key, "storage pool", pool);
+        }
+    }
+    let groups = project::RESTRICTED_CLUSTER_GROUPS.name();
+    for group in words(groups) {
+        if !GroupName::new(group).is_ok_and(|name| view.groups.contains_key(&name)) {
+            return missing(groups, "cluster group", group);
+        }
+    }
+    let is_uplink = |name: &str| {
+        let found = NetworkName::new(name).ok().and_then(|name| view.networks.get(&NetworkKey::in_default(name)));
+        found.is_some_and(|network| network.kind != NetworkKind::Ovn)
+    };
+    let uplinks = project::RESTRICTED_NETWORKS_UPLINKS.name();
+    if let Some(uplink) = words(uplinks).into_iter().find(|name| !is_uplink(name)) {
+        return missing(uplinks, "uplink", uplink);
+    }
+    let subnets = project::RESTRICTED_NETWORKS_SUBNETS.name();
+    for text in words(subnets) {
+        let Some((uplink, _)) = uplink_subnet(text) else {
+            let why = format!("{text:?} is not a subnet of an uplink such as UPLINK:192.0.2.0/28");
+            return Err(Error::invalid(format!("config.{subnets}"), why));
+        };
+        if !is_uplink(uplink) {
+            return missing(subnets, "uplink", uplink);
+        }
+    }
+    // Bridges of the host may be named too; they are not objects of the cluster.
+    let access = project::RESTRICTED_NETWORKS_ACCESS.name();
+    match words(access).into_iter().find(|name| NetworkName::new(*name).is_err()) {
+        Some(network) => missing(access, "network", network),
+        None => Ok(()),
+    }
+}
+
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Project> {
+    let projects = call.view.projects.values().filter(|p| call.who.sees(&p.name));
+    filter.select(projects.map(|p| (format!("/1.0/projects/{}", p.name), show(&call, p))))
+}
+
+pub async fn get(call: Call, name: String) -> Shown<wire::Project> {
+    let project = find(&call, &name)?;
+    outcome::tagged(show(&call, &project), &tag(&project))
+}
+
+/// Checks the name of a new project. Stored names may contain underscores: older releases allowed them.
+fn new_name(text: String) -> Result<ProjectName, Error> {
+    if text.contains('_') {
+        Err(Error::invalid("name", format!("{text:?} contains an underscore: use a hyphen instead")))
+    } else {
+        ProjectName::new(text).map_err(|e| Error::invalid("name", e))
+    }
+}
+
+pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
+    let name = new_name(body.name)?;
+    // Without the key, a project shares images: earlier releases stored it only for the others.
+    body.config.entry(IMAGES.to_owned()).or_insert_with(|| "true".into());
+    let project = Project {
+        config: config(&call.view, &name, body.config, &basalt_types::Map::new())?,
+        description: body.description,
+        created_at: clock::now(),
+        generation: Generation(1),
+        name: name.clone(),
+    };
+    call.propose(Command::Project(ProjectCommand::Add(project))).await?;
+    let location = format!("/1.0/projects/{name}");
+    call.happened("project-created", location.clone(), Some(&name));
+    outcome::created(&location)
+}
+
+pub async fn put(call: Call, name: String, body: Put) -> Outcome {
+    let project = find(&call, &name)?;
+    let description = body.description.unwrap_or_default();
+    let mut config = body.config.unwrap_or_default();
+    // Tools that replace the configuration with a file of their own, such as a preseed, do not name what a new project
+    // gets by itself. Whoever sends back what it has read names the other features, too.
+    let from_file = FEATURES.iter().any(|key| key.name != IMAGES && !config.contains_key(key.name));
+    if from_file && let Some(own) = project.config.get(IMAGES) {
+        config.entry(IMAGES.to_owned()).or_insert_with(|| own.clone());
+    }
+    update(&call, &project, description, config).await
+}
+
+pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
+    let project = find(&call, &name)?;
+    let description = body.description.unwrap_or_else(|| project.description.clone());
+    let config = spec::merged(&project.config, body.config.unwrap_or_default());
+    update(&call, &project, description, config).await
+}
+
+async fn update(call: &Call, present: &Project, description: String, given: basalt_types::Map) -> Outcome {
+    call.check_tag(|| tag(present))?;
+    let update = ProjectCommand::Update {
+        name: present.name.clone(),
+        expect: call.bound_to(present.generation),
+        description,
+        config: config(&call.view, &present.name, given, &present.config)?,
+    };
+    call.propose(Command::Project(update)).await?;
+    call.happened("project-updated", format!("/1.0/projects/{}", present.name), Some(&present.name));
+    outcome::done()
+}
+
+pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {
+    let project = find(&call, &name)?;
+    let to = new_name(body.name)?;
+    let rename = ProjectCommand::Rename { name: project.name, to: to.clone() };
+    call.propose(Command::Project(rename)).await?;
+    call.happened("project-renamed", format!("/1.0/projects/{to}"), Some(&to));
+    // The operation belongs to no project: the client listens in a project with neither the old nor the new name, and
+    // would never see the end.
+    let new = New { description: "Renaming project", ..New::default() };
+    call.finished(new)
+}
+
+pub async fn delete(call: Call, name: String) -> Outcome {
+    let project = find(&call, &name)?;
+    if call.parameters.force && project.name != ProjectName::default_project() {
+        clear::all(&call, &project.name).await?;
+    }
+    call.propose(Command::Project(ProjectCommand::Remove(project.name.clone()))).await?;
+    call.happened("project-deleted", format!("/1.0/projects/{}", project.name), None);
+    outcome::done()
+}
+
+/// Returns how much of each resource is allocated, and its limit; -1 means no limit.
+pub async fn state(call: Call, name: String) -> Shown<wire::State> {
+    let project = find(&call, &name)?;
+    let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+    let shown = |(resource, share): (Resource, Share)| {
+        let limit = share.limit.map_or(-1, number);
+        (resource.word(), wire::Resource { limit, usage: number(share.used) })
+    };
+    let resources = quota::shares(&call.view, &project).into_iter().map(shown).collect();
+    outcome::shown(wire::State { resources })
+}

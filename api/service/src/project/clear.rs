@@ -1,0 +1,89 @@
+//! Empties a project that is being deleted with everything in it (`force=1`).
+
+use basalt_model::acl::Acl;
+use basalt_model::change::Section;
+use basalt_model::command::{AclCommand, Expect, InstanceCommand, NetworkCommand, ProfileCommand};
+use basalt_model::instance::{Devices, Instance, Intent, StopMode};
+use basalt_model::{Command, ProjectName};
+use basalt_port::clock;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::instance::delete::may_be_deleted;
+use crate::wait;
+
+/// Deletes everything in a project. If an object is created meanwhile, the removal of the project fails and the client
+/// has to repeat the request, as it does after an interruption.
+pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error> {
+    let held = call.view.instances.values().filter(|i| i.project == *project);
+    let held: Vec<Instance> = held.cloned().collect();
+    let mut waiting = held.iter().filter(|instance| !call.view.is_off(instance));
+    if let Some(lost) = waiting.find_map(|instance| wait::lost_home(&call.view, instance)) {
+        return Err(lost);
+    }
+    for instance in &held {
+        may_be_deleted(call, instance)?;
+    }
+    for instance in &held {
+        let delete = InstanceCommand::SetRun {
+            id: instance.id,
+            intent: Intent::Deleted,
+            restart: false,
+            stop: StopMode { force: true, timeout_secs: None },
+            at: clock::now(),
+        };
+        call.propose(Command::Instance(delete)).await?;
+    }
+    for instance in held {
+        let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
+        if let Err(error) = wait::gone(&call.tasks, instance.id, request).await {
+            // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
+            // is repeated.
+            let view = call.latest();
+            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_home(&view, instance));
+            return Err(lost.unwrap_or(error));
+        }
+        call.happened("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));
+    }
+    separate(call, project).await?;
+    for object in call.latest().held_by(project) {
+        let path = object.path();
+        let Some(removal) = object.removal else { continue };
+        call.propose(removal).await?;
+        if object.section == Section::Images {
+            call.happened_in("image-deleted", path, project);
+        }
+    }
+    Ok(())
+}
+
+/// Removes devices of profiles, rules and peerings, which nothing depends on: with them, the project's networks and ACLs
+/// refer to each other in cycles, and its storage volumes are in use.
+async fn separate(call: &Call, project: &ProjectName) -> Result<(), Error> {
+    let view = call.latest();
+    for profile in view.profiles.values().filter(|p| p.project == *project && !p.devices.is_empty()) {
+        let bare = ProfileCommand::Update {
+            project: project.clone(),
+            name: profile.name.clone(),
+            expect: None,
+            description: profile.description.clone(),
+            config: profile.config.clone(),
+            devices: Devices::new(),
+        };
+        call.propose(Command::Profile(bare)).await?;
+    }
+    if view.network_project(project) != *project {
+        return Ok(());
+    }
+    for acl in view.acls.values().filter(|acl| acl.project == *project) {
+        let bare = Acl { ingress: Vec::new(), egress: Vec::new(), ..acl.clone() };
+        call.propose(Command::Acl(AclCommand::Put { acl: Box::new(bare), expect: Expect::Present(None) })).await?;
+    }
+    for network in view.networks.values().filter(|network| network.project == *project) {
+        for peer in network.peers.keys() {
+            let remove = NetworkCommand::RemovePeer { network: network.id(), name: peer.clone() };
+            call.propose(Command::Network(remove)).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! Converts records of the state to wire objects.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use basalt_model::backup::{Backup, Subject};
+use basalt_model::instance::{Instance, Kind, Phase};
+use basalt_model::level::LEVEL_9;
+use basalt_model::member::Health;
+use basalt_model::snapshot::Snapshot;
+use basalt_model::{InstanceId, NodeId, StateView, Timestamp, VolumeId, keys};
+use basalt_port::{LiveInterface, LiveState, clock};
+use basalt_types::migration::{Guest, Plan};
+use basalt_types::operation::Status;
+use basalt_types::state::{Address, Counters, Cpu, Disk, Interface, Memory, State};
+use basalt_types::{Map, instance as wire};
+
+/// Live states of guests.
+pub type Live = BTreeMap<InstanceId, LiveState>;
+
+/// Returns an instance's URL as shown in lists.
+pub fn instance_url(instance: &Instance) -> String {
+    format!("/1.0/instances/{}{}", instance.name, instance.project.suffix())
+}
+
+/// Returns the status of a guest as clients know it. Clients treat only Stopped and Error as inactive, and some know
+/// only Running, Stopped and Frozen. Error is therefore reserved for guests that are broken or unreachable.
+pub fn status(view: &StateView, instance: &Instance, runs: bool) -> Status {
+    let home = instance.placement.home().and_then(|(node, _)| view.members.get(&node));
+    if home.is_some_and(|m| matches!(m.health, Health::Offline { .. })) {
+        return Status::Error;
+    }
+    let Some(report) = instance.current_report() else { return Status::Stopped };
+    match report.phase {
+        Phase::Running => Status::Running,
+        Phase::Frozen => Status::Frozen,
+        Phase::Stopped => Status::Stopped,
+        // Members of earlier releases report a failed change of a running guest like that. For others, `runs` is old.
+        Phase::Failed if runs && view.feature_level < LEVEL_9 => Status::Running,
+        Phase::Failed if report.made => Status::Stopped,
+        Phase::Failed => Status::Error,
+    }
+}
+
+/// Returns the name of an instance's owner, or `none` in a single-member cluster.
+pub fn location(view: &StateView, instance: &Instance) -> String {
+    member(view, instance.placement.home().map(|(node, _)| node))
+}
+
+/// Returns the name of the member that has an object, or `none` in a cluster of one.
+pub fn member(view: &StateView, home: Option<NodeId>) -> String {
+    if view.members.len() < 2 {
+        return "none".into();
+    }
+    home.and_then(|node| view.members.get(&node)).map(|member| member.name.to_string()).unwrap_or_default()
+}
+
+/// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:
+/// not all programs can represent the zero time.
+fn last_used(at: Timestamp) -> String {
+    if at == Timestamp::NEVER { "1970-01-01T00:00:00Z".to_owned() } else { clock::text(at) }
+}
+
+/// Keys that LXD or Incus refuse. Their clients send all that they see when they move an instance there, or refresh a copy.
+const OURS: [&str; 6] = [
+    keys::instance::VOLATILE_CLOUD_INIT_SEED.name(),
+    keys::instance::VOLATILE_IDMAP_SIZE.name(),
+    keys::instance::VOLATILE_LAST_STATE_MEMORY.name(),
+    keys::instance::VOLATILE_LAST_STATE_READY.name(),
+    keys::instance::VOLATILE_UUID_GENERATION.name(),
+    keys::instance::VOLATILE_VM_DEFINITION.name(),
+];
+
+/// Converts an instance.
+pub fn instance(view: &StateView, instance: &Instance, runs: bool) -> wire::Instance {
+    let spec = &instance.spec;
+    let status = status(view, instance, runs);
+    let power = if matches!(status, Status::Running | Status::Frozen) { "RUNNING" } else { "STOPPED" };
+    let shown = |mut config: Map| {
+        config.retain(|key, _| !OURS.contains(&key.as_str()));
+        config.entry(keys::instance::VOLATILE_LAST_STATE_POWER.to_string()).or_insert_with(|| power.into());
+        config
+    };
+    wire::Instance {
+        name: instance.name.to_string(),
+        description: spec.description.clone(),
+        status: status.as_str().into(),
+        status_code: status.code(),
+        created_at: clock::text(instance.created_at),
+        last_used_at: last_used(instance.last_used_at),
+        location: location(view, instance),
+        kind: spec.kind.as_str().into(),
+        project: instance.project.to_string(),
+        architecture: spec.architecture.clone(),
+        config: shown(spec.config.clone()),
+        devices: spec.devices.clone(),
+        ephemeral: spec.ephemeral,
+        profiles: spec.profiles.iter().map(ToString::to_string).collect(),
+        stateful: spec.saved_memory().is_some(),
+        expanded_config: shown(view.expanded_config(&instance.project, spec)),
+        expanded_devices: view.expanded_devices(&instance.project, spec),
+    }
+}
+
+/// Begins the plan of a move with what is known of the instance.
+pub(crate) fn plan(view: &StateView, instance: &Instance, live: &Live) -> Plan {
+    Plan {
+        instance: instance.name.to_string(),
+        project: instance.project.to_string(),
+        from: location(view, instance),
+        size: live.get(&instance.id).map(|live| live.disk_used).filter(|used| *used > 0),
+        ..Plan::default()
+    }
+}
+
+/// Adds to a plan what happens to the guest of an instance that is moved while it runs.
+pub(crate) fn on_its_way(plan: Plan, instance: &Instance, live: &Live) -> Plan {
+    let guest = match instance.spec.kind {
+        Kind::Container => Guest::Restarts,
+        Kind::VirtualMachine => Guest::Runs,
+    };
+    let downtime_ms = live.get(&instance.id).and_then(|live| live.downtime.expected_ms());
+    Plan { guest, downtime_ms, ..plan }
+}
+
+/// Converts an instance with its state and snapshots.
+pub fn full(view: &StateView, instance: &Instance, live: Option<&LiveState>, standby_age: Option<u64>) -> wire::Full {
+    wire::Full {
+        instance: self::instance(view, instance, live.is_some()),
+        backups: backups(view, instance.id),
+        state: State { standby_age, ..state(status(view, instance, live.is_some()), live) },
+        snapshots: snapshots(view, instance),
+    }
+}
+
+/// Converts the backups of a volume that can be downloaded, oldest first. The root volume of an instance has the
+/// instance's id.
+pub fn backups(view: &StateView, id: impl Into<VolumeId>) -> Vec<basalt_types::backup::Backup> {
+    view.backups_of(id).filter(|found| found.is_ready() && !view.is_scheduled(found)).map(backup).collect()
+}
+
+/// Converts a backup.
+pub(crate) fn backup(backup: &Backup) -> basalt_types::backup::Backup {
+    let alone = Some(backup.options.alone);
+    let (of_instance, of_volume) = match backup.subject {
+        Subject::Instance(_) => (alone, None),
+        Subject::Volume { .. } => (None, alone),
+    };
+    basalt_types::backup::Backup {
+        name: backup.name.to_string(),
+        created_at: clock::text(backup.created_at),
+        expires_at: clock::text(backup.expires_at),
+        instance_only: of_instance,
+        container_only: of_instance,
+        volume_only: of_volume,
+        optimized_storage: backup.options.optimized,
+    }
+}
+
+/// Converts the finished snapshots of an instance, oldest first.
+pub fn snapshots(view: &StateView, instance: &Instance) -> Vec<wire::Snapshot> {
+    let mut ready: Vec<&Snapshot> = view.snapshots_of(instance.id).filter(|s| s.is_ready()).collect();
+    ready.sort_by_key(|s| (s.created_at, s.id));
+    ready.into_iter().map(|s| snapshot(view, instance, s)).collect()
+}
+
+/// Converts a snapshot.
+pub(crate) fn snapshot(view: &StateView, instance: &Instance, snapshot: &Snapshot) -> wire::Snapshot {
+    let spec = &snapshot.spec;
+    wire::Snapshot {
+        name: snapshot.name.to_string(),
+        created_at: clock::text(snapshot.created_at),
+        expires_at: clock::text(snapshot.expires_at),
+        last_used_at: last_used(Timestamp::NEVER),
+        stateful: spec.saved_memory().is_some(),
+        size: number(snapshot.size),
+        architecture: spec.architecture.clone(),
+        config: spec.config.clone(),
+        devices: spec.devices.clone(),
+        ephemeral: spec.ephemeral,
+        expanded_config: view.expanded_config(&instance.project, spec),
+        expanded_devices: view.expanded_devices(&instance.project, spec),
+        profiles: spec.profiles.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Removes the costly parts of the state that were not requested; `None` requests all.
+pub fn only(mut full: wire::Full, fields: Option<&[&str]>) -> wire::Full {
+    let Some(fields) = fields else { return full };
+    if !fields.contains(&"state.disk") {
+        full.state.disk.clear();
+    }
+    if !fields.contains(&"state.network") {
+        full.state.network.clear();
+    }
+    full
+}
+
+fn number(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+/// Converts the live state. A guest has only a status if it is not running or its owner is offline.
+pub fn state(status: Status, live: Option<&LiveState>) -> State {
+    let plain = State { status: status.as_str().into(), status_code: status.code(), ..State::default() };
+    let Some(live) = live.filter(|_| !matches!(status, Status::Stopped | Status::Error)) else { return plain };
+    let root = Disk { usage: number(live.disk_used), total: number(live.disk_total) };
+    State {
+        disk: [("root".to_owned(), root)].into_iter().collect(),
+        memory: Memory {
+            usage: number(live.memory),
+            usage_peak: number(live.memory_peak),
+            total: number(live.memory_total),
+            swap_usage: number(live.swap),
+            swap_usage_peak: 0,
+        },
+        network: live.interfaces.iter().map(|i| (i.name.clone(), interface(i))).collect(),
+        pid: i64::from(live.pid),
+        // At least one process exists, so 0 means unknown. LXD and Incus report that as -1.
+        processes: if live.processes == 0 { -1 } else { number(live.processes) },
+        cpu: Cpu { usage: number(live.cpu_ns), allocated_time: 0 },
+        started_at: clock::text(live.started_at),
+        ..plain
+    }
+}
+
+fn interface(live: &LiveInterface) -> Interface {
+    let loopback = live.name == "lo";
+    Interface {
+        addresses: live.addresses.iter().map(|(ip, prefix)| address(*ip, *prefix)).collect(),
+        counters: Counters {
+            bytes_received: number(live.bytes_received),
+            bytes_sent: number(live.bytes_sent),
+            packets_received: number(live.packets_received),
+            packets_sent: number(live.packets_sent),
+            ..Counters::default()
+        },
+        hwaddr: live.mac.map(|m| m.to_string()).unwrap_or_default(),
+        host_name: live.host_name.clone(),
+        mtu: i64::from(live.mtu),
+        state: if live.up { "up" } else { "down" }.into(),
+        kind: if loopback { "loopback" } else { "broadcast" }.into(),
+    }
+}
+
+/// Converts an address, with its family and scope.
+pub fn address(ip: IpAddr, prefix: u8) -> Address {
+    let scope = match ip {
+        _ if ip.is_loopback() => "local",
+        IpAddr::V4(v4) if v4.is_link_local() => "link",
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => "link",
+        IpAddr::V4(_) | IpAddr::V6(_) => "global",
+    };
+    Address {
+        family: if ip.is_ipv4() { "inet" } else { "inet6" }.into(),
+        address: ip.to_string(),
+        netmask: prefix.to_string(),
+        scope: scope.into(),
+    }
+}
+
+/// Returns the part of an instance that `PUT` may change. Its ETag is computed from this part.
+pub(crate) fn editable(instance: &Instance) -> impl serde::Serialize + use<> {
+    let spec = &instance.spec;
+    let own = |key: &str| keys::instance::VOLATILE.rest(key).is_none();
+    let config: Map = spec.config.iter().filter(|(k, _)| own(k)).map(|(k, v)| (k.clone(), v.clone())).collect();
+    (
+        instance.name.clone(),
+        spec.architecture.clone(),
+        config,
+        spec.devices.clone(),
+        spec.description.clone(),
+        spec.profiles.clone(),
+        spec.ephemeral,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::instance::{Placement, Report};
+    use basalt_model::{ClusterState, Epoch, Generation, Version, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_guest_that_has_not_started_does_not_run() {
+        let mut instance = testing::instance("web");
+        let (epoch, generation, at) = (Epoch(1), Generation(1), Timestamp(1));
+        instance.placement = Placement::On { node: NodeId(1), epoch };
+        let reason = Some("no such init".to_owned());
+        instance.report = Some(Report { epoch, generation, phase: Phase::Failed, made: true, request: 1, reason, at });
+        let shown = |feature_level: u32| {
+            let state = ClusterState { feature_level, ..ClusterState::default() };
+            status(&StateView::new(Version(1), Arc::new(state)), &instance, true)
+        };
+        assert_eq!((shown(LEVEL_9), shown(2)), (Status::Stopped, Status::Running));
+        let old = LiveState { pid: 7, ..LiveState::default() };
+        let pids = [Status::Stopped, Status::Error, Status::Running].map(|status| state(status, Some(&old)).pid);
+        assert_eq!(pids, [0, 0, 7]);
+    }
+}

@@ -1,0 +1,127 @@
+//! Secrets of images, each valid for one download or upload without a certificate. They are held in memory by the
+//! member that issued them, like operations; the first part of a secret identifies that member.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use basalt_model::{Fingerprint, ImageKey, NodeId};
+use basalt_port::secret::random_secret;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::Error;
+use crate::pull::ImageOptions;
+use crate::{operation, token};
+
+/// Lifetime of a secret.
+const LIFE: Duration = Duration::from_secs(3600);
+
+/// Most secrets held at a time.
+const MOST: usize = 1000;
+
+/// Digits at the start of a secret that identify the issuing member.
+const TAG: usize = 32;
+
+/// Action that a secret permits.
+#[derive(Debug, Clone)]
+pub enum Purpose {
+    Download(ImageKey),
+    /// Upload of an announced image with these options. They include the project, whatever the upload request names.
+    Upload(Fingerprint, Box<ImageOptions>),
+}
+
+/// Secrets issued by this member, by hash.
+#[derive(Debug, Clone, Default)]
+pub struct Secrets(Arc<Mutex<BTreeMap<Fingerprint, Held>>>);
+
+#[derive(Debug)]
+struct Held {
+    purpose: Purpose,
+    used: CancellationToken,
+}
+
+/// Secret waiting to be used. Dropping this value revokes the secret.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    pub(crate) text: String,
+    used: CancellationToken,
+    secrets: Secrets,
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.secrets.held().remove(&token::hash_secret(&self.text));
+    }
+}
+
+/// Returns the member that issued a secret.
+pub(crate) fn owner(secret: &str) -> Option<NodeId> {
+    operation::owner(uuid::Uuid::try_parse(secret.get(..TAG)?).ok()?)
+}
+
+impl Secrets {
+    fn held(&self) -> std::sync::MutexGuard<'_, BTreeMap<Fingerprint, Held>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Issues a secret of member `me`.
+    ///
+    /// # Errors
+    /// Too many secrets are waiting to be used.
+    pub(crate) fn make(&self, me: NodeId, purpose: Purpose) -> Result<Pending, Error> {
+        let text = format!("{}{}", operation::new_id(me).simple(), random_secret());
+        let used = CancellationToken::new();
+        let mut held = self.held();
+        if held.len() >= MOST {
+            return Err(Error::Unavailable("too many unused secrets: try again later".into()));
+        }
+        held.insert(token::hash_secret(&text), Held { purpose, used: used.clone() });
+        Ok(Pending { text, used, secrets: self.clone() })
+    }
+
+    /// Returns the purpose of a secret without using it up.
+    pub(crate) fn look(&self, secret: &str) -> Option<Purpose> {
+        self.held().get(&token::hash_secret(secret)).map(|held| held.purpose.clone())
+    }
+
+    /// Uses up a secret and returns its purpose.
+    pub fn redeem(&self, secret: &str) -> Option<Purpose> {
+        let held = self.held().remove(&token::hash_secret(secret))?;
+        held.used.cancel();
+        Some(held.purpose)
+    }
+}
+
+impl Pending {
+    /// Waits until the secret is used.
+    ///
+    /// # Errors
+    /// The secret was not used in time.
+    pub(crate) async fn used(&self) -> Result<(), Error> {
+        match tokio::time::timeout(LIFE, self.used.cancelled()).await {
+            Ok(()) => Ok(()),
+            Err(_) => Err(Error::Refused("the secret was not used in time".into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn good_once_and_only_while_it_is_waited_for() {
+        let secrets = Secrets::default();
+        let image = ImageKey::in_default(basalt_port::secret::sha256(b"x"));
+        let pending = secrets.make(NodeId(3), Purpose::Download(image.clone())).unwrap();
+        assert_eq!(owner(&pending.text), Some(NodeId(3)));
+        assert!(matches!(secrets.look(&pending.text), Some(Purpose::Download(f)) if f == image));
+        assert!(secrets.redeem(&pending.text).is_some());
+        pending.used().await.unwrap();
+        assert!(secrets.redeem(&pending.text).is_none() && secrets.look(&pending.text).is_none());
+        let text = secrets.make(NodeId(3), Purpose::Download(image)).unwrap().text.clone();
+        assert!(secrets.look(&text).is_none(), "its operation is over");
+        assert_eq!(owner("short"), None);
+        assert_eq!(owner(&"é".repeat(40)), None);
+    }
+}

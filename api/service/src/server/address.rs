@@ -1,0 +1,140 @@
+//! Addresses of this member. `core.https_address` is where clients and other members reach it. Its own configuration
+//! file sets where it listens, so the key can only name one of the addresses covered there, for example after the
+//! host's address has changed.
+
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+
+use basalt_model::Command;
+use basalt_model::command::MemberCommand;
+use basalt_model::keys::member::{CORE_METRICS_ADDRESS, METRICS_PORT};
+use basalt_model::keys::parse::parse_listen;
+use basalt_model::member::Announcement;
+use basalt_types::Map;
+
+use crate::bootstrap;
+use crate::call::Call;
+use crate::cluster_address::cluster_address;
+use crate::error::Error;
+
+/// Key of the address.
+pub(crate) const KEY: &str = "core.https_address";
+
+/// Key that stock clients set to the same address when they create a cluster. It is not shown.
+const CLUSTER_KEY: &str = "cluster.https_address";
+
+const DEFAULT_PORT: u16 = 8443;
+
+/// Returns the API address of this member, or the one that it would have.
+pub fn of(call: &Call) -> String {
+    if !call.view.initialised() {
+        return bootstrap::address(call.ports.listen);
+    }
+    let me = call.view.members.get(&call.me());
+    me.map(|m| m.announced.api_address.clone()).unwrap_or_default()
+}
+
+/// Removes the address from `wanted`, and returns it if it names a new one. A wildcard keeps the present address.
+///
+/// # Errors
+/// Others could not reach this member there.
+pub(crate) fn take(call: &Call, wanted: &mut Map) -> Result<Option<SocketAddr>, Error> {
+    let known = of(call);
+    let mut new = None;
+    for key in [KEY, CLUSTER_KEY] {
+        let Some(value) = wanted.remove(key).filter(|value| *value != known) else { continue };
+        let address = parse(&value).ok_or_else(|| Error::invalid(key, format!("{value:?} is not an IP address")))?;
+        if let Some(address) = checked(call.ports.listen, address).map_err(|why| Error::invalid(key, why))? {
+            new.get_or_insert(address);
+        }
+    }
+    let new = new.filter(|address| address.to_string() != known);
+    let taken = |address: SocketAddr| {
+        let address = address.to_string();
+        call.view.members.values().find(|m| m.announced.api_address == address)
+    };
+    match new.and_then(taken) {
+        Some(member) => Err(Error::invalid(KEY, format!("is the address of member {}", member.name))),
+        None => Ok(new),
+    }
+}
+
+/// Parses an address as stock clients write it: the IP address, the port, or both.
+fn parse(text: &str) -> Option<SocketAddr> {
+    let with_port = |ip: &str| Some(SocketAddr::new(ip.trim_matches(['[', ']']).parse().ok()?, DEFAULT_PORT));
+    match text.strip_prefix(':') {
+        Some(port) if !port.contains(':') => Some(SocketAddr::new([0, 0, 0, 0].into(), port.parse().ok()?)),
+        Some(_) | None => text.parse().ok().or_else(|| with_port(text)),
+    }
+}
+
+/// Checks that the API listens on an address of this host; `None` for all of them.
+fn checked(listen: SocketAddr, wanted: SocketAddr) -> Result<Option<SocketAddr>, String> {
+    let (ip, port) = (wanted.ip(), wanted.port());
+    if port != listen.port() {
+        return Err(format!("basaltd listens on port {}: see its configuration file", listen.port()));
+    }
+    if ip.is_unspecified() {
+        return Ok(None);
+    }
+    if !listen.ip().is_unspecified() && listen.ip() != ip {
+        return Err(format!("basaltd listens on {} only: see its configuration file", listen.ip()));
+    }
+    // Only a host's own addresses can be bound.
+    match UdpSocket::bind((ip, 0)) {
+        Ok(_) => Ok(Some(wanted)),
+        Err(_) => Err(format!("{ip} is not an address of this host")),
+    }
+}
+
+/// Checks that this member can serve metrics where the changed keys in `own` say, instead of where `shown` says.
+pub(crate) fn check_metrics(own: &Map, shown: &Map) -> Result<(), Error> {
+    let key = CORE_METRICS_ADDRESS.name();
+    let in_config = |config: &Map| parse_listen(config.get(key)?, METRICS_PORT).ok();
+    let Some(wanted) = in_config(own) else { return Ok(()) };
+    // The present listener makes way for the new one.
+    let makes_way = in_config(shown).is_some_and(|present| present.port() == wanted.port());
+    match TcpListener::bind((wanted.ip(), if makes_way { 0 } else { wanted.port() })) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::invalid(key, format!("this member cannot listen on {wanted}: {error}"))),
+    }
+}
+
+/// Reports this member's new address to the cluster.
+pub(crate) async fn announce(call: &Call, address: SocketAddr) -> Result<(), Error> {
+    let me = call.view.members.get(&call.me()).ok_or_else(|| Error::NotFound("Cluster member".into()))?;
+    let api_address = address.to_string();
+    let host = api_address.rsplit_once(':').map_or("", |(host, _port)| host);
+    let cluster_address = cluster_address(host, call.ports.listen, call.ports.cluster_listen);
+    let announcement = Announcement { api_address, cluster_address, ..me.announced.clone() };
+    let command = MemberCommand::Announce { id: me.id, announcement: Box::new(announcement) };
+    call.propose(Command::Member(command)).await?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_those_that_basaltd_listens_on() {
+        let at = |listen: &str, wanted: &str| {
+            let wanted = parse(wanted).ok_or_else(|| "no address".to_owned())?;
+            checked(listen.parse().unwrap(), wanted).map(|address| address.map(|address| address.to_string()))
+        };
+        for any in [":8443", "[::]:8443", "0.0.0.0:8443", "::", "0.0.0.0"] {
+            assert_eq!(at("[::]:8443", any), Ok(None), "{any}");
+        }
+        for own in ["127.0.0.1", "127.0.0.1:8443"] {
+            assert_eq!(at("0.0.0.0:8443", own), Ok(Some("127.0.0.1:8443".to_owned())));
+        }
+        for (listen, wanted, why) in [
+            ("[::]:8443", "x", "no address"),
+            ("[::]:8443", "", "no address"),
+            ("[::]:8443", "127.0.0.1:9", "port 8443"),
+            ("127.0.0.1:8443", "127.0.0.2:8443", "127.0.0.1 only"),
+            ("[::]:8443", "192.0.2.1:8443", "not an address of this host"),
+        ] {
+            assert!(at(listen, wanted).unwrap_err().contains(why), "{wanted}");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Warnings that the cluster stores, see `basalt_model::warning`.
+
+use basalt_model::command::WarningCommand;
+use basalt_model::warning::{Status, Warning};
+use basalt_model::{Command, ProjectName, WarningId};
+use basalt_port::clock;
+use basalt_types::warning as wire;
+use uuid::Uuid;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::etag;
+use crate::filter::Filter;
+use crate::outcome::{self, Listed, Outcome, Shown};
+
+fn show(call: &Call, warning: &Warning) -> wire::Warning {
+    let cause = &warning.cause;
+    let member = cause.node.and_then(|node| call.view.members.get(&node));
+    let suffix = cause.project.as_ref().map(ProjectName::suffix).unwrap_or_default();
+    wire::Warning {
+        uuid: warning.id.to_string(),
+        location: member.map(|m| m.name.to_string()).unwrap_or_default(),
+        project: cause.project.as_ref().map(ToString::to_string).unwrap_or_default(),
+        kind: cause.kind.as_str().into(),
+        count: i64::try_from(warning.count).unwrap_or(i64::MAX),
+        first_seen_at: clock::text(warning.first_seen),
+        last_seen_at: clock::text(warning.last_seen),
+        last_message: warning.message.clone(),
+        severity: cause.kind.severity().into(),
+        status: warning.status.as_str().into(),
+        entity_url: format!("{}{suffix}", cause.entity),
+    }
+}
+
+/// Returns the number of unresolved warnings.
+pub fn open(call: &Call) -> usize {
+    call.view.warnings.values().filter(|w| w.status != Status::Resolved).count()
+}
+
+fn find(call: &Call, id: &str) -> Result<Warning, Error> {
+    let missing = || Error::NotFound("Warning".into());
+    let id = WarningId(Uuid::parse_str(id).map_err(|_| missing())?);
+    call.view.warnings.get(&id).cloned().ok_or_else(missing)
+}
+
+fn tag(warning: &Warning) -> String {
+    etag::of(&warning.status)
+}
+
+/// Lists the warnings of all projects and those without one; with `project=`, only those of that project.
+pub async fn list(call: Call, filter: Filter) -> Listed<wire::Warning> {
+    let wanted: Option<ProjectName> = call.parameters.project.as_deref().map(|_| call.project()).transpose()?;
+    let warnings = call.view.warnings.values().filter(|w| wanted.is_none() || w.cause.project == wanted);
+    filter.select(warnings.map(|w| (format!("/1.0/warnings/{}", w.id), show(&call, w))))
+}
+
+pub async fn get(call: Call, id: String) -> Shown<wire::Warning> {
+    let warning = find(&call, &id)?;
+    outcome::tagged(show(&call, &warning), &tag(&warning))
+}
+
+/// Marks a warning as acknowledged or as new. `PUT` and `PATCH` do the same: only the status can change.
+pub async fn put(call: Call, id: String, body: wire::Put) -> Outcome {
+    let warning = find(&call, &id)?;
+    call.check_tag(|| tag(&warning))?;
+    let (status, action) = match body.status.as_str() {
+        "acknowledged" => (Status::Acknowledged, "warning-acknowledged"),
+        "new" => (Status::New, "warning-reset"),
+        other => return Err(Error::invalid("status", format!("{other:?} is neither acknowledged nor new"))),
+    };
+    call.propose(Command::Warning(WarningCommand::SetStatus { id: warning.id, status })).await?;
+    call.happened(action, format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
+    outcome::done()
+}
+
+pub async fn delete(call: Call, id: String) -> Outcome {
+    let warning = find(&call, &id)?;
+    call.propose(Command::Warning(WarningCommand::Remove(warning.id))).await?;
+    call.happened("warning-deleted", format!("/1.0/warnings/{id}"), warning.cause.project.as_ref());
+    outcome::done()
+}

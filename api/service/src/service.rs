@@ -1,0 +1,96 @@
+//! Ports and registries that the requests to one member share.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_model::{ReadError, StateView};
+use basalt_port::backup_targets::BackupTargets;
+use basalt_port::backups::Backups;
+use basalt_port::diagnostics::HostDiagnostics;
+use basalt_port::files::Files;
+use basalt_port::migration::Migrations;
+use basalt_port::parts::ImageParts;
+use basalt_port::volumes::Volumes;
+use basalt_port::{Guests, Membership, Telemetry};
+use basalt_types::operation::Operation;
+
+use crate::context::TaskContext;
+use crate::error::Error;
+use crate::members::Members;
+use crate::object_lock::Locks;
+use crate::operation::{Handle, New};
+use crate::outcome::Metadata;
+use crate::pending::Pending;
+use crate::secret::Secrets;
+
+/// Time that a quorum may take to confirm the state.
+const READ_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Ports that requests use, and facts for their responses.
+pub struct Ports {
+    pub guests: Arc<dyn Guests>,
+    pub files: Arc<dyn Files>,
+    pub telemetry: Arc<dyn Telemetry>,
+    pub parts: Arc<dyn ImageParts>,
+    pub volumes: Arc<dyn Volumes>,
+    pub backups: Arc<dyn Backups>,
+    pub migrations: Arc<dyn Migrations>,
+    pub backup_targets: Arc<dyn BackupTargets>,
+    pub diagnostics: Arc<dyn HostDiagnostics>,
+    pub membership: Arc<dyn Membership>,
+    /// Basalt's version.
+    pub version: String,
+    /// Address that the public API listens on.
+    pub listen: SocketAddr,
+    /// Address that this member listens on for the others.
+    pub cluster_listen: SocketAddr,
+}
+
+/// Ports and registries of one member.
+pub struct Service {
+    pub tasks: Arc<TaskContext>,
+    pub ports: Ports,
+    pub secrets: Secrets,
+    pub locks: Locks,
+    pub(crate) members: Box<dyn Members>,
+    pub(crate) pending: Pending,
+}
+
+impl Service {
+    pub fn new(tasks: Arc<TaskContext>, ports: Ports, members: Box<dyn Members>) -> Arc<Self> {
+        let (secrets, locks, pending) = Default::default();
+        Arc::new(Service { tasks, ports, secrets, locks, members, pending })
+    }
+
+    /// Returns the state as this member knows it now.
+    pub fn latest(&self) -> StateView {
+        self.tasks.view()
+    }
+
+    /// Returns the state as confirmed by a quorum.
+    pub async fn confirmed(&self) -> Result<StateView, Error> {
+        let view = tokio::time::timeout(READ_DEADLINE, self.tasks.cluster.linearizable()).await;
+        Ok(view.unwrap_or_else(|_| Err(ReadError("no answer in time".into())))?)
+    }
+
+    /// Starts an operation whose work returns the same errors as requests.
+    pub fn start_operation<Fut>(&self, new: New, run: impl FnOnce(Handle) -> Fut) -> Operation
+    where
+        Fut: Future<Output = Metadata> + Send + 'static,
+    {
+        self.tasks.operations.start(new, run)
+    }
+}
+
+impl std::fmt::Debug for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Service").field("version", &self.ports.version).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for Ports {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Ports").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,71 @@
+//! Storage volumes: those that users create, and beside them the root volumes of instances and the unpacked images, which
+//! users see but change in other places.
+//!
+//! ```text
+//!  create, copy, edit, relocate, snapshot --> commands --> replicated state --> the owner's agent does the work
+//!  upload, state, files --------------------------------> the owner itself
+//! ```
+//! Members can have volumes of the same name. A request then has to say which it means: `?target=`.
+
+mod config;
+mod copy;
+pub mod create;
+pub mod edit;
+pub mod find;
+pub mod import;
+mod migrate;
+pub mod owner;
+mod record;
+pub mod relocate;
+pub mod snapshot;
+pub mod state;
+pub mod upload;
+
+use basalt_model::instance;
+use basalt_model::volume::Volume;
+
+use crate::error::Error;
+use crate::etag;
+
+/// Names in the path of a request; those that the path does not have are empty.
+#[derive(Debug)]
+pub struct Place {
+    /// The pool.
+    pub name: String,
+    pub kind: String,
+    pub volume: String,
+    pub snapshot: String,
+    pub backup: String,
+}
+
+/// Kind of volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Made by a user.
+    Custom,
+    /// Root volume of an instance.
+    Root(instance::Kind),
+    /// An image, unpacked for the instances that are made from it.
+    Image,
+}
+
+impl Place {
+    /// Returns the kind of volumes that the path names.
+    pub fn kind(&self) -> Result<Kind, Error> {
+        match self.kind.as_str() {
+            "custom" => Ok(Kind::Custom),
+            "container" => Ok(Kind::Root(instance::Kind::Container)),
+            "virtual-machine" => Ok(Kind::Root(instance::Kind::VirtualMachine)),
+            "image" => Ok(Kind::Image),
+            other => {
+                let why = format!("{other:?} is not one of custom, container, virtual-machine, image");
+                Err(Error::invalid("type", why))
+            }
+        }
+    }
+}
+
+/// Returns the ETag of a volume, which covers what `PUT` may change.
+pub fn tag(volume: &Volume) -> String {
+    etag::of(&(&volume.name, &volume.description, &volume.config))
+}

@@ -1,0 +1,131 @@
+//! Configuration of volumes in requests.
+
+use basalt_model::ClusterState;
+use basalt_model::keys::{pool, volume};
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Content, Volume};
+use basalt_types::Map;
+
+use crate::error::Error;
+use crate::spec;
+
+/// Keys that only the creation of a file system reads.
+const INITIAL: [&str; 3] = [volume::INITIAL_GID.name(), volume::INITIAL_MODE.name(), volume::INITIAL_UID.name()];
+
+/// Keys about the owners of files, which disks do not have.
+const OWNERS: [&str; 2] = [volume::SECURITY_SHIFTED.name(), volume::SECURITY_UNMAPPED.name()];
+
+/// Keys that users cannot set: those that LXD and Incus keep about files on their disks, which clients send along with the
+/// configuration of a volume that they copy, and one of ours.
+const FOREIGN: [&str; 3] =
+    [volume::VOLATILE_IDMAP_LAST.name(), volume::VOLATILE_IDMAP_NEXT.name(), volume::VOLATILE_VERIFIES.name()];
+
+/// Checks the configuration of a new volume, and adds the defaults of its pool.
+///
+/// # Errors
+/// Names every invalid key.
+pub(crate) fn new(state: &ClusterState, pool: &Pool, content: Content, given: Map) -> Result<Map, Error> {
+    let mut config = checked(state, given, &Map::new())?;
+    for (key, value) in pool::VOLUME.of(&pool.config).filter(|(key, _)| has_use(content, key)) {
+        config.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+    }
+    Ok(config)
+}
+
+/// Whether a default of the pool means something for a volume with this content.
+fn has_use(content: Content, key: &str) -> bool {
+    match content {
+        Content::Files => key != volume::SECURITY_SHARED.name(),
+        Content::Block => !INITIAL.contains(&key) && !OWNERS.contains(&key),
+        Content::Iso => false,
+    }
+}
+
+/// Checks the configuration that replaces the `present` one, and removes unset keys.
+///
+/// # Errors
+/// Names every invalid key, or one that cannot be changed any more.
+pub(crate) fn changed(state: &ClusterState, given: Map, present: &Map) -> Result<Map, Error> {
+    let config = checked(state, given, present)?;
+    match INITIAL.iter().find(|key| config.get(**key).is_some_and(|value| present.get(**key) != Some(value))) {
+        Some(key) => {
+            Err(Error::invalid(format!("config.{key}"), "applies only to new volumes: change the directory itself"))
+        }
+        None => Ok(config),
+    }
+}
+
+fn checked(state: &ClusterState, mut given: Map, present: &Map) -> Result<Map, Error> {
+    given.retain(|key, _| !FOREIGN.contains(&key.as_str()));
+    spec::check_new(state, volume::TABLE, &given, present)?;
+    given.retain(|_, value| !value.is_empty());
+    Ok(given)
+}
+
+/// Returns the configuration of a copy: what the request says, or else that of the source. A copied disk is not smaller
+/// than its source.
+///
+/// # Errors
+/// Names every invalid key.
+pub(crate) fn copied(state: &ClusterState, source: &Volume, given: Map) -> Result<Map, Error> {
+    let given = if given.is_empty() { source.config.clone() } else { given };
+    let mut config = checked(state, given, &source.config)?;
+    let key = &volume::SIZE;
+    match source.content {
+        Content::Files => {}
+        Content::Block | Content::Iso => {
+            if key.of(&config).zip(source.size()).is_some_and(|(size, needed)| size < needed) {
+                return Err(Error::invalid(format!("config.{key}"), "is smaller than the disk being copied"));
+            }
+            if let Some(size) = key.text(&source.config) {
+                config.entry(key.to_string()).or_insert_with(|| size.to_owned());
+            }
+        }
+    }
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_model::level::FEATURE_LEVEL;
+    use basalt_model::testing::{self, map};
+
+    use super::*;
+
+    fn state() -> ClusterState {
+        ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() }
+    }
+
+    #[test]
+    fn a_pool_has_defaults_for_new_volumes() {
+        let config = [("volume.size", "5GiB"), ("volume.initial.mode", "755"), ("volume.security.shared", "true")];
+        let pool = Pool { config: map(&config), ..testing::pool("default") };
+        let state = state();
+        let made = |content, given: &[(&str, &str)]| new(&state, &pool, content, map(given)).unwrap();
+        assert_eq!(made(Content::Files, &[("size", "1GiB")]), map(&[("size", "1GiB"), ("initial.mode", "755")]));
+        assert_eq!(made(Content::Block, &[]), map(&[("size", "5GiB"), ("security.shared", "true")]));
+        assert_eq!(made(Content::Iso, &[]), Map::new());
+    }
+
+    #[test]
+    fn a_copied_disk_never_shrinks() {
+        let state = state();
+        let disk = |size| Volume { content: Content::Block, config: map(size), ..testing::volume("default", "disk") };
+        let copied = |source: &Volume, given: &[(&str, &str)]| copied(&state, source, map(given));
+        let large = disk(&[("size", "20GiB"), ("user.a", "b")]);
+        assert_eq!(copied(&large, &[]).unwrap(), large.config);
+        assert_eq!(copied(&large, &[("user.c", "d")]).unwrap(), map(&[("size", "20GiB"), ("user.c", "d")]));
+        assert!(copied(&large, &[("size", "19GiB")]).is_err());
+        assert!(copied(&disk(&[]), &[("size", "9GiB")]).is_err(), "a disk without a size has 10 GiB");
+    }
+
+    #[test]
+    fn what_only_creation_reads_cannot_change() {
+        let (state, present) = (state(), map(&[("initial.uid", "5")]));
+        let changed = |given: &[(&str, &str)]| changed(&state, map(given), &present);
+        assert!(changed(&[("initial.uid", "5"), ("volatile.idmap.last", "[]")]).is_ok());
+        assert!(changed(&[]).is_ok());
+        let refused = changed(&[("initial.uid", "6")]).unwrap_err();
+        assert!(refused.to_string().starts_with("config.initial.uid: "), "{refused}");
+    }
+}

@@ -1,0 +1,216 @@
+//! `POST …/volumes` with `source.type=copy`: copies a volume, or one of its snapshots, within this cluster, or brings an
+//! earlier copy up to date.
+
+use std::collections::BTreeSet;
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::pool::Pool;
+use basalt_model::snapshot::Stage;
+use basalt_model::volume::{CopyOf, Origin, Volume, VolumeSnapshot, Work};
+use basalt_model::{ClusterState, Command, ProjectName, SnapshotId, SnapshotName, Timestamp, VolumeId};
+use basalt_types::volume::{Post, Source};
+use serde_json::Map;
+
+use super::{config, edit, find, record};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::{self, Outcome};
+use crate::volume_resource::url;
+use crate::wait;
+
+pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
+    let (source, point) = source(&call, pool, &body.source)?;
+    refuse(wait::volume::lost_home(&call.view, &source))?;
+    let content = source.content.as_str();
+    if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
+        return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
+    }
+    if body.source.refresh {
+        let project = call.project()?;
+        let target = find::named(&call.view, (&pool.name, &project), &body.name, call.target()).cloned();
+        match target {
+            Ok(target) => return refresh(call, target, (source, point), &body.source).await,
+            // The first refresh is a copy.
+            Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let config = config::copied(&call.view, &source, body.config)?;
+    let volume = record::record(&call, (&pool.name, &body.name), (source.content, Origin::Empty), config)?;
+    let with_snapshots = point.is_none() && !body.source.volume_only;
+    let snapshots = if with_snapshots { copied(&call.view, &source, volume.id) } else { Vec::new() };
+    let (copy, snapshots) = plan(source.id, point, snapshots);
+    let description = if body.description.is_empty() { source.description } else { body.description };
+    // Where nothing else is asked for, the copy is beside its source.
+    let home = if call.target().is_some() { volume.home } else { source.home };
+    let volume = Volume { origin: Origin::Copy(Box::new(copy)), description, home, ..volume };
+    let warning = edit::unlimited(&call, &volume);
+    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
+    call.propose(Command::Volume(create)).await?;
+    let operation = call.start(copying(&call), |call, handle| async move {
+        wait::volume::made(&call.tasks, id, &handle).await?;
+        call.happened("storage-volume-created", url, Some(&project));
+        Ok(Map::new())
+    });
+    outcome::warned(operation, warning)
+}
+
+/// Returns the parameters of the operation. Stock servers name no resources here.
+fn copying(call: &Call) -> New {
+    let description = "Copying storage volume";
+    New { description, project: call.project().ok(), ..New::default() }
+}
+
+/// Returns the volume to copy, as it was when the snapshot was taken if one is named.
+fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<SnapshotId>), Error> {
+    let pool = if wanted.pool.is_empty() { pool.name.clone() } else { call.pool(&wanted.pool)?.name };
+    let project = if wanted.project.is_empty() { call.project()? } else { visible(call, &wanted.project)? };
+    let (name, point) = match wanted.name.split_once('/') {
+        Some((name, point)) => (name, Some(point)),
+        None => (wanted.name.as_str(), None),
+    };
+    if name.is_empty() {
+        return Err(Error::invalid("source.name", "does not specify a storage volume"));
+    }
+    let member = Some(wanted.location.as_str()).filter(|member| !matches!(*member, "" | "none"));
+    let volume = find::named(&call.view, (&pool, &project), name, member).map_err(|error| match error {
+        Error::Invalid { why, .. } => Error::invalid("source.location", why),
+        other => other,
+    })?;
+    match point {
+        None => Ok((volume.clone(), None)),
+        Some(point) => {
+            let point = find::existing(call, volume, point)?;
+            Ok((Volume { config: point.config, ..volume.clone() }, Some(point.id)))
+        }
+    }
+}
+
+/// Returns the project of that name.
+///
+/// # Errors
+/// It does not exist, or the caller may not see it.
+pub(crate) fn visible(call: &Call, name: &str) -> Result<ProjectName, Error> {
+    let found = ProjectName::new(name).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
+    found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))
+}
+
+/// Returns the snapshots that a copy called `to` gets, oldest first, each with the id that it has in the source.
+pub(crate) fn copied(state: &ClusterState, source: &Volume, to: VolumeId) -> Vec<(SnapshotId, VolumeSnapshot)> {
+    let copy = |snapshot: &VolumeSnapshot| {
+        let id = SnapshotId(uuid::Uuid::now_v7());
+        (snapshot.id, VolumeSnapshot { id, volume: to, stage: Stage::Receiving, ..snapshot.clone() })
+    };
+    state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy).collect()
+}
+
+/// Returns what to copy, and the records of the snapshots that come along.
+pub(crate) fn plan(
+    source: VolumeId,
+    point: Option<SnapshotId>,
+    snapshots: Vec<(SnapshotId, VolumeSnapshot)>,
+) -> (CopyOf, Vec<VolumeSnapshot>) {
+    let ids = snapshots.iter().map(|(old, new)| (*old, new.id)).collect();
+    (CopyOf { source, point, snapshots: ids, moves: false }, snapshots.into_iter().map(|(_, new)| new).collect())
+}
+
+/// Copies the source's content and any missing snapshots to `target`. Its own snapshots and its configuration are kept.
+async fn refresh(
+    call: Call,
+    target: Volume,
+    (source, point): (Volume, Option<SnapshotId>),
+    wanted: &Source,
+) -> Outcome {
+    if source.id == target.id {
+        return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
+    }
+    refuse(wait::volume::lost_home(&call.view, &target))?;
+    let mut snapshots =
+        if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
+    let renamed = {
+        let held = call.view.snapshots_of_volume(target.id).filter(|snapshot| snapshot.holds_name());
+        lacking(&mut snapshots, &held.collect::<Vec<_>>(), wanted.refresh_exclude_older)
+    };
+    let (copy, snapshots) = plan(source.id, point, snapshots);
+    let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots };
+    let job = edit::begin_work(&call, &target, begin).await?;
+    let operation = call.start(copying(&call), |call, handle| async move {
+        handle.progress("refresh_progress", format!("Refreshing {}", target.name));
+        let ended = wait::volume::ended(&call.tasks, target.id, job);
+        wait::following(&call.tasks, (&handle, "refresh_progress"), target.id, ended).await?;
+        call.happened("storage-volume-updated", url(&target), Some(&target.project));
+        Ok(Map::new())
+    });
+    outcome::warned(operation, renamed)
+}
+
+/// Keeps only the snapshots missing from the target. One whose name is taken there by a snapshot with a different
+/// timestamp is renamed; returns a warning for each. A snapshot's timestamp is the same in every copy.
+pub(crate) fn lacking(
+    snapshots: &mut Vec<(SnapshotId, VolumeSnapshot)>,
+    held: &[&VolumeSnapshot],
+    exclude_older: bool,
+) -> Vec<String> {
+    let times: BTreeSet<Timestamp> = held.iter().map(|snapshot| snapshot.created_at).collect();
+    let newest = times.last().copied().filter(|_| exclude_older);
+    snapshots.retain(|(_, snapshot)| {
+        !times.contains(&snapshot.created_at) && newest.is_none_or(|newest| snapshot.created_at > newest)
+    });
+    let mut taken: BTreeSet<SnapshotName> = held.iter().map(|snapshot| snapshot.name.clone()).collect();
+    let mut renamed = Vec::new();
+    for (_, snapshot) in snapshots {
+        let name = snapshot.name.clone();
+        let numbered = (1..).map_while(|n: u32| SnapshotName::new(format!("{name}-{n}")).ok());
+        let mut names = std::iter::once(name.clone()).chain(numbered);
+        // If there is no space for a number, the cluster refuses the name as already taken.
+        let free = names.find(|name| !taken.contains(name)).unwrap_or_else(|| name.clone());
+        if free != name {
+            renamed.push(format!("snapshot {name} is called {free} here: another one has the same name"));
+            snapshot.name = free.clone();
+        }
+        taken.insert(free);
+    }
+    renamed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snapshot(name: &str, at: u64) -> VolumeSnapshot {
+        VolumeSnapshot {
+            id: SnapshotId(uuid::Uuid::now_v7()),
+            volume: VolumeId(uuid::Uuid::nil()),
+            name: SnapshotName::new(name).unwrap(),
+            description: String::new(),
+            config: Default::default(),
+            created_at: Timestamp(at),
+            expires_at: Timestamp::NEVER,
+            stage: Stage::Ready,
+            size: 0,
+        }
+    }
+
+    #[test]
+    fn a_refresh_keeps_all_snapshots_of_both_sides() {
+        let left = |source: &[(&str, u64)], target: &[(&str, u64)], exclude_older| {
+            let source = source.iter().map(|(name, at)| snapshot(name, *at));
+            let mut coming: Vec<_> = source.map(|snapshot| (snapshot.id, snapshot)).collect();
+            let held: Vec<VolumeSnapshot> = target.iter().map(|(name, at)| snapshot(name, *at)).collect();
+            let renamed = lacking(&mut coming, &held.iter().collect::<Vec<_>>(), exclude_older);
+            let names: Vec<String> = coming.into_iter().map(|(_, snapshot)| snapshot.name.to_string()).collect();
+            (names, renamed.len())
+        };
+        let expected = |names: &[&str], renamed: usize| -> (Vec<String>, usize) {
+            (names.iter().map(ToString::to_string).collect(), renamed)
+        };
+        let source = [("snap0", 1), ("snap1", 3), ("snap2", 5)];
+        assert_eq!(left(&source, &[], false), expected(&["snap0", "snap1", "snap2"], 0));
+        assert_eq!(left(&source, &[("snap0", 1), ("renamed", 3)], false), expected(&["snap2"], 0));
+        assert_eq!(left(&source, &[("snap1", 3)], true), expected(&["snap2"], 0));
+        // Rotation: the source has deleted its old snap0, and has a new one.
+        assert_eq!(left(&[("snap0", 9)], &[("snap0", 1), ("snap0-1", 2)], false), expected(&["snap0-2"], 1));
+    }
+}

@@ -1,0 +1,63 @@
+//! `POST …/volumes`: an empty volume at once; a copy or an upload as an operation.
+
+use basalt_model::Command;
+use basalt_model::command::VolumeCommand;
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Content, Origin, Volume};
+use basalt_types::volume::Post;
+
+use super::record::record;
+use super::{Place, config, copy, edit, migrate};
+use crate::await_applied::to_the_end;
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::{self, Outcome};
+use crate::spec::root_disk;
+use crate::volume_resource::url;
+use crate::wait;
+
+/// Least size of a disk in bytes. Who asks for less has forgotten the unit.
+const LEAST_DISK: u64 = 1 << 20;
+
+/// Creates a volume in `pool`. This member is its owner.
+pub async fn post(call: Call, place: Place, pool: Pool, body: Post) -> Outcome {
+    let kind = if place.kind.is_empty() { &body.kind } else { &place.kind };
+    if !matches!(kind.as_str(), "" | "custom") {
+        return Err(Error::invalid("type", format!("{kind:?} cannot be created here: only custom volumes can")));
+    }
+    match body.source.kind.as_str() {
+        "" | "none" => empty(call, &pool, body).await,
+        "copy" => copy::post(call, &pool, body).await,
+
+        "migration" => migrate::receive(call, &pool, body).await,
+        other => Err(Error::invalid("source.type", format!("{other:?} is neither copy nor migration"))),
+    }
+}
+
+async fn empty(call: Call, pool: &Pool, body: Post) -> Outcome {
+    let content = match body.content_type.as_str() {
+        "" | "filesystem" => Content::Files,
+        "block" => Content::Block,
+        "iso" => {
+            let why = "is for uploaded images: basalt storage volume import POOL FILE NAME --type=iso";
+            return Err(Error::invalid("content_type", why));
+        }
+        other => return Err(Error::invalid("content_type", format!("{other:?} is neither filesystem nor block"))),
+    };
+    let config = config::new(&call.view, pool, content, body.config)?;
+    let volume = record(&call, (&pool.name, &body.name), (content, Origin::Empty), config)?;
+    let volume = Volume { description: body.description, ..volume };
+    if let Some(size) = volume.size().filter(|size| content == Content::Block && *size < LEAST_DISK) {
+        let why = format!("is only {size} bytes, too small for a disk: add a unit, as in size=20GiB");
+        return Err(Error::invalid("config.size", why));
+    }
+    let on_fuse = (content == Content::Block).then(|| root_disk::on_fuse(&call.view, &pool.name, pool.kind)).flatten();
+    let warnings = edit::unlimited(&call, &volume).into_iter().chain(on_fuse);
+    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let create = VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() };
+    call.propose(Command::Volume(create)).await?;
+    let tasks = call.tasks.clone();
+    to_the_end(&call, async move { wait::volume::made(&tasks, id, None).await }).await?;
+    call.happened("storage-volume-created", url, Some(&project));
+    outcome::warned(outcome::done(), warnings)
+}

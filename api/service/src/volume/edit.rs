@@ -1,0 +1,177 @@
+//! Changes, restores and deletes volumes.
+
+use std::time::Duration;
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::keys::volume::{ZFS_RESERVE_SPACE, ZFS_USE_REFQUOTA};
+use basalt_model::pool::PoolKind;
+use basalt_model::volume::{Content, Volume, Work};
+use basalt_model::{Command, Fingerprint, PoolName, VolumeId};
+use basalt_types::volume::Put;
+use tokio::time::timeout;
+
+use super::{Kind, Place, config, find, tag};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::outcome::{self, Outcome};
+use crate::volume_resource::url;
+use crate::{spec, wait};
+
+/// How long the response to a deletion waits until the space is free again. The name is free at once.
+const REMOVAL: Duration = Duration::from_secs(30);
+
+pub async fn put(call: Call, place: Place, body: Put) -> Outcome {
+    change(call, &place, body, true).await
+}
+
+pub async fn patch(call: Call, place: Place, body: Put) -> Outcome {
+    change(call, &place, body, false).await
+}
+
+/// Only the owner knows how full the volume is, and which limits its pool supports. While it is offline, any member
+/// accepts the change.
+async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Outcome {
+    let volume = find::local(&mut call, place).await?;
+
+    if let Some(name) = body.restore.as_deref().filter(|name| !name.is_empty()) {
+        return restore(&call, &volume, name).await;
+    }
+    call.check_tag(|| tag(&volume))?;
+    let given = body.config.unwrap_or_default();
+    let given = if replaces { given } else { spec::merged(&volume.config, given) };
+    let kept = || if replaces { String::new() } else { volume.description.clone() };
+    let changed = Volume {
+        config: config::changed(&call.view, given, &volume.config)?,
+        description: body.description.unwrap_or_else(kept),
+        ..volume.clone()
+    };
+    let is_resized = changed.size() != volume.size();
+    let counts_more = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&changed.config);
+    if is_resized || counts_more {
+        has_room(&call, &changed).await?;
+    }
+    can_reserve(&call, &volume, &changed).await?;
+    let warning = unlimited(&call, &changed).filter(|_| is_resized);
+    let update = VolumeCommand::Update {
+        id: volume.id,
+        expect: call.bound_to(volume.generation),
+        description: changed.description,
+        config: changed.config,
+    };
+    call.propose(Command::Volume(update)).await?;
+    call.happened("storage-volume-updated", url(&volume), Some(&volume.project));
+    outcome::warned(outcome::done(), warning)
+}
+
+/// Returns a warning if nothing keeps the files of a volume within its size.
+pub(crate) fn unlimited(call: &Call, volume: &Volume) -> Option<String> {
+    let has_limit = volume.content == Content::Files && volume.size().is_some();
+    let is_ignored = has_limit && volume.home == call.me() && !call.ports.volumes.limits_files(&volume.pool);
+    is_ignored.then(|| {
+        let (name, pool) = (&volume.name, &volume.pool);
+        format!("the size of storage volume {name} is not enforced: pool {pool} cannot limit files on this member")
+    })
+}
+
+/// Refuses a limit that the files of a volume exceed already.
+async fn has_room(call: &Call, wanted: &Volume) -> Result<(), Error> {
+    let volumes = &call.ports.volumes;
+    let Some(size) = wanted.size().filter(|_| wanted.content == Content::Files && wanted.home == call.me()) else {
+        return Ok(());
+    };
+    if !volumes.limits_files(&wanted.pool) {
+        return Ok(());
+    }
+    match volumes.usage(wanted.id).await? {
+        Some(usage) if usage.used > size => {
+            let why = format!("is less than the {} bytes that the volume already contains", usage.used);
+            Err(Error::invalid("config.size", why))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Refuses to reserve more space than the pool has.
+async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(), Error> {
+    let reserved = |volume: &Volume| volume.size().filter(|_| ZFS_RESERVE_SPACE.of(&volume.config)).unwrap_or(0);
+    let on_zfs = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
+    if !on_zfs || wanted.home != call.me() || reserved(wanted) <= reserved(present) {
+        return Ok(());
+    }
+    let used = call.ports.volumes.usage(wanted.id).await?.map_or(0, |usage| usage.used);
+    let lacking = reserved(wanted).saturating_sub(reserved(present).max(used));
+    match call.ports.telemetry.pool_space().get(wanted.pool.as_str()) {
+        Some((free, _)) if lacking > *free => {
+            let why = format!("needs {lacking} more bytes, and pool {} has {free} left", wanted.pool);
+            Err(Error::invalid(format!("config.{ZFS_RESERVE_SPACE}"), why))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
+async fn restore(call: &Call, volume: &Volume, name: &str) -> Outcome {
+    let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
+    let wanted = find::existing(call, volume, short)?;
+    refuse(wait::volume::lost_home(&call.view, volume))?;
+    let begin = VolumeCommand::Begin { id: volume.id, work: Work::Restore(wanted.id), snapshots: Vec::new() };
+    let job = begin_work(call, volume, begin).await?;
+    wait::volume::ended(&call.tasks, volume.id, job).await?;
+    call.happened("storage-volume-restored", url(volume), Some(&volume.project));
+    outcome::done()
+}
+
+/// Proposes work on the content of a volume, and returns its number.
+pub(crate) async fn begin_work(call: &Call, volume: &Volume, begin: VolumeCommand) -> Result<u64, Error> {
+    call.propose(Command::Volume(begin)).await?;
+    // The proposal is already applied here. It may have ended by now, and other work have begun.
+    Ok(call.latest().volumes.get(&volume.id).map_or(0, |volume| volume.job.number))
+}
+
+pub async fn delete(call: Call, place: Place) -> Outcome {
+    if place.kind()? == Kind::Image {
+        return delete_image(call, &place).await;
+    }
+    let volume = find::custom(&call, &place)?;
+    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id })).await?;
+    // Its owner removes it in any case.
+    let _ = timeout(REMOVAL, wait::volume::gone(&call.tasks, volume.id)).await;
+    call.happened("storage-volume-deleted", url(&volume), Some(&volume.project));
+    outcome::done()
+}
+
+/// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
+pub(crate) async fn all_removed(call: &Call, pool: &PoolName) {
+    let view = call.latest();
+    let deleted = view.volumes.values().filter(|volume| volume.pool == *pool && !volume.holds_name());
+    let deleted: Vec<VolumeId> = deleted.map(|volume| volume.id).collect();
+    let gone = async {
+        for id in deleted {
+            // If it stays, so does the pool, and the response says why.
+            let _ = wait::volume::gone(&call.tasks, id).await;
+        }
+    };
+    let _ = timeout(REMOVAL, gone).await;
+}
+
+/// Removes an unpacked image from a member's part of the pool. The image itself stays.
+async fn delete_image(call: Call, place: &Place) -> Outcome {
+    let pool = call.pool(&place.name)?;
+    call.on_target()?;
+    let missing = || Error::NotFound(format!("Storage volume {:?}", place.volume));
+    let fingerprint = Fingerprint::new(place.volume.as_str()).map_err(|_| missing())?;
+    let project = call.image_project()?;
+    if !call.changes_images_of(&project) {
+        return Err(Error::Forbidden("not allowed to modify images of this project".into()));
+    }
+    if !call.view.images.contains_key(&call.view.image_key(&project, &fingerprint)) {
+        return Err(missing());
+    }
+    let volumes = &call.ports.volumes;
+    if !volumes.images(&pool.name).await.contains(&fingerprint) {
+        return Err(missing());
+    }
+    volumes.remove_image(&pool.name, &fingerprint).await?;
+    outcome::done()
+}

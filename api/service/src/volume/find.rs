@@ -1,0 +1,159 @@
+//! Finds the volume that a request names.
+
+use basalt_model::instance::{self, Instance};
+use basalt_model::volume::{Stage, Volume, VolumeSnapshot};
+use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
+
+use super::{Kind, Place};
+use crate::call::Call;
+use crate::error::Error;
+use crate::wait::volume::lost_home;
+
+/// Returns the volume that the path names, which a user has made.
+///
+/// # Errors
+/// There is none of that name, or there are several, or users cannot change volumes of this kind.
+pub fn custom(call: &Call, place: &Place) -> Result<Volume, Error> {
+    call.other_target()?;
+    custom_on(call, place, call.target())
+}
+
+/// Like [`custom`], for the volume that `member` has.
+///
+/// # Errors
+/// Same as [`custom`].
+pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Result<Volume, Error> {
+    match place.kind()? {
+        Kind::Custom => {}
+        Kind::Root(_) => {
+            let why = "this is the root volume of an instance: change, copy, export or delete that instance";
+            return Err(Error::Refused(why.into()));
+        }
+        Kind::Image => return Err(Error::Refused("image volumes are managed by Basalt".into())),
+    }
+    let (pool, project) = (call.pool(&place.name)?, call.project()?);
+    named(&call.view, (&pool.name, &project), &place.volume, member).cloned()
+}
+
+/// Returns the volume of that name on `member`, or on any member if only one has it. What is still being moved is where it
+/// was.
+///
+/// # Errors
+/// There is none of that name, or several members have one.
+pub(crate) fn named<'a>(
+    view: &'a StateView,
+    (pool, project): (&PoolName, &ProjectName),
+    name: &str,
+    member: Option<&str>,
+) -> Result<&'a Volume, Error> {
+    let missing = || Error::NotFound(format!("Storage volume {name:?}"));
+    let valid = VolumeName::new(name).map_err(|_| missing())?;
+    let home = |volume: &Volume| view.members.get(&volume.home).map_or("", |member| member.name.as_str());
+    let all = view.volumes_named(pool, project, &valid);
+    let mut found: Vec<&Volume> = all.filter(|volume| member.is_none_or(|member| home(volume) == member)).collect();
+    if found.iter().any(|volume| !volume.is_successor()) {
+        found.retain(|volume| !volume.is_successor());
+    }
+    match found.len() {
+        0 => Err(missing()),
+        1 => Ok(found[0]),
+        _ => {
+            let members: Vec<&str> = found.iter().map(|volume| home(volume)).collect();
+            let why = format!("is missing: members {} each have a storage volume {name:?}", members.join(", "));
+            Err(Error::invalid("target", why))
+        }
+    }
+}
+
+/// Returns the volume if this member owns it, or if its owner is offline: see [`here`].
+///
+/// # Errors
+/// Same as [`custom`]; or the volume is [`Error::Elsewhere`].
+pub async fn local(call: &mut Call, place: &Place) -> Result<Volume, Error> {
+    // It, or another one of its name, may just have been created or deleted through another member.
+    if custom(call, place).is_err() {
+        call.confirm().await?;
+    }
+    let volume = custom(call, place)?;
+    if call.view.online(volume.home) { call.on(volume.home).map(|()| volume) } else { Ok(volume) }
+}
+
+/// Returns the volume if this member has it, and the request may access its files.
+pub async fn with_files(call: &mut Call, place: &Place) -> Result<Volume, Error> {
+    let volume = local(call, place).await?;
+    here(call, &volume)?;
+    if volume.stage != Stage::Ready {
+        return Err(Error::Conflict(format!("storage volume {} is not there yet", volume.name)));
+    }
+    match call.view.volume_fixed(&volume).filter(|_| call.parameters.writes) {
+        // What is written now would be lost.
+        Some(why) => Err(Error::Conflict(format!("storage volume {} {why}", volume.name))),
+        None => Ok(volume),
+    }
+}
+
+/// Checks that this member has the volume.
+///
+/// # Errors
+/// Its owner is offline.
+pub fn here(call: &Call, volume: &Volume) -> Result<(), Error> {
+    let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
+    if volume.home == call.me() { Ok(()) } else { Err(lost_home(&call.view, volume).map_or_else(away, Error::from)) }
+}
+
+/// Returns the instance whose root volume the path names.
+///
+/// # Errors
+/// The pool has no root volume of such an instance.
+pub fn owner(call: &Call, place: &Place, kind: instance::Kind) -> Result<Instance, Error> {
+    let (pool, project) = (call.pool(&place.name)?, call.project()?);
+    let named = InstanceName::new(place.volume.as_str()).ok();
+    let found = named.and_then(|name| call.view.instance(&project, &name));
+    let is_here =
+        |i: &&Instance| i.spec.kind == kind && call.view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
+    found.filter(is_here).cloned().ok_or_else(|| Error::NotFound("Storage volume".into()))
+}
+
+/// Finds a snapshot by name.
+///
+/// # Errors
+/// The volume has no snapshot of that name.
+pub(crate) fn existing(call: &Call, volume: &Volume, name: &str) -> Result<VolumeSnapshot, Error> {
+    let mut all = call.view.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready());
+    let found = all.find(|snapshot| snapshot.name.as_str() == name);
+    let missing = || Error::NotFound(format!("Snapshot {name:?} of storage volume {:?}", volume.name.as_str()));
+    found.cloned().ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use basalt_model::volume::{CopyOf, Origin};
+    use basalt_model::{ClusterState, NodeId, Version, VolumeId, testing};
+
+    use super::*;
+
+    #[test]
+    fn a_volume_on_its_way_is_where_it_was() {
+        let source = testing::volume("default", "data");
+        let copy = CopyOf { source: source.id, point: None, snapshots: Vec::new(), moves: true };
+        let coming = Volume {
+            id: VolumeId(uuid::Uuid::from_u128(2)),
+            home: NodeId(2),
+            origin: Origin::Copy(Box::new(copy)),
+            stage: Stage::Pending,
+            ..source.clone()
+        };
+        let mut state = ClusterState::default();
+        for volume in [&source, &coming] {
+            let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+            state.members.insert(volume.home, testing::member(volume.home, &format!("node{}", volume.home.0)));
+            state.volume_names.insert(key, volume.id);
+            state.volumes.insert(volume.id, volume.clone());
+        }
+        let view = StateView::new(Version(1), Arc::new(state));
+        let found = |member| named(&view, (&source.pool, &source.project), "data", member).unwrap().id;
+        assert_eq!((found(None), found(Some("node2"))), (source.id, coming.id));
+    }
+}

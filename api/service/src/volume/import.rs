@@ -1,0 +1,117 @@
+//! `POST …/volumes/custom` with a backup file as its body: of Basalt, LXD or Incus. As for instances, nothing in it is
+//! trusted, and what this cluster does not know is left out.
+
+use basalt_model::keys::{self, volume};
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Content, DISK_SIZE, Origin, Volume, VolumeSnapshot};
+use basalt_model::{SnapshotId, StateView, Timestamp, snapshot};
+use basalt_port::backups::BackupFile;
+use basalt_port::clock;
+use basalt_types::backup_file::Index;
+
+use super::{config, edit, record};
+use crate::backup::progress::Arrived;
+use crate::backup::restore::{Record, Restore};
+use crate::backup::{moment, told};
+use crate::call::Call;
+use crate::error::Error;
+use crate::migration::snapshot_name;
+use crate::outcome::{self, Outcome};
+use crate::spec;
+
+pub async fn restore(call: Call, pool: &Pool, name: String, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
+    // As in Incus, whoever names the member may add a volume with the name of one on another member.
+    let (restore, warnings) = checked(&call, (pool, &name), file, call.target().is_some())?;
+    outcome::warned(restore.upload(call, arrived).await, warnings)
+}
+
+/// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
+pub(crate) fn checked(
+    call: &Call,
+    (pool, name): (&Pool, &str),
+    file: Box<dyn BackupFile>,
+    may_share_name: bool,
+) -> Result<(Restore, Vec<String>), Error> {
+    let (volume, snapshots, mut warnings) = record(call, pool, name, file.index())?;
+    if !may_share_name {
+        free_name(&call.view, &volume)?;
+    }
+    warnings.extend(edit::unlimited(call, &volume));
+    Ok((Restore { record: Record::Volume(Box::new(volume), snapshots), file }, warnings))
+}
+
+/// Refuses a name that a volume has on any member. Devices could mean either of the two.
+fn free_name(view: &StateView, volume: &Volume) -> Result<(), Error> {
+    let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
+    let member = view.members.get(&other.home).map_or("another member", |member| member.name.as_str());
+    Err(Error::Conflict(format!(
+        "Storage volume {:?} already exists on {member}: specify a new name, or rename or delete that volume \
+         first",
+        volume.name.as_str()
+    )))
+}
+
+/// Returns the records of the volume and its snapshots, and what was left out.
+pub(crate) fn record(
+    call: &Call,
+    pool: &Pool,
+    name: &str,
+    index: &Index,
+) -> Result<(Volume, Vec<VolumeSnapshot>, Vec<String>), Error> {
+    index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
+    let found = index.config.volume.as_ref().filter(|_| index.config.container.is_none());
+    let Some(found) = found else {
+        let why = "Backup file is missing required information: it contains an instance, not a storage volume. Import it \
+             with `basalt import FILE`";
+        return Err(Error::Refused(why.into()));
+    };
+    let content = match found.content_type.as_str() {
+        "" | "filesystem" => Content::Files,
+        "block" => Content::Block,
+        "iso" => Content::Iso,
+        other => return Err(Error::invalid("content_type", format!("{other:?} is not one of filesystem, block, iso"))),
+    };
+    let mut left_out = Vec::new();
+    let mut own = accepted(&call.view, &found.config, &mut left_out);
+    if content == Content::Block {
+        // The default of the pool may be smaller than that of the other server.
+        own.entry(volume::SIZE.to_string()).or_insert_with(|| DISK_SIZE.to_string());
+    }
+    let old_name = if found.name.is_empty() { &index.name } else { &found.name };
+    let name = if name.is_empty() { old_name.as_str() } else { name };
+    let config = config::new(&call.view, pool, content, own)?;
+    let made = record::record(call, (&pool.name, name), (content, Origin::External), config)?;
+    let volume = Volume { description: found.description.clone(), ..made };
+    let now = clock::now();
+    let mut snapshots = Vec::new();
+    for old in &index.snapshots {
+        let known = index.config.volume_snapshots.iter().find(|snapshot| snapshot.name == *old);
+        let created_at = known.map_or(now, |known| moment(&known.created_at));
+        let expires_at = known.and_then(|known| known.expires_at.as_deref());
+        snapshots.push(VolumeSnapshot {
+            id: SnapshotId(uuid::Uuid::now_v7()),
+            volume: volume.id,
+            name: snapshot_name(old)?,
+            description: known.map(|known| known.description.clone()).unwrap_or_default(),
+            config: accepted(&call.view, known.map_or(&found.config, |known| &known.config), &mut left_out),
+            created_at: if created_at == Timestamp::NEVER { now } else { created_at },
+            expires_at: expires_at.map_or(Timestamp::NEVER, moment),
+            stage: snapshot::Stage::Receiving,
+            size: 0,
+        });
+    }
+    Ok((volume, snapshots, told(left_out)))
+}
+
+/// Keeps the keys that all members accept.
+fn accepted(view: &StateView, foreign: &basalt_types::Map, left_out: &mut Vec<String>) -> basalt_types::Map {
+    let mut config = foreign.clone();
+    config.retain(|key, value| !value.is_empty() && keys::instance::VOLATILE.rest(key).is_none());
+    config.retain(|key, value| {
+        let wrong = spec::check(view, volume::TABLE, &[(key.clone(), value.clone())].into()).err();
+        let is_right = wrong.is_none();
+        left_out.extend(wrong.map(|why| why.to_string()));
+        is_right
+    });
+    config
+}

@@ -1,0 +1,206 @@
+//! Records for what another server sends. Clients copy the configuration into the request, so it is handled like that
+//! of a backup file: what this cluster does not have is omitted, with a warning.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use basalt_model::command::VolumeCommand;
+use basalt_model::keys::volume::SIZE;
+use basalt_model::pool::Pool;
+use basalt_model::snapshot::Stage;
+use basalt_model::volume::{Content, Volume, VolumeSnapshot, Work};
+use basalt_model::{ClusterState, Command, SnapshotId, Timestamp, VolumeId};
+use basalt_port::clock;
+use basalt_port::migration::{Incoming, Offered, PayloadKind};
+use basalt_types::backup_file::{Config, Index};
+use basalt_types::volume as wire;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::migration::receive::{self, Begun, Delivery};
+use crate::migration::{is_same, snapshot_name};
+use crate::operation::{Handle, New};
+use crate::volume::{copy, edit, import};
+use crate::volume_resource::{operation, url};
+use crate::wait;
+
+/// What a request asks for.
+pub(crate) struct Wanted {
+    /// The earlier copy that is brought up to date.
+    old: Option<Volume>,
+    content: Content,
+    pool: Pool,
+    volume: wire::Volume,
+    /// Without snapshots.
+    alone: bool,
+    exclude_older: bool,
+}
+
+/// A volume that waits for its content.
+pub(crate) struct Record {
+    volume: Volume,
+    /// Number of the refresh, if that is what it is.
+    job: Option<u64>,
+}
+
+/// Snapshots that are missing here.
+#[derive(Default)]
+struct Chosen {
+    /// As the other server calls them, oldest first.
+    names: Vec<String>,
+    /// Names and times that they get here.
+    records: Vec<VolumeSnapshot>,
+    warnings: Vec<String>,
+}
+
+impl Wanted {
+    pub(crate) fn of(old: Option<Volume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
+        let content = match (&old, body.content_type.as_str()) {
+            (Some(old), _) => old.content,
+            (None, "" | "filesystem") => Content::Files,
+            (None, "block") => Content::Block,
+            (None, "iso") => Content::Iso,
+            (None, other) => {
+                let why = format!("{other:?} is not one of filesystem, block, iso");
+                return Err(Error::invalid("content_type", why));
+            }
+        };
+        let volume = wire::Volume {
+            name: body.name,
+            description: body.description,
+            content_type: content.as_str().into(),
+            config: body.config,
+            ..wire::Volume::default()
+        };
+        let (alone, exclude_older) = (body.source.volume_only, body.source.refresh_exclude_older);
+        Ok(Wanted { old, content, pool: pool.clone(), volume, alone, exclude_older })
+    }
+
+    /// Returns the snapshots that are missing here. All that are here stay.
+    fn choose(&self, call: &Call, offered: Vec<Offered>) -> Result<Chosen, Error> {
+        let held = self.old.iter().flat_map(|old| call.view.snapshots_of_volume(old.id));
+        let held: Vec<&VolumeSnapshot> = held.filter(|held| held.holds_name()).collect();
+        let is_held = |one: &Offered| held.iter().any(|held| is_same(one, held.name.as_str(), held.created_at));
+        let (mut names, mut missing) = (BTreeMap::new(), Vec::new());
+        for one in offered.into_iter().filter(|one| !is_held(one)) {
+            let record = record(&one)?;
+            names.insert(record.id, one.name);
+            missing.push((record.id, record));
+        }
+        let warnings = copy::lacking(&mut missing, &held, self.exclude_older);
+        let names = missing.iter().filter_map(|(id, _)| names.remove(id)).collect();
+        Ok(Chosen { names, records: missing.into_iter().map(|(_, record)| record).collect(), warnings })
+    }
+
+    /// Returns the records of the volume and of the snapshots of these names, which `found` describes, and what was left out.
+    fn records(
+        &self,
+        call: &Call,
+        found: &Config,
+        names: Vec<String>,
+    ) -> Result<(Volume, Vec<VolumeSnapshot>, Vec<String>), Error> {
+        let mut volume = self.volume.clone();
+        let size = found.volume.as_ref().and_then(|volume| volume.config.get(SIZE.name()));
+        if let Some(size) = size.filter(|_| self.content != Content::Files) {
+            volume.config.entry(SIZE.to_string()).or_insert_with(|| size.clone());
+        }
+        let config =
+            Config { volume: Some(volume), volume_snapshots: found.volume_snapshots.clone(), ..Config::default() };
+        let index = Index { snapshots: names, config, ..Index::default() };
+        let (volume, mut snapshots, warnings) = import::record(call, &self.pool, "", &index)?;
+        let Some(old) = &self.old else { return Ok((volume, snapshots, warnings)) };
+        for snapshot in &mut snapshots {
+            snapshot.volume = old.id;
+        }
+        // It keeps its configuration.
+        Ok((old.clone(), snapshots, Vec::new()))
+    }
+
+    fn command(&self, volume: &Volume, snapshots: Vec<VolumeSnapshot>) -> VolumeCommand {
+        match &self.old {
+            Some(old) => VolumeCommand::Begin { id: old.id, work: Work::Receive, snapshots },
+            None => VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots },
+        }
+    }
+}
+
+#[async_trait]
+impl receive::Wanted for Wanted {
+    type Record = Record;
+
+    fn payload_kind(&self) -> PayloadKind {
+        super::payload_kind(self.content)
+    }
+
+    fn operation(&self, call: &Call) -> Result<New, Error> {
+        match &self.old {
+            Some(old) => Ok(operation(call, "Refreshing storage volume", old)),
+            None => {
+                let (volume, _, _) = self.records(call, &Config::default(), Vec::new())?;
+                Ok(operation(call, "Creating storage volume", &volume))
+            }
+        }
+    }
+
+    fn check(&self, call: &Call) -> Result<(), Error> {
+        let (volume, snapshots, _) = self.records(call, &Config::default(), Vec::new())?;
+        Ok(ClusterState::clone(&call.view).apply(&Command::Volume(self.command(&volume, snapshots)))?)
+    }
+
+    async fn begin(&self, call: &Call, incoming: &mut dyn Incoming) -> Result<Begun<Record>, Error> {
+        let offered = incoming.snapshots().to_vec();
+        let chosen = if self.alone { Chosen::default() } else { self.choose(call, offered)? };
+        let found = incoming.choose(&chosen.names, self.old.is_some()).await?;
+        let (volume, mut snapshots, mut warnings) = self.records(call, &found, chosen.names)?;
+        for (snapshot, chosen) in snapshots.iter_mut().zip(chosen.records) {
+            (snapshot.name, snapshot.created_at) = (chosen.name, chosen.created_at);
+        }
+        warnings.extend(chosen.warnings);
+        let ids = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        let command = self.command(&volume, snapshots);
+        let job = match &self.old {
+            Some(old) => Some(edit::begin_work(call, old, command).await?),
+            None => {
+                warnings.extend(edit::unlimited(call, &volume));
+                call.propose(Command::Volume(command)).await?;
+                None
+            }
+        };
+        Ok(Begun { volume: volume.id, record: Record { volume, job }, snapshots: ids, warnings })
+    }
+
+    async fn finish(call: &Call, record: Record, delivery: Delivery<'_>, handle: &Handle) -> Result<(), Error> {
+        let Record { volume, job } = record;
+        let event = match job {
+            Some(job) => {
+                let delivered = delivery.await;
+                // Even after a failure, nothing else can start until its owner has reported it.
+                let ended = wait::volume::ended(&call.tasks, volume.id, job).await;
+                delivered?;
+                ended?;
+                "storage-volume-updated"
+            }
+            None => {
+                wait::volume::filled(&call.tasks, volume.id, delivery, handle).await?;
+                "storage-volume-created"
+            }
+        };
+        call.happened(event, url(&volume), Some(&volume.project));
+        Ok(())
+    }
+}
+
+/// Returns what is known of a snapshot before the other server describes it.
+fn record(offered: &Offered) -> Result<VolumeSnapshot, Error> {
+    Ok(VolumeSnapshot {
+        id: SnapshotId(uuid::Uuid::now_v7()),
+        volume: VolumeId(uuid::Uuid::nil()),
+        name: snapshot_name(&offered.name)?,
+        description: String::new(),
+        config: Default::default(),
+        created_at: if offered.created_at == Timestamp::NEVER { clock::now() } else { offered.created_at },
+        expires_at: Timestamp::NEVER,
+        stage: Stage::Receiving,
+        size: 0,
+    })
+}

@@ -1,0 +1,48 @@
+//! Chooses the member that will own a volume. Instances need their volumes on the same member, so
+//! `restricted.cluster.groups` applies to both.
+
+use basalt_model::NodeId;
+use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Returns the owner of a new volume, unless it is this member: the one in `target=`, or else another one if the
+/// project may not use this one.
+///
+/// # Errors
+/// The project may not use the member in `target=`, or none that is online.
+pub fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
+    if call.who.from_member {
+        // It has chosen this one.
+        return Ok(None);
+    }
+    let target = call.other_target()?;
+    if call.target().is_some() {
+        permitted(call, target.unwrap_or_else(|| call.me()))?;
+        return Ok(target);
+    }
+    if is_open(call, call.me()) {
+        return Ok(None);
+    }
+    let mut others = call.view.members.keys().copied().filter(|node| call.view.online(*node) && is_open(call, *node));
+    let nobody = || Error::Refused(format!("{RESTRICTED_CLUSTER_GROUPS}: no member of these groups is online"));
+    others.next().map(Some).ok_or_else(nobody)
+}
+
+/// Checks that the caller may choose this member. As for instances, callers with full access may choose any.
+///
+/// # Errors
+/// The project may not use it.
+pub(crate) fn permitted(call: &Call, home: NodeId) -> Result<(), Error> {
+    if call.who.full() || is_open(call, home) {
+        Ok(())
+    } else {
+        Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")))
+    }
+}
+
+/// Whether the project of the request may use a member.
+fn is_open(call: &Call, node: NodeId) -> bool {
+    call.project().ok().is_none_or(|project| call.view.may_be_on(&project, node))
+}

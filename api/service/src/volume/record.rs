@@ -1,0 +1,38 @@
+//! The record of a new volume.
+
+use basalt_model::instance::Config;
+use basalt_model::volume::{Content, Job, Origin, Stage, Volume};
+use basalt_model::{Epoch, Generation, PoolName, VolumeId, VolumeName};
+use basalt_port::clock;
+
+use crate::call::Call;
+use crate::error::Error;
+
+/// Returns the record of a new volume on this member.
+///
+/// # Errors
+/// The name is not valid, or the project may have no volumes.
+pub(crate) fn record(
+    call: &Call,
+    (pool, name): (&PoolName, &str),
+    (content, origin): (Content, Origin),
+    config: Config,
+) -> Result<Volume, Error> {
+    Ok(Volume {
+        // Its beginning is the time, so volumes are listed in the order of their creation.
+        id: VolumeId(uuid::Uuid::now_v7()),
+        pool: pool.clone(),
+        project: call.volume_project()?,
+        name: VolumeName::new(name).map_err(|e| Error::invalid("name", e))?,
+        home: call.me(),
+        epoch: Epoch(1),
+        content,
+        origin,
+        description: String::new(),
+        config,
+        created_at: clock::now(),
+        generation: Generation(1),
+        stage: Stage::Pending,
+        job: Job::default(),
+    })
+}

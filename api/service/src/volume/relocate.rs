@@ -1,0 +1,94 @@
+//! `POST` of a volume: renames it, moves it to another pool, project or member, or sends it to another server. Devices that
+//! have the volume follow a move.
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::volume::{CopyOf, Job, Origin, Stage, Volume};
+use basalt_model::{Command, Epoch, Generation, NodeId, VolumeId, VolumeName};
+use basalt_types::volume::Change;
+use serde_json::Map;
+
+use super::{Place, copy, find, migrate, owner};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::outcome::{self, Outcome};
+use crate::volume_resource::{operation, url};
+use crate::wait;
+
+pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
+    let to = destination(&call, &body)?;
+    if to.is_none() && (body.migration || body.target.is_some()) {
+        return migrate::send(call, &place, body.target, body.volume_only).await;
+    }
+    let volume = match to {
+        // The volumes of a lone server are on "none".
+        Some(_) => find::custom_on(&call, &place, location(&body).filter(|member| *member != "none"))?,
+        None => find::custom(&call, &place)?,
+    };
+    let home = to.unwrap_or(volume.home);
+    let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.pool(&body.pool)?.name };
+    let project = if body.project.is_empty() { call.project()? } else { copy::visible(&call, &body.project)? };
+    // The request's own project may share the volumes of the default project.
+    let project = if project == call.project()? { volume.project.clone() } else { project };
+    let name = match body.name.as_str() {
+        "" => volume.name.clone(),
+        text => VolumeName::new(text).map_err(|e| Error::invalid("name", e))?,
+    };
+    if (&pool, &project, home) == (&volume.pool, &volume.project, volume.home) {
+        return rename(&call, volume, name).await;
+    }
+    let moved = Volume { home, pool, project, name, ..volume.clone() };
+    relocate(call, volume, moved).await
+}
+
+/// Returns where the volume is, if the request says so.
+fn location(body: &Change) -> Option<&str> {
+    body.source.as_ref().map(|source| source.location.as_str()).filter(|location| !location.is_empty())
+}
+
+/// Returns the destination member of a volume move: the one in `target=`, if the request specifies the volume's
+/// location. In any other request, `target=` is that location.
+fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
+    if !body.migration || body.target.is_some() || location(body).is_none() || call.target().is_none() {
+        return Ok(None);
+    }
+    let home = call.other_target()?.unwrap_or_else(|| call.me());
+    owner::permitted(call, home)?;
+    if call.view.online(home) {
+        Ok(Some(home))
+    } else {
+        Err(Error::Unavailable("the member in target= is offline".into()))
+    }
+}
+
+async fn rename(call: &Call, volume: Volume, name: VolumeName) -> Outcome {
+    call.propose(Command::Volume(VolumeCommand::Rename { id: volume.id, name: name.clone() })).await?;
+    let url = url(&Volume { name, ..volume.clone() });
+    call.happened("storage-volume-renamed", url.clone(), Some(&volume.project));
+    outcome::created(&url)
+}
+
+/// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as with stock servers.
+/// Nobody can write to the volume meanwhile.
+async fn relocate(call: Call, volume: Volume, moved: Volume) -> Outcome {
+    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    let id = VolumeId(uuid::Uuid::now_v7());
+    let (copy, snapshots) = copy::plan(volume.id, None, copy::copied(&call.view, &volume, id));
+    let moved = Volume {
+        id,
+        epoch: Epoch(1),
+        origin: Origin::Copy(Box::new(CopyOf { moves: true, ..copy })),
+        generation: Generation(1),
+        stage: Stage::Pending,
+        job: Job::default(),
+        ..moved
+    };
+    let (url, project) = (url(&moved), moved.project.clone());
+    let mut new = operation(&call, "Moving storage volume", &volume);
+    new.resources = vec![("storage_volumes", url.clone())];
+    call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved), snapshots })).await?;
+    call.start(new, |call, handle| async move {
+        wait::volume::made(&call.tasks, id, &handle).await?;
+        call.happened("storage-volume-renamed", url, Some(&project));
+        Ok(Map::new())
+    })
+}

@@ -1,0 +1,206 @@
+//! Snapshots of volumes. Those of root volumes belong to the instances: here they are only listed.
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::volume::{Volume, VolumeSnapshot};
+use basalt_model::{Command, SnapshotId, SnapshotName, Timestamp, keys, restriction, snapshot};
+use basalt_port::clock;
+use basalt_scheduler::snapshot_name;
+use basalt_types::volume as wire;
+use serde_json::Map;
+
+use super::find::{self, existing};
+use super::{Kind, Place, migrate};
+use crate::call::Call;
+use crate::error::{Error, refuse};
+use crate::operation::New;
+use crate::outcome::{self, Outcome, Shown};
+use crate::volume_resource::{operation, url};
+use crate::{etag, wait};
+
+/// Number of generated names to try if other requests take them first.
+const NAME_TRIES: usize = 20;
+
+fn snapshot_url(volume: &Volume, name: &SnapshotName) -> String {
+    format!("{}/snapshots/{name}", url(volume))
+}
+
+fn operation_of(call: &Call, description: &'static str, volume: &Volume, name: &SnapshotName) -> New {
+    let mut new = operation(call, description, volume);
+    new.resources.push(("storage_volume_snapshots", snapshot_url(volume, name)));
+    new
+}
+
+fn happened(call: &Call, action: &str, volume: &Volume, name: &SnapshotName) {
+    call.happened(action, snapshot_url(volume, name), Some(&volume.project));
+}
+
+/// Converts a snapshot for an answer about it alone. The time is never absent there.
+pub fn shown(volume: &Volume, snapshot: &VolumeSnapshot) -> wire::Snapshot {
+    wire::Snapshot {
+        name: snapshot.name.to_string(),
+        description: snapshot.description.clone(),
+        content_type: volume.content.as_str().into(),
+        config: snapshot.config.clone(),
+        created_at: clock::text(snapshot.created_at),
+        expires_at: Some(clock::text(snapshot.expires_at)),
+    }
+}
+
+/// Converts a snapshot of an instance.
+pub fn of_root(snapshot: &snapshot::Snapshot) -> wire::Snapshot {
+    wire::Snapshot {
+        name: snapshot.name.to_string(),
+        created_at: clock::text(snapshot.created_at),
+        expires_at: Some(clock::text(snapshot.expires_at)),
+        ..wire::Snapshot::default()
+    }
+}
+
+pub async fn get(call: Call, place: Place) -> Shown<wire::Snapshot> {
+    if let Kind::Root(kind) = place.kind()? {
+        let instance = find::owner(&call, &place, kind)?;
+        let name = SnapshotName::new(place.snapshot.as_str()).ok();
+        let found = name.and_then(|name| call.view.snapshot_named(instance.id, &name));
+        let found = found.ok_or_else(|| Error::NotFound(format!("Snapshot {:?}", place.snapshot)))?;
+        return outcome::shown(of_root(found));
+    }
+    let volume = find::custom(&call, &place)?;
+    let found = existing(&call, &volume, &place.snapshot)?;
+    outcome::tagged(shown(&volume, &found), &tag(&found))
+}
+
+/// Returns the ETag, which covers the fields that `PUT` may change.
+fn tag(snapshot: &VolumeSnapshot) -> String {
+    etag::of(&(&snapshot.name, &snapshot.description, snapshot.expires_at))
+}
+
+pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outcome {
+    let volume = find::custom(&call, &place)?;
+    let project = call.view.projects.get(&volume.project);
+    let key = &keys::project::RESTRICTED_SNAPSHOTS;
+    if project.is_some_and(|project| restriction::blocks(project, key)) {
+        let project = volume.project.as_str();
+        return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow snapshots")));
+    }
+    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    let at = clock::now();
+    let expires_at = match &body.expires_at {
+        Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
+        None => {
+            snapshot_name::expiry_for_volume(&volume, at).map_err(|e| Error::invalid("config.snapshots.expiry", e))?
+        }
+    };
+    let wanted = |name| VolumeSnapshot {
+        id: SnapshotId(uuid::Uuid::now_v7()),
+        volume: volume.id,
+        name,
+        description: body.description.clone(),
+        config: volume.config.clone(),
+        created_at: at,
+        expires_at,
+        stage: snapshot::Stage::Pending,
+        size: 0,
+    };
+    let taken = if body.name.is_empty() {
+        named(&call, &volume, at, wanted).await?
+    } else {
+        let taken = wanted(SnapshotName::new(body.name.as_str()).map_err(|e| Error::invalid("name", e))?);
+        propose(&call, &taken).await?;
+        taken
+    };
+    let new = operation_of(&call, "Creating storage volume snapshot", &volume, &taken.name);
+    call.start(new, |call, _| async move {
+        wait::volume::snapshot(&call.tasks, volume.id, taken.id).await?;
+        happened(&call, "storage-volume-snapshot-created", &volume, &taken.name);
+        Ok(Map::new())
+    })
+}
+
+async fn propose(call: &Call, wanted: &VolumeSnapshot) -> Result<(), Error> {
+    let add = VolumeCommand::AddSnapshot(Box::new(wanted.clone()));
+    call.propose(Command::Volume(add)).await.map(drop)
+}
+
+/// Proposes the snapshot under the next free name of `snapshots.pattern`.
+async fn named(
+    call: &Call,
+    volume: &Volume,
+    at: Timestamp,
+    wanted: impl Fn(SnapshotName) -> VolumeSnapshot,
+) -> Result<VolumeSnapshot, Error> {
+    for _ in 0..NAME_TRIES {
+        let view = call.tasks.cluster.linearizable().await?;
+        let name = snapshot_name::name_for_volume(&view, volume, at);
+        let wanted = wanted(name.map_err(|e| Error::invalid("config.snapshots.pattern", e))?);
+        match propose(call, &wanted).await {
+            Ok(()) => return Ok(wanted),
+            Err(Error::Conflict(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(Error::Unavailable("all generated snapshot names were already taken: specify a name".into()))
+}
+
+pub async fn put(call: Call, place: Place, body: wire::SnapshotPut) -> Outcome {
+    let body = wire::SnapshotPut {
+        description: Some(body.description.unwrap_or_default()),
+        expires_at: Some(body.expires_at.unwrap_or_default()),
+    };
+    update(call, &place, body).await
+}
+
+pub async fn patch(call: Call, place: Place, body: wire::SnapshotPut) -> Outcome {
+    update(call, &place, body).await
+}
+
+async fn update(call: Call, place: &Place, body: wire::SnapshotPut) -> Outcome {
+    let volume = find::custom(&call, place)?;
+    let found = existing(&call, &volume, &place.snapshot)?;
+    call.check_tag(|| tag(&found))?;
+    let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
+    let update = VolumeCommand::UpdateSnapshot {
+        volume: volume.id,
+        id: found.id,
+        name: found.name.clone(),
+        description: body.description.unwrap_or(found.description),
+        expires_at: expires_at.transpose()?.unwrap_or(found.expires_at),
+    };
+    call.propose(Command::Volume(update)).await?;
+    happened(&call, "storage-volume-snapshot-updated", &volume, &found.name);
+    outcome::done()
+}
+
+/// Renames a snapshot, or sends it to another server.
+pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Outcome {
+    if body.migration || body.target.is_some() {
+        return migrate::send(call, &place, body.target, true).await;
+    }
+    let volume = find::custom(&call, &place)?;
+    let found = existing(&call, &volume, &place.snapshot)?;
+    let name = SnapshotName::new(body.name).map_err(|e| Error::invalid("name", e))?;
+    let rename = VolumeCommand::UpdateSnapshot {
+        volume: volume.id,
+        id: found.id,
+        name: name.clone(),
+        description: found.description,
+        expires_at: found.expires_at,
+    };
+    call.propose(Command::Volume(rename)).await?;
+    happened(&call, "storage-volume-snapshot-renamed", &volume, &name);
+    let new = operation_of(&call, "Renaming storage volume snapshot", &volume, &name);
+    call.finished(new)
+}
+
+pub async fn delete(call: Call, place: Place) -> Outcome {
+    let volume = find::custom(&call, &place)?;
+    let found = existing(&call, &volume, &place.snapshot)?;
+    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    let delete = VolumeCommand::DeleteSnapshot { volume: volume.id, id: found.id };
+    call.propose(Command::Volume(delete)).await?;
+    let new = operation_of(&call, "Deleting storage volume snapshot", &volume, &found.name);
+    call.start(new, |call, _| async move {
+        wait::volume::snapshot_gone(&call.tasks, volume.id, found.id).await?;
+        happened(&call, "storage-volume-snapshot-deleted", &volume, &found.name);
+        Ok(Map::new())
+    })
+}

@@ -1,0 +1,61 @@
+//! `GET …/state`: the space that a volume takes.
+
+use basalt_model::volume::Content;
+use basalt_model::{NodeId, PoolName, VolumeId};
+use basalt_types::volume as wire;
+
+use super::{Kind, Place, find};
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::{self, Shown};
+
+/// What a request measures.
+struct Measured {
+    id: VolumeId,
+    home: Option<NodeId>,
+    pool: PoolName,
+    /// Size that the user has chosen.
+    size: Option<u64>,
+    /// Whether the pool may be unable to keep files within that size.
+    files: bool,
+}
+
+pub async fn get(mut call: Call, place: Place) -> Shown<wire::State> {
+    // It, or another one of its name, may just have been created or deleted through another member.
+    if measured(&call, &place).is_err() {
+        call.confirm().await?;
+    }
+    let Some(volume) = measured(&call, &place)? else { return outcome::shown(wire::State::default()) };
+    if let Some(home) = volume.home.filter(|home| *home != call.me() && call.view.online(*home)) {
+        return Err(Error::Elsewhere(home));
+    }
+    if volume.home != Some(call.me()) {
+        // Clients show everything else that they know.
+        return outcome::shown(wire::State::default());
+    }
+    let volumes = &call.ports.volumes;
+    let limit = volume.size.filter(|_| !volume.files || volumes.limits_files(&volume.pool));
+    let usage = volumes.usage(volume.id).await?;
+    let usage = usage.map(|usage| wire::Usage { used: usage.used, total: limit.or(usage.size).unwrap_or(0) });
+    outcome::shown(wire::State { usage })
+}
+
+/// Returns what the path names; `None` for an image, which nobody measures.
+fn measured(call: &Call, place: &Place) -> Result<Option<Measured>, Error> {
+    Ok(match place.kind()? {
+        Kind::Custom => {
+            let volume = find::custom(call, place)?;
+            let (size, files) = (volume.size(), volume.content == Content::Files);
+            Some(Measured { id: volume.id, home: Some(volume.home), pool: volume.pool, size, files })
+        }
+        Kind::Root(kind) => {
+            let instance = find::owner(call, place, kind)?;
+            let root = call.view.root_disk(&instance.project, &instance.spec);
+            let root = root.ok_or_else(|| Error::NotFound("Storage volume".into()))?;
+            let home = instance.placement.home().map(|(node, _)| node);
+            let files = kind == basalt_model::instance::Kind::Container;
+            Some(Measured { id: instance.id.into(), home, pool: root.pool, size: root.size, files })
+        }
+        Kind::Image => None,
+    })
+}

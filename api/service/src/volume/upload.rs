@@ -1,0 +1,79 @@
+//! Uploads of volumes. Bytes go directly to the pool; only the current chunk is held in memory.
+
+use basalt_model::command::VolumeCommand;
+use basalt_model::keys::volume::SIZE;
+use basalt_model::pool::Pool;
+use basalt_model::volume::{Content, Origin, Volume};
+use basalt_model::{ClusterState, Command};
+use basalt_port::volumes::VolumeUpload;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use serde_json::Map;
+
+use super::record;
+use crate::await_applied::to_the_end;
+use crate::call::Call;
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::volume_resource::{operation, url};
+use crate::wait;
+
+/// Bytes of an image after which its project is checked again.
+const CHECK: u64 = 64 << 20;
+
+/// Creates a volume from an ISO image of the `announced` length, which is 0 if it is unknown.
+pub async fn made<E>(
+    call: Call,
+    pool: &Pool,
+    name: &str,
+    announced: u64,
+    body: impl Stream<Item = Result<Bytes, E>> + Unpin,
+) -> Outcome {
+    let origin = (Content::Iso, Origin::External);
+    let mut volume = record::record(&call, (&pool.name, name), origin, Default::default())?;
+    let mut upload = call.ports.volumes.receive(&volume).await?;
+    receive(&call, &volume, announced, body, upload.as_mut()).await?;
+    let (length, content) = upload.finish().await?;
+    volume.config.insert(SIZE.to_string(), length.to_string());
+    let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
+    let new = operation(&call, "Creating storage volume", &volume);
+    let create = create_command(volume);
+    // Even if the client leaves now: the record must not stay without its content.
+    to_the_end(&call.clone(), async move {
+        call.propose(create).await?;
+        call.start(new, |call, handle| async move {
+            wait::volume::filled(&call.tasks, id, content.deliver(), &handle).await?;
+            call.happened("storage-volume-created", url, Some(&project));
+            Ok(Map::new())
+        })
+    })
+    .await
+}
+
+fn create_command(volume: Volume) -> Command {
+    Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() })
+}
+
+/// Receives an image as long as the cluster would take it: a project that may have little must not fill the pool of others.
+/// Not all clients announce its length.
+async fn receive<E>(
+    call: &Call,
+    volume: &Volume,
+    announced: u64,
+    mut body: impl Stream<Item = Result<Bytes, E>> + Unpin,
+    upload: &mut dyn VolumeUpload,
+) -> Result<(), Error> {
+    let (mut length, mut checked) = (0u64, 0u64);
+    while let Some(chunk) = body.next().await {
+        let chunk = chunk.map_err(|_| Error::invalid("body", "ended early"))?;
+        length += chunk.len() as u64;
+        if length > checked {
+            let mut sized = volume.clone();
+            sized.config.insert(SIZE.to_string(), length.max(announced).to_string());
+            ClusterState::clone(&call.latest()).apply(&create_command(sized))?;
+            checked = length + CHECK;
+        }
+        upload.write(chunk).await?;
+    }
+    if length == 0 { Err(Error::invalid("body", "is empty")) } else { Ok(()) }
+}

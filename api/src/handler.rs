@@ -1,0 +1,184 @@
+//! Turns a function into the handler of a route: parses its arguments, calls it, and renders its result.
+//!
+//! ```text
+//!  async fn put(call: Call, network: String, name: String, body: Put) -> Outcome
+//!               |           '-- path parameters, in order  '-- JSON      '-- Done, Shown, Listed, or a response
+//!               '-- `basalt_service::Call`; `HttpCall` for a function of this crate
+//! ```
+//! A function that returns [`Error::Elsewhere`] has changed nothing, and the request is forwarded to that member.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, Path, Request};
+use axum::response::Response;
+use basalt_service::filter::Filter;
+use basalt_service::outcome::Done;
+use basalt_service::volume::Place;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+
+use crate::api::Api;
+use crate::body::parse_json;
+use crate::call::HttpCall;
+use crate::error::Error;
+use crate::reply::{self, Reply};
+
+/// What the arguments of a function are parsed from.
+pub(crate) struct Input {
+    call: HttpCall,
+    /// Names and values of the path parameters that are left.
+    path: VecDeque<(String, String)>,
+    body: Bytes,
+}
+
+pub(crate) trait Argument: Sized {
+    const IS_BODY: bool = false;
+
+    fn parse(input: &mut Input) -> Result<Self, Error>;
+}
+
+impl Argument for String {
+    fn parse(input: &mut Input) -> Result<Self, Error> {
+        input
+            .path
+            .pop_front()
+            .map(|(_, value)| value)
+            .ok_or_else(|| Error::Internal("a path parameter is missing".into()))
+    }
+}
+
+impl Argument for Place {
+    fn parse(input: &mut Input) -> Result<Self, Error> {
+        let named = |wanted| input.path.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+        let [name, kind, volume, snapshot, backup] =
+            ["name", "kind", "volume", "snapshot", "backup"].map(|name| named(name).unwrap_or_default());
+        Ok(Place { name, kind, volume, snapshot, backup })
+    }
+}
+
+impl Argument for Filter {
+    fn parse(input: &mut Input) -> Result<Self, Error> {
+        Filter::parse(input.call.query("filter").unwrap_or_default())
+    }
+}
+
+macro_rules! bodies {
+    ($($module:ident::{$($name:ident),*}),*) => {$($(
+        impl Argument for basalt_types::$module::$name {
+            const IS_BODY: bool = true;
+
+            fn parse(input: &mut Input) -> Result<Self, Error> {
+                parse_json(&input.body)
+            }
+        }
+    )*)*};
+}
+
+bodies! {
+    acl::{Acl, Put}, address_set::{AddressSet, Put}, backup::{Post, Rename}, certificate::{Post, Put},
+    backup_target::{Post, RestorePost, RunPost, VerifyPost}, balance::{Balancer, BalancerPut, Forward, ForwardPut},
+    cluster::{Certificate, Group, GroupPut, MemberName, MemberPut, MemberStatePost, Put},
+    image::{Alias, AliasPut, ExportPost, Put}, image_metadata::{ImageMetadata, Patch},
+    instance::{BulkState, Put, Rebuild, Rename, SnapshotPost, SnapshotPut, StatePut}, network::{Post, Put, Rename},
+    peer::{Peer}, pool::{Post}, profile::{Profile, Put}, project::{Project}, warning::{Put},
+    volume::{Change, Put, SnapshotChange, SnapshotPost, SnapshotPut}, zone::{Record, RecordPut, Zone}
+}
+
+pub(crate) trait Render {
+    fn render(self, recursion: u8) -> Reply;
+}
+
+impl Render for Response {
+    fn render(self, _: u8) -> Reply {
+        Ok(self)
+    }
+}
+
+impl Render for Done {
+    fn render(self, _: u8) -> Reply {
+        reply::done(self)
+    }
+}
+
+impl<T: Serialize> Render for (T, Option<String>) {
+    fn render(self, _: u8) -> Reply {
+        match &self.1 {
+            Some(tag) => reply::sync_etag(self.0, tag),
+            None => reply::sync(self.0),
+        }
+    }
+}
+
+impl<T: Serialize> Render for Vec<(String, T)> {
+    fn render(self, recursion: u8) -> Reply {
+        let (urls, objects): (Vec<String>, Vec<T>) = self.into_iter().unzip();
+        if recursion == 0 { reply::sync(urls) } else { reply::sync(objects) }
+    }
+}
+
+type Running = Result<BoxFuture<'static, Reply>, Error>;
+
+/// A function with these types of `Arguments`.
+pub(crate) trait Handler<Arguments>: Send + Sync + 'static {
+    const READS_BODY: bool;
+
+    fn run(&self, input: Input) -> Running;
+}
+
+macro_rules! handlers {
+    ($(($($name:ident $Type:ident),*))*) => {$(
+        impl<F, Fut, C: From<HttpCall>, R: Render, $($Type: Argument),*> Handler<(C, $($Type),*)> for F
+        where
+            F: Fn(C, $($Type),*) -> Fut + Send + Sync + 'static,
+            Fut: Future<Output = Result<R, Error>> + Send + 'static,
+        {
+            const READS_BODY: bool = false $(|| $Type::IS_BODY)*;
+
+            fn run(&self, #[allow(unused_mut)] mut input: Input) -> Running {
+                $(let $name = $Type::parse(&mut input)?;)*
+                let recursion = input.call.recursion();
+                let result = self(input.call.into(), $($name),*);
+                Ok(Box::pin(result.map(move |result| result?.render(recursion))))
+            }
+        }
+    )*};
+}
+
+handlers!(() (a A) (a A, b B) (a A, b B, d D));
+
+/// A handler of any type. Axum generates several kilobytes of code for each type of handler that it is given.
+#[derive(Clone)]
+pub(crate) struct Erased {
+    run: Arc<dyn Fn(Input) -> Running + Send + Sync>,
+    reads_body: bool,
+}
+
+impl Erased {
+    pub(crate) fn new<H: Handler<T>, T>(handler: H) -> Self {
+        Erased { run: Arc::new(move |input| handler.run(input)), reads_body: H::READS_BODY }
+    }
+
+    async fn respond(&self, api: &Arc<Api>, request: Request) -> Reply {
+        let (mut parts, body) = request.into_parts();
+        let path = Path::<VecDeque<(String, String)>>::from_request_parts(&mut parts, &()).await;
+        let call = HttpCall::of(api, Request::from_parts(parts, body)).await?;
+        let (who, request) = (call.who.clone(), call.request.clone());
+        let Path(path) = path.map_err(|e| Error::invalid("path", e.body_text()))?;
+        let body = if self.reads_body { request.body().await? } else { Bytes::new() };
+        match (self.run)(Input { call, path, body })?.await {
+            Err(Error::Elsewhere(node)) => api.forwarder.send(&who, node, request.take()?).await,
+            reply => reply,
+        }
+    }
+}
+
+impl axum::handler::Handler<Erased, Arc<Api>> for Erased {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, api: Arc<Api>) -> Self::Future {
+        Box::pin(async move { reply::or_error(self.respond(&api, request).await) })
+    }
+}

@@ -1,0 +1,25 @@
+//! Rules that apply to a request before its handler runs.
+
+mod access;
+mod consistency;
+
+pub(crate) use access::{Access, Feature};
+pub(crate) use consistency::Consistency;
+
+/// Callers that are served before this host is part of a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WithoutCluster {
+    /// Only the stock client of Incus: see `crate::uninitialized`.
+    Refused,
+    /// Callers on the unix socket, for `init` and `join`.
+    UnixSocket,
+    Everybody,
+}
+
+/// Rules that apply to a request before its handler runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rules {
+    pub(crate) access: Access,
+    pub(crate) consistency: Consistency,
+    pub(crate) without_cluster: WithoutCluster,
+}

@@ -1,0 +1,93 @@
+//! Access rules of routes.
+
+use basalt_service::identity::{Identity, Trust};
+
+/// Kind of object that a project can own. Without the feature, a project shares the objects of the default project.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Feature {
+    Images,
+    /// Networks, with access control lists and address sets.
+    Networks,
+    Profiles,
+    /// Storage volumes that users create.
+    Volumes,
+}
+
+/// Callers that may use a route. Restricted clients, whose certificate is limited to some projects, see only objects in
+/// these projects. Handlers enforce this by finding objects through `Call::project`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// All callers, even without a certificate. The handler shows untrusted callers only public objects and those that
+    /// their secret unlocks.
+    Public,
+    /// Trusted clients and metrics certificates; all callers if `core.metrics_authentication` is off.
+    Metrics,
+    /// Trusted clients, including restricted ones.
+    Projects,
+    /// [`Access::Projects`], and untrusted callers with a secret, which the handler checks.
+    ProjectsOrSecret,
+    /// Unrestricted clients, and restricted ones if their project has the feature.
+    Owner(Feature),
+    /// Unrestricted clients.
+    Admin,
+    /// [`Access::Admin`], and untrusted callers with a token, which the handler checks.
+    AdminOrToken,
+}
+
+impl Access {
+    /// Whether a caller reaches the handler. [`Access::Owner`] also depends on the request's project, which
+    /// [`crate::call::HttpCall`] checks.
+    pub(crate) fn permits(self, who: &Identity, open_metrics: bool) -> bool {
+        match (&who.seen.access, self) {
+            (Trust::Full, _) | (_, Access::Public) => true,
+            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) => false,
+            (Trust::Projects(_), _) | (Trust::Metrics, Access::Metrics) => true,
+            (Trust::Untrusted, Access::Metrics) => open_metrics,
+            (Trust::Metrics | Trust::Untrusted, access) => {
+                matches!(access, Access::ProjectsOrSecret | Access::AdminOrToken)
+            }
+        }
+    }
+
+    /// Returns the name of the rule in the OpenAPI document.
+    #[cfg(test)]
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Access::Public => "public",
+            Access::Metrics => "metrics",
+            Access::Projects => "projects",
+            Access::ProjectsOrSecret => "projects-or-secret",
+            Access::Owner(Feature::Images) => "owner-of-images",
+            Access::Owner(Feature::Networks) => "owner-of-networks",
+            Access::Owner(Feature::Profiles) => "owner-of-profiles",
+            Access::Owner(Feature::Volumes) => "owner-of-volumes",
+            Access::Admin => "admin",
+            Access::AdminOrToken => "admin-or-token",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn callers_that_reach_a_handler() {
+        let callers = [Trust::Untrusted, Trust::Metrics, Trust::Projects(BTreeSet::new()), Trust::Full];
+        for (access, permitted) in [
+            (Access::Public, [true, true, true, true]),
+            (Access::Metrics, [false, true, true, true]),
+            (Access::Projects, [false, false, true, true]),
+            (Access::ProjectsOrSecret, [true, true, true, true]),
+            (Access::Owner(Feature::Images), [false, false, true, true]),
+            (Access::Admin, [false, false, false, true]),
+            (Access::AdminOrToken, [true, true, false, true]),
+        ] {
+            let found = callers.each_ref().map(|trust| access.permits(&Identity::with(trust.clone()), false));
+            assert_eq!(found, permitted, "{access:?}: untrusted, metrics, restricted, full");
+        }
+        assert!(Access::Metrics.permits(&Identity::with(Trust::Untrusted), true));
+    }
+}
