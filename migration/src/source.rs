@@ -45,7 +45,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, movin
 
 /// Kills a guest that another member takes over.
 async fn end(ctx: &Context, instance: &Instance) -> Pass {
-    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Pass::Done };
+    let Some(driver) = ctx.drivers.of(instance) else { return Pass::Done };
     match driver.stop(instance.id, StopMode { force: true, timeout_secs: None }).await {
         Ok(()) | Err(basalt_driver::Error::NotFound { .. }) => Pass::Done,
         Err(error) => Pass::Later(error.into()),
@@ -54,7 +54,7 @@ async fn end(ctx: &Context, instance: &Instance) -> Pass {
 
 /// Shuts the guest down, or kills it if that takes too long.
 async fn stop(ctx: &Context, view: &ClusterState, instance: &Instance) -> Result<(), StepError> {
-    let driver = ctx.drivers.get(&instance.spec.kind).ok_or("this member can no longer run it")?;
+    let driver = ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
     let key = keys::instance::BOOT_HOST_SHUTDOWN_TIMEOUT;
     let secs = key.read(view.config_value(&instance.project, &instance.spec, key.name()));
     let asked = StopMode { force: false, timeout_secs: Some(u32::try_from(secs.max(1)).unwrap_or(u32::MAX)) };

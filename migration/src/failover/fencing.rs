@@ -171,7 +171,7 @@ pub async fn hold(ctx: &Context, view: &StateView, instance: &Instance) -> Verdi
         return Verdict::Unbound;
     }
     let permission = ctx.leases.permission();
-    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Verdict::Unbound };
+    let Some(driver) = ctx.drivers.of(instance) else { return Verdict::Unbound };
     let killed = StopMode { force: true, timeout_secs: None };
     let stopped = match permission {
         Permission::Run(version) if view.version >= version => return Verdict::Leased,

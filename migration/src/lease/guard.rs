@@ -227,7 +227,7 @@ async fn carry_out(mut order: Order, mut orders: Orders, drivers: &Drivers) -> i
 
 /// Kills the guests, whether they run or not. One that does not die keeps no other one waiting.
 async fn kill(drivers: &Drivers, guests: &BTreeSet<InstanceId>) {
-    let all = drivers.values().flat_map(|driver| guests.iter().map(move |id| (driver, *id)));
+    let all = drivers.all().flat_map(|driver| guests.iter().map(move |id| (driver, *id)));
     let ends = all.map(|(driver, id)| async move {
         let killed = driver.stop(id, StopMode { force: true, timeout_secs: None });
         match timeout(ATTEMPT, killed).await {

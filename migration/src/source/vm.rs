@@ -60,7 +60,7 @@ fn leaving(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<
 }
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
-    ctx.drivers.get(&instance.spec.kind).ok_or_else(|| "this member can no longer run it".into())
+    ctx.drivers.of(instance).ok_or_else(|| "this member can no longer run it".into())
 }
 
 /// Describes a VM to the target.
@@ -80,7 +80,7 @@ pub async fn hardware(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Opt
     let ctx = agent.migration();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = leaving(&view, ctx, migration_id)?;
-    let Some(engine) = driver(ctx, &instance)?.migratable() else { return Ok(None) };
+    let Some(engine) = ctx.drivers.hardware(&instance) else { return Ok(None) };
     let state = agent.vm_state_directory(&view, &instance).await?;
     let version = HARDWARE_VERSION.of(&view.expanded_config(&instance.project, &instance.spec));
     Ok(engine.hardware(&state, version.as_deref()).await?)
@@ -246,7 +246,7 @@ fn advance(OutgoingId { id, target_epoch }: OutgoingId, stage: LiveStage) -> Com
 async fn stay(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let instance = view.instances.get(&id);
-    let driver = instance.and_then(|instance| ctx.drivers.get(&instance.spec.kind));
+    let driver = instance.and_then(|instance| ctx.drivers.of(instance));
     let Some(engine) = driver.and_then(|driver| driver.migratable()) else { return };
     for _ in 0..ATTEMPTS {
         match engine.stay(id).await {
@@ -302,7 +302,7 @@ pub async fn resume_all(ctx: &Context, view: &StateView) {
             && instance.phase() == Some(Phase::Running)
     };
     for instance in view.concerning(ctx.me).filter(runs) {
-        let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { continue };
+        let Some(driver) = ctx.drivers.of(instance) else { continue };
         let Ok(Some(guest)) = driver.inspect(instance.id).await else { continue };
         let is_left = match guest.state {
             State::Frozen => guest.failure.is_none(),

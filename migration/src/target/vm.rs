@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_driver::{InstanceDriver, Lines, Migratable};
+use basalt_driver::{Error, InstanceDriver, Lines, Migratable};
 use basalt_model::instance::{Instance, Move, Placement, Spec};
+use basalt_model::keys::instance::VM_ENGINE;
 use basalt_model::{InstanceId, NodeId};
 use basalt_step::StepError;
 
@@ -14,13 +15,12 @@ use crate::vm_transport::{Line, OutgoingId, written_volumes};
 /// How often to check that the source is still present.
 const LOOK: Duration = Duration::from_secs(5);
 
-fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
-    let driver = ctx.drivers.get(&instance.spec.kind);
-    driver.ok_or_else(|| StepError::Missing("this member cannot run virtual machines".into()))
+fn no_engine() -> StepError {
+    StepError::Missing("this member cannot run virtual machines".into())
 }
 
-fn migratable<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a dyn Migratable, StepError> {
-    driver(ctx, instance)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
+fn migratable(driver: Option<&Arc<dyn InstanceDriver>>) -> Result<&dyn Migratable, StepError> {
+    driver.ok_or_else(no_engine)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
 }
 
 fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
@@ -35,7 +35,9 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &
     let asked = ctx.vms.hardware(moving.from, migration_id(instance, moving));
     let late = |_| Err(StepError::PeerGone("the source member is not responding".into()));
     match tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late) {
-        Ok(Some(hardware)) => Ok(migratable(ctx, instance)?.check_hardware(&hardware).await?),
+        Ok(Some(hardware)) => {
+            Ok(ctx.drivers.hardware(instance).ok_or_else(no_engine)?.check_hardware(&hardware).await?)
+        }
         Ok(None) => Ok(()),
         // It is checked again when the VM starts, and an owner that cannot answer cannot send either.
         Err(why) => {
@@ -52,18 +54,17 @@ pub(super) async fn described(ctx: &Context, instance: &Instance, moving: &Move)
         return Err(StepError::Refused(why));
     }
     let description = ctx.vms.describe(moving.from, migration_id(instance, moving)).await?;
-    migratable(ctx, instance)?.check(&description).await?;
+    migratable(ctx.drivers.describing(&description))?.check(&description).await?;
     Ok(description)
 }
 
 /// Removes a VM that waited for its memory when this member's agent was killed.
 pub(super) async fn discard(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
-    let driver = driver(ctx, instance)?;
-    match driver.inspect(instance.id).await? {
+    match ctx.drivers.of(instance).ok_or_else(no_engine)?.inspect(instance.id).await? {
         Some(found) if found.epoch > moving.target_epoch => {
             Err("this member has a newer copy of it and keeps that copy".into())
         }
-        Some(_) => Ok(driver.destroy(instance.id).await?),
+        Some(_) => Ok(ctx.drivers.destroy(instance.id).await?),
         None => Ok(()),
     }
 }
@@ -90,7 +91,13 @@ pub(super) async fn take_over(
     }
     let here = Instance { placement, spec, project: plan.project.clone(), name: plan.name.clone(), ..instance.clone() };
     let spec = Arc::clone(agent).prepare_guest(view, &here).await?;
-    let engine = migratable(ctx, instance)?;
+    let source_driver = ctx.drivers.describing(&description);
+    if source_driver.is_some_and(|driver| driver.engine() != spec.engine()) {
+        return Err(
+            Error::Unsupported(format!("{VM_ENGINE} has changed since it was started: restart it first")).into()
+        );
+    }
+    let engine = migratable(source_driver)?;
     engine.expect(&spec, &description).await?;
     let open = |line| ctx.vms.open(moving.from, migration_id(instance, moving), line);
     let gone = |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
@@ -121,7 +128,7 @@ async fn lost(ctx: &Context, member: NodeId) {
 pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return };
-    let kept: Result<(), StepError> = async { Ok(migratable(ctx, instance)?.keep_packets(id).await?) }.await;
+    let kept: Result<(), StepError> = async { Ok(migratable(ctx.drivers.of(instance))?.keep_packets(id).await?) }.await;
     if let Err(why) = kept {
         tracing::warn!(instance = %instance.name, %why, "packets for the VM are lost until it resumes");
     }
@@ -129,5 +136,5 @@ pub(super) async fn keep_packets(ctx: &Context, id: InstanceId) {
 
 /// Ensures that the VM has been received completely and is on disk. The source has reported that it sent everything.
 pub(super) async fn settle(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
-    Ok(migratable(ctx, instance)?.settle(instance.id).await?)
+    Ok(migratable(ctx.drivers.of(instance))?.settle(instance.id).await?)
 }

@@ -136,7 +136,7 @@ impl Agent {
     /// Runs until shutdown.
     pub async fn run(self: Arc<Self>) {
         let (wakes, mut woken) = mpsc::channel(1024);
-        for driver in self.ctx.drivers.values() {
+        for driver in self.ctx.drivers.all() {
             self.pump(driver, wakes.clone());
         }
         let shutdown = self.ctx.supervisor.shutdown().clone();

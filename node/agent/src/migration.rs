@@ -88,8 +88,7 @@ impl basalt_migration::Agent for Agent {
             ctx.networks.ready_for(ctx, view, instance).await?;
         }
         let spec = spec::build(&self, view, instance, &wanted, Purpose::Start).await?;
-        let missing = || StepError::Missing("this member cannot run virtual machines".into());
-        ctx.drivers.get(&instance.spec.kind).ok_or_else(missing)?.prepare(&spec).await?;
+        ctx.drivers.prepare(&spec).await?;
         if let Some(overlay) = &ctx.overlay {
             overlay.bind(view, instance).await?;
         }

@@ -62,7 +62,7 @@ fn directory(ctx: &Context) -> PathBuf {
 
 /// Pauses a VM. Returns whether it must be resumed.
 async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
-    let Some(driver) = ctx.drivers.get(&vm.spec.kind) else { return Ok(false) };
+    let Some(driver) = ctx.drivers.of(vm) else { return Ok(false) };
     if driver.inspect(vm.id).await?.is_none_or(|guest| guest.state != State::Running) {
         return Ok(false);
     }
@@ -82,7 +82,7 @@ async fn resume(ctx: &Context, id: InstanceId) {
     let is_ours =
         |vm: &&Instance| vm.placement.is_tended() && vm.placement.home().is_some_and(|(home, _)| home == ctx.me);
     let vm = view.instances.get(&id).filter(is_ours).filter(|vm| vm.run.intent != Intent::Frozen);
-    if let Some(driver) = vm.and_then(|vm| ctx.drivers.get(&vm.spec.kind))
+    if let Some(driver) = vm.and_then(|vm| ctx.drivers.of(vm))
         && let Err(error) = driver.resume(id).await
         && !matches!(error, Error::NotRunning { .. } | Error::NotFound { .. })
     {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use basalt_model::device::{self, DiskIo, DiskLimits, FileKind, Ipvlan, MountOptions, NicBus, Passthrough, Vlans};
 use basalt_model::hardware::Nodes;
 use basalt_model::id_map::HostIds;
+use basalt_model::instance::Engine;
 use basalt_model::{Epoch, Generation, InstanceId, Mac, Timestamp};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -338,6 +339,15 @@ pub struct GuestSpec {
 }
 
 impl GuestSpec {
+    /// The engine that the configuration asks for.
+    pub fn engine(&self) -> Engine {
+        match &self.guest {
+            Guest::Container(_) => Engine::Lxc,
+            Guest::Vm(vm) if vm.micro.is_some() => Engine::Vmm,
+            Guest::Vm(_) => Engine::Qemu,
+        }
+    }
+
     /// Settings of a container.
     ///
     /// # Errors

@@ -19,6 +19,7 @@
 
 pub mod access;
 pub mod calls;
+mod drivers;
 pub mod error;
 pub mod fake;
 pub mod guest;
@@ -32,6 +33,7 @@ pub use basalt_model::device::MountOptions;
 
 pub use access::{ByteStream, ExecRequest, GuestAccess, GuestFiles, GuestIo, GuestProcess, GuestScreen, Quiesced};
 pub use calls::{Call, GuestCalls};
+pub use drivers::Drivers;
 pub use error::Error;
 pub use guest::{
     Attachment, Container, DeviceFile, Disk, DiskUsage, Event, FileSystemUsage, FirmwareKind, Guest, GuestSpec,
@@ -41,22 +43,21 @@ pub use guest::{
 pub use migrate::{Lines, Migratable, Sending};
 pub use stateful::Stateful;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use basalt_model::InstanceId;
-use basalt_model::instance::{Engine, Kind, StopMode};
+use basalt_model::instance::{Engine, StopMode};
 use tokio::sync::mpsc;
-
-/// What runs each kind of guest on this host.
-pub type Drivers = BTreeMap<Kind, Arc<dyn InstanceDriver>>;
 
 /// Life cycle of the guests that one engine runs on this host.
 #[async_trait]
 pub trait InstanceDriver: Send + Sync + std::fmt::Debug {
     /// The engine behind this driver.
     fn engine(&self) -> Engine;
+
+    /// Whether the guest has a runtime directory of this engine. Only asked of engines that share a kind of guest.
+    fn has(&self, _id: InstanceId) -> bool {
+        false
+    }
 
     /// Checks what the host offers this engine. What is missing is part of the answer, never an error.
     async fn probe(&self) -> Probe;

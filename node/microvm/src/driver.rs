@@ -23,15 +23,15 @@ use basalt_driver::host::{
     InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, find_program, stamps, step,
 };
 use basalt_driver::{
-    DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver,
-    Links, Migratable, Probe, State, Stateful, Usage,
+    DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Links,
+    Migratable, Probe, State, Stateful, Usage,
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::microvm::REMEDY;
 use basalt_runtime::Invocation;
+use basalt_vm::Options;
 use basalt_vm::process::{kill, process_of, steal};
-use basalt_vm::{Options, VmEngine};
 use basalt_vmm::protocol::{self, Counters, Request};
 use tokio::sync::{OnceCell, mpsc};
 
@@ -123,14 +123,12 @@ impl MicroDriver {
     }
 }
 
-impl VmEngine for MicroDriver {
+#[async_trait]
+impl InstanceDriver for MicroDriver {
     fn has(&self, id: InstanceId) -> bool {
         self.host.directory(id).path().exists()
     }
-}
 
-#[async_trait]
-impl InstanceDriver for MicroDriver {
     fn engine(&self) -> Engine {
         Engine::Vmm
     }
@@ -246,10 +244,6 @@ impl InstanceDriver for MicroDriver {
     }
 
     fn files(&self) -> Option<&dyn GuestFiles> {
-        Some(self)
-    }
-
-    fn screens(&self) -> Option<&dyn GuestScreen> {
         Some(self)
     }
 

@@ -43,7 +43,7 @@ use basalt_driver::{
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
 use basalt_runtime::{CommandRunner, Task, chain, spawn};
-use basalt_vm::{Options, VmEngine, console};
+use basalt_vm::{Options, console};
 use tokio::sync::{OnceCell, mpsc};
 
 use self::vm_record::VmRecord;
@@ -244,14 +244,12 @@ async fn rotate(root: PathBuf) {
     }
 }
 
-impl VmEngine for QemuDriver {
+#[async_trait]
+impl InstanceDriver for QemuDriver {
     fn has(&self, id: InstanceId) -> bool {
         self.directory(id).path().exists()
     }
-}
 
-#[async_trait]
-impl InstanceDriver for QemuDriver {
     fn engine(&self) -> Engine {
         Engine::Qemu
     }

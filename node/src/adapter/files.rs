@@ -66,7 +66,7 @@ impl FileServers for Agents {
         };
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
-        let files = self.drivers.get(&instance.spec.kind).and_then(|driver| driver.files());
+        let files = self.drivers.of(instance).and_then(|driver| driver.files());
         let files =
             files.ok_or_else(|| PortError::Invalid("this kind of instance does not support file access".into()))?;
         Ok(Box::new(files.sftp(id).await.map_err(guests::error)?))

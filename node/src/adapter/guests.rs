@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
-use basalt_model::instance::ScreenProtocol;
+use basalt_model::instance::{Engine, ScreenProtocol};
+use basalt_model::microvm::REMEDY;
 use basalt_model::{Cluster, InstanceId};
 use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
 use basalt_step::user_error::{answer, own_paths, plain};
@@ -21,7 +22,7 @@ impl NodeGuests {
     fn driver(&self, id: InstanceId) -> Result<Option<&dyn InstanceDriver>, PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
-        Ok(self.drivers.get(&instance.spec.kind).map(|driver| &**driver))
+        Ok(self.drivers.of(instance).map(|driver| &**driver))
     }
 
     fn access(&self, id: InstanceId) -> Result<&dyn GuestAccess, PortError> {
@@ -30,9 +31,12 @@ impl NodeGuests {
     }
 
     fn screens(&self, id: InstanceId) -> Result<&dyn GuestScreen, PortError> {
-        let screens = self.driver(id)?.and_then(|driver| driver.screens());
-        screens.ok_or_else(|| {
-            PortError::Invalid("containers have no graphical console; use the text console (type=console)".into())
+        let driver = self.driver(id)?;
+        driver.and_then(|driver| driver.screens()).ok_or_else(|| {
+            PortError::Invalid(match driver.map(|driver| driver.engine()) {
+                Some(Engine::Vmm) => format!("a microVM has no screen, only its text console: {REMEDY}"),
+                Some(_) | None => "containers have no graphical console; use the text console (type=console)".into(),
+            })
         })
     }
 }

@@ -149,7 +149,7 @@ impl Search {
     }
 
     async fn running(&self, id: VolumeId) -> Option<u64> {
-        for driver in self.drivers.values() {
+        for driver in self.drivers.all() {
             if let Ok(Some(guest)) = driver.inspect(InstanceId(id.0)).await
                 && guest.state != State::Stopped
             {

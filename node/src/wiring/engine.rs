@@ -1,6 +1,5 @@
 //! Drivers that run guests on this host, and the host's abilities.
 
-use basalt_runtime::host_info::HostInfo;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,21 +11,21 @@ use basalt_driver::{Drivers, InstanceDriver, Probe};
 use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_microvm::MicroDriver;
 use basalt_migration::lease::guard;
-use basalt_model::instance::{self, Kind};
+use basalt_model::instance;
 use basalt_ovn::session::Remote;
 use basalt_ovn::vswitch::Switch;
 use basalt_port::HostFacts;
 use basalt_qemu::QemuDriver;
+use basalt_runtime::host_info::HostInfo;
 use basalt_runtime::{CommandRunner, HostRunner, Supervisor};
-use basalt_vm::{Engines, Options};
+use basalt_vm::Options;
 
 use crate::announce::{Abilities, soft_limits};
 use crate::config::{Config, Engine, Raw};
 
 pub(super) struct Built {
     pub(super) drivers: Drivers,
-    /// Each engine by itself: virtual machines have two.
-    engines: Vec<Arc<dyn InstanceDriver>>,
+
     /// Whether guests use network interfaces of this host.
     pub(super) host_network: bool,
     pub(super) boot: HostBoot,
@@ -34,7 +33,7 @@ pub(super) struct Built {
 
 /// Builds the drivers of the configured engine.
 pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor: &Supervisor) -> anyhow::Result<Built> {
-    let (drivers, engines, boot) = match config.engine {
+    let (drivers, boot) = match config.engine {
         Engine::Lxc => {
             let (state_dir, cgroup_prefix) = (config.state_dir.clone(), config.cgroup_prefix.clone());
             let options = Options { state_dir, cgroup_prefix, runner, supervisor: supervisor.clone() };
@@ -44,19 +43,17 @@ pub(super) fn build(config: &Config, runner: Arc<dyn CommandRunner>, supervisor:
             let qemu =
                 Arc::new(QemuDriver::new(options.clone()).context("virtual machines cannot be run on this host")?);
             let micro = Arc::new(MicroDriver::new(options).context("microVMs cannot be run on this host")?);
-            let vms = Arc::new(Engines::new(qemu.clone(), micro.clone()));
-            let drivers = Drivers::from([(Kind::Container, lxc.clone()), (Kind::VirtualMachine, vms)]);
-            (drivers, vec![lxc, qemu, micro], boot_id()?)
+            (Drivers::new([lxc, qemu, micro]), boot_id()?)
         }
         Engine::Fake => {
             let host = FakeHost::in_directory(config.state_dir.join("fake")).context("the fake engine's directory")?;
             let boot = host.boot()?.to_string();
             let fake: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(host));
-            (Drivers::from([(Kind::Container, fake.clone())]), vec![fake], boot)
+            (Drivers::new([fake]), boot)
         }
     };
     let boot = HostBoot { id: boot, file: config.state_dir.join("boot.json") };
-    Ok(Built { drivers, engines, host_network: config.engine == Engine::Lxc, boot })
+    Ok(Built { drivers, host_network: config.engine == Engine::Lxc, boot })
 }
 
 /// What a process needs to find the guests of this node: see [`guarded`].
@@ -97,7 +94,7 @@ pub(super) async fn abilities(
 ) -> (Abilities, HostFacts) {
     let storage_drivers = storage(runner, config.engine).await;
     let mut probes = BTreeMap::new();
-    for driver in &engine.engines {
+    for driver in engine.drivers.all() {
         let probe = driver.probe().await;
         for lack in &probe.missing {
             tracing::warn!("{lack}");

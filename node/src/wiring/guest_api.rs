@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_api::{Api, guest};
-use basalt_driver::{Call, InstanceDriver};
+use basalt_driver::{Call, Drivers, InstanceDriver};
 use basalt_model::instance::{Intent, Kind};
 use basalt_model::{Cluster, InstanceId};
 use basalt_service::Spawner;
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Answers the calls of all guests until shutdown, also of those that already run.
 pub(super) fn answer(api: &Arc<Api>, services: &Services) {
     let spawner = &services.tasks.spawner;
-    for driver in services.drivers.values() {
+    for driver in services.drivers.all() {
         let Some(mut calls) = driver.guest_calls().and_then(|guests| guests.calls()) else { continue };
         let (api, driver, each) = (Arc::clone(api), Arc::clone(driver), spawner.clone());
         spawner.spawn("calls of guests", async move {
@@ -30,10 +30,8 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
             }
         });
     }
-    if let Some(driver) = services.drivers.get(&Kind::VirtualMachine) {
-        let telling = tell_vms(Arc::clone(&services.cluster), Arc::clone(driver), spawner.clone());
-        spawner.spawn("events for virtual machines", telling);
-    }
+    let telling = tell_vms(Arc::clone(&services.cluster), services.drivers.clone(), spawner.clone());
+    spawner.spawn("events for virtual machines", telling);
 }
 
 async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream, place }: Call) {
@@ -46,7 +44,7 @@ async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream
 }
 
 /// Notifies this member's VMs when their keys or devices change: only their agents know the listeners.
-async fn tell_vms(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver>, spawner: Spawner) {
+async fn tell_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
     loop {
@@ -55,8 +53,10 @@ async fn tell_vms(cluster: Arc<dyn Cluster>, driver: Arc<dyn InstanceDriver>, sp
         let next: BTreeMap<_, _> = running.filter_map(|own| Some((own.id, guest::Seen::of(&view, own)?))).collect();
         for (id, now) in &next {
             let events = seen.get(id).map(|before| before.changes(now)).unwrap_or_default();
-            if !events.is_empty() {
-                spawner.spawn("events for a virtual machine", tell(Arc::clone(&driver), *id, events));
+            if !events.is_empty()
+                && let Some(driver) = view.instances.get(id).and_then(|vm| drivers.of(vm))
+            {
+                spawner.spawn("events for a virtual machine", tell(Arc::clone(driver), *id, events));
             }
         }
         seen = next;

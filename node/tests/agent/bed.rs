@@ -14,7 +14,7 @@ use basalt_migration::lease::guard::{self, Guard};
 use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
-use basalt_model::instance::{Engine, Intent, Kind, Phase, StopMode};
+use basalt_model::instance::{Engine, Intent, Phase, StopMode};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::pool::PoolKind;
 use basalt_model::snapshot::Stage;
@@ -145,7 +145,7 @@ impl Node {
         let vms = FakeDriver::of_engine(self.vms.clone(), Engine::Qemu);
         let (stays, steps) = (self.stays.clone(), self.steps.clone());
         let vms: Arc<dyn InstanceDriver> = Arc::new(Vms { driver: vms, stays, steps });
-        let drivers = BTreeMap::from([(Kind::Container, driver), (Kind::VirtualMachine, vms)]);
+        let drivers = basalt_driver::Drivers::new([driver, vms]);
         let volume_sender = Arc::new(VolumeSender {
             cluster: self.cluster.clone(),
             pools: pools.clone(),

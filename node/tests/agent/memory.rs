@@ -1,6 +1,5 @@
 //! Saved memory of virtual machines.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_agent::instance::shutdown::stop_guests;
@@ -112,7 +111,7 @@ async fn vms_go_on_after_their_host_has_booted() {
     let id = vm(&node).await;
     node.kill_agent();
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::of_engine(node.vms.clone(), Engine::Qemu));
-    let drivers: Drivers = BTreeMap::from([(Kind::VirtualMachine, driver)]);
+    let drivers = Drivers::new([driver]);
     stop_guests(&drivers, &node.cluster.view()).await;
     assert_eq!((node.vms.running().unwrap(), node.vms.calls(id, Op::Save).unwrap()), (0, 1));
     node.vms.reboot().unwrap();

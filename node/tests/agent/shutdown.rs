@@ -1,6 +1,5 @@
 //! Shutdown of the host, as opposed to a restart of the agent.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use basalt_agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, st
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
-use basalt_model::instance::{Instance, Intent, Kind};
+use basalt_model::instance::{Instance, Intent};
 use basalt_model::testing::{self, map};
 use basalt_model::{Cluster, Command, Epoch, InstanceId};
 use basalt_runtime::{Answer, ScriptedRunner};
@@ -83,7 +82,7 @@ async fn guests_stop_in_order_and_run_again_after_the_boot() {
 
     node.kill_agent();
     let driver: Arc<dyn InstanceDriver> = Arc::new(FakeDriver::new(node.host.clone()));
-    let drivers: Drivers = BTreeMap::from([(Kind::Container, driver)]);
+    let drivers = Drivers::new([driver]);
     let view = node.cluster.view();
     let ((), order) = tokio::join!(stop_guests(&drivers, &view), stops(&node));
     assert_eq!(order, [stubborn, late, early]);

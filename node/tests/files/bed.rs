@@ -16,7 +16,7 @@ use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_migration::lease::guard::{self, Guard};
 use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand};
-use basalt_model::instance::{Instance, Intent, Kind, Phase, StopMode};
+use basalt_model::instance::{Instance, Intent, Phase, StopMode};
 use basalt_model::{
     Cluster, Command, Epoch, InstanceId, MemberName, NodeId, PoolName, StateView, Timestamp, testing as records,
 };
@@ -154,7 +154,7 @@ impl Bed {
         let member = MemberName::new("node1").unwrap();
         let host = StorageHost { state_dir: dir.path().to_owned(), runner: runner.clone(), member };
         let pools = Arc::new(Pools::new(host));
-        let drivers = BTreeMap::from([(Kind::Container, driver.clone())]);
+        let drivers = basalt_driver::Drivers::new([driver.clone()]);
         let files = NodeFiles { cluster: cluster.clone(), drivers: drivers.clone(), pools: pools.clone() };
         let shutdown = Shutdown::new();
         let supervisor = Supervisor::new(shutdown.clone());

@@ -1,15 +1,15 @@
-//! What both engines of virtual machines have, and the choice between them.
+//! What both engines of virtual machines have.
 //!
 //! ```text
-//!   node agent --> Engines --+--> qemu  --.     the agent in the guest, and the share that it starts from     agent, share
-//!                            '--> micro --+-->  the engine's process and its serial port           launch, process, console
-//!                                               taps, and names of disks                                      tap, disk
+//!   qemu  --.     the agent in the guest, and the share that it starts from     agent, share
+//!   micro --+-->  the engine's process and its serial port                      launch, process, console
+//!                 taps, and names of disks                                      tap, disk
 //! ```
 
 pub mod agent;
 pub mod console;
 pub mod disk;
-mod engines;
+
 pub mod launch;
 pub mod process;
 pub mod share;
@@ -19,8 +19,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use basalt_runtime::{CommandRunner, Supervisor};
-
-pub use engines::{Engines, VmEngine};
 
 /// Settings of an engine on its node.
 #[derive(Debug, Clone)]

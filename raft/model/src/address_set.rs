@@ -8,17 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Held, Scope, Section};
 use crate::generation::Expect;
-use crate::id::{text_name, worded};
 use crate::keys::{self, InvalidKey};
 use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
-use crate::{ClusterState, Generation, InProject, ProjectName, Rejected};
+use crate::{ClusterState, Generation, InProject, ProjectName, Rejected, SetName};
 
 const WHAT: &str = "network address set";
-
-text_name!(
-    /// An address set's name.
-    SetName, "network address set name", worded
-);
 
 /// Key of an address set.
 pub type SetKey = InProject<SetName>;

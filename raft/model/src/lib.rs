@@ -4,8 +4,8 @@
 //!   Command --apply--> ClusterState --view--> state for controllers, agents and the API
 //! ```
 //!
-//! **Purpose.** Defines in one place what the cluster *is*: typed ids, validated names, records, the commands that
-//! change them and the queries on them. No tokio, no disk, no network.
+//! **Purpose.** Defines in one place what the cluster *is*: its records, the commands that change them and the
+//! queries on them, in terms of the ids, names and keys of `basalt_schema`. No tokio, no disk, no network.
 //!
 //! **Invariants.** [`ClusterState::apply`] is a pure function of the state and the command: no clock, no randomness, no
 //! environment, no hash order. It validates and never chooses: ids, placement, addresses and timestamps are part of the
@@ -17,7 +17,6 @@
 pub mod acl;
 pub mod address_set;
 pub mod apply;
-pub mod architecture;
 pub mod backup;
 pub mod backup_target;
 pub mod change;
@@ -28,22 +27,13 @@ pub mod decision;
 pub mod device;
 pub mod evacuation;
 pub mod failover;
-pub mod generation;
-pub mod hardware;
-pub mod id;
-pub mod id_map;
 pub mod identity;
 pub mod image;
 pub mod in_project;
 pub mod instance;
 pub mod invariant;
-pub mod keys;
-pub mod kind;
-pub mod level;
-pub mod limit;
 pub mod member;
 pub mod microvm;
-pub mod mount;
 pub mod network;
 pub mod pool;
 pub mod port;
@@ -52,7 +42,6 @@ pub mod project;
 pub mod quota;
 pub mod rejected;
 pub mod restriction;
-pub mod schedule;
 pub mod secrets;
 pub mod snapshot;
 mod standby;
@@ -65,13 +54,14 @@ pub mod vm_rules;
 pub mod volume;
 pub mod warning;
 
-pub use address_set::{SetKey, SetName};
+pub use address_set::SetKey;
 pub use apply::Applied;
+pub use basalt_schema::{architecture, generation, hardware, id, id_map, keys, kind, level, limit, mount, schedule};
 pub use command::Command;
 pub use generation::{Epoch, Generation, Timestamp, Version};
 pub use id::{
     AclName, AliasName, BackupName, BackupTargetName, Fingerprint, GroupName, InstanceId, InstanceName, Mac,
-    MemberName, NetworkName, NodeId, PeerName, PoolName, ProfileName, ProjectName, RecordName, SnapshotId,
+    MemberName, NetworkName, NodeId, PeerName, PoolName, ProfileName, ProjectName, RecordName, SetName, SnapshotId,
     SnapshotName, TokenId, VolumeId, VolumeName, WarningId, ZoneName,
 };
 pub use in_project::{AclKey, AliasKey, ImageKey, InProject, NetworkKey};

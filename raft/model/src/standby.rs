@@ -7,34 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use uuid::Uuid;
-
-use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, VolumeId};
-
-/// A bit in the version of a UUID that no instance and no storage volume has set: a copy is never taken for either.
-const MARK: u128 = 1 << 79;
-
-impl VolumeId {
-    /// Returns the volume in which a member keeps its copy of an instance. It is another one on each member.
-    pub fn standby(instance: InstanceId, node: NodeId) -> Self {
-        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ MARK ^ u128::from(node.0)))
-    }
-
-    /// Returns the storage volume that keeps an instance's data from a lost owner.
-    pub fn abandoned(instance: InstanceId, epoch: Epoch) -> Self {
-        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ u128::from(epoch.0) << 16))
-    }
-
-    /// Whether the volume is a standby copy.
-    pub fn is_standby(self) -> bool {
-        self.0.as_u128() & MARK != 0
-    }
-
-    /// Returns the instance that this volume is a copy of, if `node` keeps it.
-    pub(crate) fn original(self, node: NodeId) -> InstanceId {
-        InstanceId(Uuid::from_u128(self.0.as_u128() ^ MARK ^ u128::from(node.0)))
-    }
-}
+use crate::{ClusterState, InstanceId, NodeId, PoolName, VolumeId};
 
 impl ClusterState {
     /// Returns the members that keep a copy of an instance.

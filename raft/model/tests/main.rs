@@ -3,6 +3,7 @@
 mod addresses;
 mod apply;
 mod golden;
+mod key_values;
 mod own_images;
 mod projects;
 mod quota;

@@ -19,7 +19,8 @@ use serde_json::Value;
 
 /// Directory, name, and permitted imports of each workspace crate. `*` allows all.
 const TABLE: &[(&str, &str, &[&str])] = &[
-    ("raft/model", "basalt-model", &[]),
+    ("raft/schema", "basalt-schema", &[]),
+    ("raft/model", "basalt-model", &["basalt-schema"]),
     // Replaces a crate of the registry, whose name it must have.
     ("raft/histogram", "base2histogram", &[]),
     ("node/runtime", "basalt-runtime", &["basalt-model"]),
@@ -306,7 +307,7 @@ fn configuration_keys_are_literals_only_in_their_tables() {
     for directory in TOP_LEVEL.iter().map(|name| root().join(name)).filter(|path| path.is_dir()) {
         for path in sources(&directory) {
             let file = path.strip_prefix(root()).expect("it is in the workspace").to_string_lossy().into_owned();
-            if file.starts_with("raft/model/src/keys") || CLIENTS.iter().any(|client| file.starts_with(client)) {
+            if file.starts_with("raft/schema/src/keys") || CLIENTS.iter().any(|client| file.starts_with(client)) {
                 continue;
             }
             let text = std::fs::read_to_string(&path).expect("a source file can be read");

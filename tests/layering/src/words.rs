@@ -37,7 +37,7 @@ const ALLOWED: &[&str] = &[
     // Rows of the table of clients that `tests/tests/pylxd/walk.py` names.
     "exec: user, group, folder",
     "file: folders",
-    // Refusals that apply may store: see `raft/model/src/level.rs`.
+    // Refusals that apply may store: see `raft/schema/src/level.rs`.
     "has no folders of its own",
     "for folders that a container mounts",
     "for folders of the member",

@@ -11,7 +11,7 @@ use serde_json::Map;
 
 use super::{delete, image_source, stopped, volatile};
 use crate::call::Call;
-use crate::error::Error;
+use crate::error::{Error, refuse};
 use crate::operation::{Handle, New};
 use crate::outcome::{Metadata, Outcome};
 use crate::{pull, wait};
@@ -54,7 +54,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
 
 /// Checks that the instance's owner is online.
 pub(crate) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
-    wait::lost_home(&call.view, instance).map_or(Ok(()), Err)
+    refuse(wait::lost_home(&call.view, instance))
 }
 
 fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {

@@ -90,7 +90,7 @@ impl InstanceDriver for Silent {
 async fn guests_die_although_the_engine_answers_nothing() {
     let engine = Arc::new(Silent::default());
     let driver: Arc<dyn InstanceDriver> = engine.clone();
-    let drivers = Drivers::from([(driver.engine().kind(), driver)]);
+    let drivers = Drivers::new([driver]);
     let [web, db] = [2, 3].map(|id| InstanceId(Uuid::from_u128(id)));
     for _ in 0..2 {
         timeout(ATTEMPT * 2, kill(&drivers, &[STUCK, web, db].into())).await.expect("the stuck one is left for later");

@@ -200,7 +200,7 @@ impl VolumeSender {
     async fn track(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = mover(&view, id) else { return Ok(()) };
-        let engine = self.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
+        let engine = self.drivers.of(instance).and_then(|driver| driver.migratable());
         let Some(engine) = engine else { return Ok(()) };
         let Some(volume) = view.volumes.get(&id) else { return Ok(engine.track(instance.id, None).await?) };
         // A VM with a file system volume is stopped for the final changes.
@@ -309,7 +309,7 @@ impl VolumeSender {
     }
 
     async fn runs(&self, id: InstanceId) -> Result<bool, StepError> {
-        for driver in self.drivers.values() {
+        for driver in self.drivers.all() {
             if driver.inspect(id).await?.is_some_and(|guest| guest.state != State::Stopped) {
                 return Ok(true);
             }

@@ -17,7 +17,7 @@ pub(super) async fn running<'a>(
     let users: Vec<&Instance> = state.instances_with(volume).collect();
     let mut running = Vec::new();
     for user in users {
-        let Some(driver) = ctx.drivers.get(&user.spec.kind) else { continue };
+        let Some(driver) = ctx.drivers.of(user) else { continue };
         if driver.inspect(user.id).await?.is_some_and(|guest| guest.state != State::Stopped) {
             running.push(user);
         }

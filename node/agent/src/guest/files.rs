@@ -106,7 +106,7 @@ impl NodeFiles {
 
     /// Returns the guest's status and the pid of its init; `None` while it does not run.
     async fn running(&self, id: InstanceId, instance: &Instance) -> Result<Option<(GuestStatus, u32)>, FileError> {
-        let Some(driver) = self.drivers.get(&instance.spec.kind) else { return Ok(None) };
+        let Some(driver) = self.drivers.of(instance) else { return Ok(None) };
         let found = driver.inspect(id).await.map_err(|e| PortError::Internal(answer(basalt_runtime::chain(&e))))?;
         let Some(found) = found else { return Ok(None) };
         match (found.state, found.pid) {

@@ -13,7 +13,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use basalt_driver::{Error, GuestStatus, InstanceDriver, State, Stateful};
+use basalt_driver::{Drivers, Error, GuestStatus, InstanceDriver, State};
 use basalt_model::instance::{Instance, Intent, Kind, Memory, StopMode};
 use basalt_model::keys::disk::SIZE_STATE;
 use basalt_model::keys::instance::{VOLATILE_LAST_STATE_MEMORY, VOLATILE_UUID_GENERATION};
@@ -85,7 +85,7 @@ pub(super) async fn while_saved<T>(
     name: Uuid,
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let driver = agent.ctx.drivers.get(&instance.spec.kind).ok_or("this member can no longer run it")?;
+    let driver = agent.ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
     // Nobody else resumes it.
     let turn = agent.migration.paused.turn(instance.id).await;
     let done = match save(&**driver, view, instance, name).await {
@@ -112,7 +112,7 @@ fn belongs(instance: &Instance, name: Uuid) -> bool {
 /// Decides whether a VM that is about to start resumes from the memory in its engine's `directory`. If not, deletes
 /// that memory. `found` is what remains of its last start.
 pub(super) async fn choose(
-    engine: &dyn Stateful,
+    drivers: &Drivers,
     (instance, wanted): (&Instance, &Desired),
     found: Option<&GuestStatus>,
     directory: &Path,
@@ -120,14 +120,14 @@ pub(super) async fn choose(
     // It may have been saved since its user did not want it: when the host shut down.
     let is_first = found.is_none_or(|guest| guest.start != wanted.run.start);
     if !(is_first && wanted.run.memory == Memory::Forget) {
-        match engine.saved(directory).await {
+        match drivers.saved(directory).await {
             Ok(Some(name)) if belongs(instance, name) => return Ok(true),
             Err(error) if instance.spec.saved_memory().is_some() => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
     }
     // Also if there is only a part, which an agent left that was killed.
-    engine.forget(directory).await?;
+    drivers.forget(directory).await?;
     Ok(false)
 }
 
@@ -151,8 +151,6 @@ pub(super) async fn record(ctx: &Context, view: &StateView, wanted: &Desired, ru
 }
 
 async fn look(ctx: &Context, view: &StateView, instance: &Instance) -> Result<Option<Uuid>, StepError> {
-    let driver = ctx.drivers.get(&instance.spec.kind);
-    let Some(engine) = driver.and_then(|driver| driver.stateful()) else { return Ok(None) };
     let directory = spec::vm_disk(ctx, view, instance).await?.state;
-    Ok(engine.saved(&directory).await?.filter(|name| belongs(instance, *name)))
+    Ok(ctx.drivers.saved(&directory).await?.filter(|name| belongs(instance, *name)))
 }

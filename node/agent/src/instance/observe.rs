@@ -23,7 +23,7 @@ pub(crate) struct Traces {
 /// covers it.
 pub(crate) async fn everything_here(ctx: &Context) -> Traces {
     let mut traces = Traces::default();
-    for driver in ctx.drivers.values() {
+    for driver in ctx.drivers.all() {
         match driver.list().await {
             Ok(found) => traces.instances.extend(found.into_iter().map(|guest| guest.id)),
             Err(error) => tracing::warn!(%error, "cannot list the guests on this host"),
@@ -86,8 +86,8 @@ pub(super) async fn guest(
     instance: Option<&Instance>,
 ) -> Result<Option<GuestStatus>, StepError> {
     let mut guest = None;
-    let own = instance.map(|instance| instance.spec.kind);
-    for (_, driver) in ctx.drivers.iter().filter(|(kind, _)| own.is_none_or(|own| own == **kind)) {
+    let own = instance.map(|instance| ctx.drivers.of(instance).map(|driver| driver.engine()));
+    for driver in ctx.drivers.all().filter(|driver| own.is_none_or(|own| own == Some(driver.engine()))) {
         let found = driver.inspect(id).await;
         guest = found.map_err(|error| format!("its guest cannot be inspected: {error}"))?.or(guest);
     }

@@ -13,7 +13,7 @@ pub(super) async fn revive(ctx: &Context, instance: &Instance, wanted: &Desired)
     if wanted.run.intent != Intent::Frozen {
         return None;
     }
-    let guest = ctx.drivers.get(&instance.spec.kind)?.inspect(instance.id).await.ok()??;
+    let guest = ctx.drivers.of(instance)?.inspect(instance.id).await.ok()??;
     if !has_ended_paused(wanted, &guest) {
         return None;
     }

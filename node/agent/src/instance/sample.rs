@@ -149,7 +149,7 @@ impl Agent {
         let ctx = &self.ctx;
         let view = ctx.cluster.view();
         let instance = view.instances.get(&id)?;
-        let driver = ctx.drivers.get(&instance.spec.kind)?;
+        let driver = ctx.drivers.of(instance)?;
         if ctx.samples.pid(id).is_none() {
             // The guest started a moment ago, and the agent has not looked at it since.
             ctx.samples.guest(id, driver.inspect(id).await.ok()?.as_ref());

@@ -86,7 +86,7 @@ async fn release(cluster: &dyn Cluster) -> bool {
 
 /// Whether a guest runs on this host, or may do so because its engine does not say.
 pub async fn any_guest_runs(drivers: &Drivers) -> bool {
-    let lists = join_all(drivers.values().map(|driver| driver.list())).await;
+    let lists = join_all(drivers.all().map(|driver| driver.list())).await;
     !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
 }
 
@@ -95,7 +95,7 @@ pub async fn any_guest_runs(drivers: &Drivers) -> bool {
 /// whose memory is saved instead resumes from it after the boot.
 pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
     let mut waves: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
-    for driver in drivers.values() {
+    for driver in drivers.all() {
         let guests = driver.list().await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot list the guests to stop");
             Vec::new()

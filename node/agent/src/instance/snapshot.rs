@@ -38,7 +38,7 @@ pub(super) async fn quiesced(
     snapshot: SnapshotId,
     take: impl Future<Output = Result<(), StepError>>,
 ) -> Result<(), StepError> {
-    let frozen = match ctx.drivers.get(&instance.spec.kind).and_then(|driver| driver.files()) {
+    let frozen = match ctx.drivers.of(instance).and_then(|driver| driver.files()) {
         Some(guest) => guest.quiesce(instance.id).await,
         None => None,
     };

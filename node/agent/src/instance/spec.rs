@@ -215,8 +215,7 @@ pub(super) async fn tell_machine_type(
 ) -> Result<(), StepError> {
     const KEY: &str = keys::VOLATILE_VM_DEFINITION.name();
     let Guest::Vm(vm) = &spec.guest else { return Ok(()) };
-    let engine = ctx.drivers.get(&instance.spec.kind).and_then(|driver| driver.migratable());
-    let Some(engine) = engine else { return Ok(()) };
+    let Some(engine) = ctx.drivers.hardware(instance) else { return Ok(()) };
     let version = vm.hardware_version.as_deref();
     let Some(kept) = engine.machine_type(&vm.state, version).await? else { return Ok(()) };
     let kept = keys::vm_definition(&kept, version);

@@ -285,7 +285,7 @@ async fn may_have_unknown_guests(ctx: &Context, view: &StateView) -> bool {
         let is_known = view.instances.contains_key(&guest.id) || view.may_remove(guest.id.into(), guest.epoch);
         guest.state != State::Stopped && !is_known
     };
-    for driver in ctx.drivers.values() {
+    for driver in ctx.drivers.all() {
         if !driver.list().await.is_ok_and(|guests| !guests.iter().any(is_unknown)) {
             return true;
         }

@@ -1,18 +1,15 @@
 //! Ways into a guest and out of it: its agent, and its serial port.
 
 use std::io;
-use std::path::PathBuf;
 
 use async_trait::async_trait;
 use basalt_driver::host::record::Directory;
 use basalt_driver::host::{instances, step};
 use basalt_driver::{
-    ByteStream, Call, Error, ExecRequest, GuestAccess, GuestCalls, GuestFiles, GuestIo, GuestProcess, GuestScreen,
-    Links, Quiesced, State,
+    ByteStream, Call, Error, ExecRequest, GuestAccess, GuestCalls, GuestFiles, GuestIo, GuestProcess, Links, Quiesced,
+    State,
 };
 use basalt_model::InstanceId;
-use basalt_model::instance::ScreenProtocol;
-use basalt_model::microvm::REMEDY;
 use basalt_vm::agent::{self, Agent, HOST_PORT, Keys};
 use basalt_vm::console;
 use basalt_vm::process::user;
@@ -23,10 +20,6 @@ use tokio::sync::mpsc;
 
 use super::MicroDriver;
 use crate::monitor::LOG;
-
-fn no_screen() -> Error {
-    Error::Unsupported(format!("a microVM has no screen, only its text console: {REMEDY}"))
-}
 
 impl MicroDriver {
     fn known(&self, id: InstanceId) -> Result<Directory, Error> {
@@ -98,17 +91,6 @@ impl GuestFiles for MicroDriver {
 
     async fn quiesce(&self, id: InstanceId) -> Option<Box<dyn Quiesced>> {
         self.enter(id).await.ok()?.quiesce().await
-    }
-}
-
-#[async_trait]
-impl GuestScreen for MicroDriver {
-    async fn screen(&self, _id: InstanceId, _protocol: ScreenProtocol) -> Result<PathBuf, Error> {
-        Err(no_screen())
-    }
-
-    async fn screenshot(&self, _id: InstanceId) -> Result<Vec<u8>, Error> {
-        Err(no_screen())
     }
 }
 

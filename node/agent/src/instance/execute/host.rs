@@ -118,7 +118,7 @@ async fn can_go_on(
     let purpose = found.as_ref().map_or(Purpose::Start, Purpose::Restart);
     let spec = spec::build(agent, view, instance, wanted, purpose).await?;
     device::check_sources(view, instance, &spec)?;
-    match driver.prepare(&spec).await {
+    match agent.ctx.drivers.prepare(&spec).await {
         Err(error @ (basalt_driver::Error::Host(_) | basalt_driver::Error::Unsupported(_))) => Err(error.into()),
         // Settings that a running guest cannot accept may still work at a new start.
         Ok(()) | Err(_) => Ok(()),
@@ -147,7 +147,7 @@ async fn take_snapshot(
 
 /// Returns the guest's phase after a failed step.
 pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
-    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return Phase::Failed };
+    let Some(driver) = ctx.drivers.of(instance) else { return Phase::Failed };
     match driver.inspect(instance.id).await.map(|found| found.map(|guest| guest.state)) {
         Ok(Some(State::Running)) => Phase::Running,
         Ok(Some(State::Frozen)) => Phase::Frozen,
@@ -157,7 +157,7 @@ pub(super) async fn phase(ctx: &Context, instance: &Instance) -> Phase {
 
 /// Whether the guest has not run since the host has booted, but did before.
 pub(super) async fn waits_since_boot(ctx: &Context, instance: &Instance) -> bool {
-    let Some(driver) = ctx.drivers.get(&instance.spec.kind) else { return false };
+    let Some(driver) = ctx.drivers.of(instance) else { return false };
     matches!(driver.inspect(instance.id).await, Ok(Some(guest)) if ended_before_boot(&guest))
 }
 
@@ -191,7 +191,7 @@ async fn prepare(agent: &Arc<Agent>, view: &StateView, instance: &Instance, want
     if !has_size(instance, wanted, Some(&found)) {
         resize(ctx, view, instance).await?;
     }
-    let prepared = driver.prepare(&spec).await;
+    let prepared = ctx.drivers.prepare(&spec).await;
     // Only now: until then, a process of a proxy may have listened at a port that the firewall takes over. Also if
     // another device has failed: it must not hold these up.
     let translated = if ctx.host_network { translate(ctx, wanted.id).await } else { Ok(()) };
@@ -231,7 +231,7 @@ async fn start(
     found: Option<&GuestStatus>,
 ) -> Result<(), StepError> {
     let (ctx, begun) = (&agent.ctx, Instant::now());
-    let driver = driver(ctx, instance)?;
+    driver(ctx, instance)?;
     requirements::check(view, instance)?;
     let spec = spec::build(agent, view, instance, wanted, Purpose::Start).await?;
     device::check_interfaces(view, instance, &spec)?;
@@ -241,7 +241,7 @@ async fn start(
         // It holds more than that already. Earlier releases ignored the size, and the container must still start.
         tracing::warn!(instance = %instance.name, %why, "starting it with its old size");
     }
-    driver.prepare(&spec).await?;
+    ctx.drivers.prepare(&spec).await?;
     // What follows needs the values that may just have been drawn, such as MAC addresses for leases.
     let view = &ctx.cluster.view();
     let Some(instance) = view.instances.get(&wanted.id) else { return Ok(()) };
@@ -272,11 +272,11 @@ async fn start(
     if !fencing::may_start(&agent.migration, &now, instance) {
         return Err(StepError::NoQuorum("this member has no contact with the cluster".into()));
     }
-    let has_memory = match (&spec.guest, driver.stateful()) {
-        (Guest::Vm(vm), Some(engine)) => memory::choose(engine, (instance, wanted), found, &vm.state).await?,
-        (Guest::Vm(_) | Guest::Container(_), _) => false,
+    let has_memory = match &spec.guest {
+        Guest::Vm(vm) => memory::choose(&ctx.drivers, (instance, wanted), found, &vm.state).await?,
+        Guest::Container(_) => false,
     };
-    driver.start(&spec).await?;
+    ctx.drivers.start(&spec).await?;
     ctx.samples.started(wanted.id);
     agent.migration.downtimes.end(&agent.migration, instance, Some(begun));
     if instance.spec.kind == Kind::VirtualMachine
@@ -344,7 +344,7 @@ async fn translate(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
 
 fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn InstanceDriver>, StepError> {
     let kind = instance.spec.kind;
-    let driver = ctx.drivers.get(&kind);
+    let driver = ctx.drivers.of(instance);
     driver.ok_or_else(|| StepError::Missing(format!("this member cannot run instances of type {}", kind.as_str())))
 }
 
@@ -398,12 +398,7 @@ async fn destroy_guest(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
         // First: once the guest is gone, nobody looks for its rules.
         ctx.networks.proxies.release(id).await?;
     }
-    // One that fails keeps no other from ending the guest.
-    let mut destroyed = Ok(());
-    for driver in ctx.drivers.values() {
-        destroyed = destroyed.and(driver.destroy(id).await);
-    }
-    destroyed?;
+    ctx.drivers.destroy(id).await?;
     if let Some(overlay) = &ctx.overlay {
         overlay.follow(&ctx.cluster.view(), None, id, false).await?;
     }

@@ -8,8 +8,8 @@ use super::check::{
 };
 use super::parse::Span;
 use super::{Config, Entry, Family, Key, OptionalKey, table};
-use crate::BackupTargetName;
 use crate::hardware::Nodes;
+use crate::id::BackupTargetName;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
 use crate::level::LEVEL_9;

@@ -8,8 +8,8 @@ use super::check::{
     ACTION, BOOL, INTERFACE, MAC, NETWORK_NAME, NETWORKS4, NETWORKS6, NEXT_HOP, RATE, TEXT, address, number, one_of,
 };
 use super::{Family, Key, OptionalKey, table};
+use crate::id::{Mac, NetworkName};
 use crate::level::LEVEL_9;
-use crate::{Mac, NetworkName};
 
 table! {
     "device-nic", "Network interfaces", "Devices of type nic: `basalt config device set INSTANCE DEVICE`.";

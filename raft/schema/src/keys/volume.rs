@@ -3,7 +3,7 @@
 use super::check::{BOOL, MODE, SIZE as BYTES, SNAPSHOT_PATTERN, SPAN, TEXT, TIMES, number, text};
 use super::parse::Span;
 use super::{Family, Key, OptionalKey, table};
-use crate::BackupTargetName;
+use crate::id::BackupTargetName;
 use crate::level::LEVEL_9;
 use crate::schedule::Schedule;
 

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::generation::Epoch;
 use crate::level::LEVEL_9;
 
 /// Error for a text that is not a valid name or id.
@@ -83,6 +84,31 @@ uuid_id!(
     WarningId
 );
 
+/// A bit in the version of a UUID that no instance and no storage volume has set: a copy is never taken for either.
+const MARK: u128 = 1 << 79;
+
+impl VolumeId {
+    /// Returns the volume in which a member keeps its copy of an instance. It is another one on each member.
+    pub fn standby(instance: InstanceId, node: NodeId) -> Self {
+        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ MARK ^ u128::from(node.0)))
+    }
+
+    /// Returns the storage volume that keeps an instance's data from a lost owner.
+    pub fn abandoned(instance: InstanceId, epoch: Epoch) -> Self {
+        VolumeId(Uuid::from_u128(instance.0.as_u128() ^ u128::from(epoch.0) << 16))
+    }
+
+    /// Whether the volume is a standby copy.
+    pub fn is_standby(self) -> bool {
+        self.0.as_u128() & MARK != 0
+    }
+
+    /// Returns the instance that this volume is a copy of, if `node` keeps it.
+    pub fn original(self, node: NodeId) -> InstanceId {
+        InstanceId(Uuid::from_u128(self.0.as_u128() ^ MARK ^ u128::from(node.0)))
+    }
+}
+
 impl From<InstanceId> for VolumeId {
     fn from(id: InstanceId) -> Self {
         VolumeId(id.0)
@@ -99,11 +125,11 @@ macro_rules! text_name {
 
         impl $name {
             /// Validates `text`; the error says which rule it breaks.
-            pub fn new(text: impl Into<String>) -> Result<Self, $crate::id::InvalidName> {
+            pub fn new(text: impl Into<String>) -> Result<Self, InvalidName> {
                 let text = text.into();
                 match $rule(&text) {
                     Ok(()) => Ok($name(text)),
-                    Err(why) => Err($crate::id::InvalidName { what: $what, given: text, why }),
+                    Err(why) => Err(InvalidName { what: $what, given: text, why }),
                 }
             }
 
@@ -114,15 +140,15 @@ macro_rules! text_name {
         }
 
         impl TryFrom<String> for $name {
-            type Error = $crate::id::InvalidName;
-            fn try_from(text: String) -> Result<Self, $crate::id::InvalidName> {
+            type Error = InvalidName;
+            fn try_from(text: String) -> Result<Self, InvalidName> {
                 Self::new(text)
             }
         }
 
         impl std::str::FromStr for $name {
-            type Err = $crate::id::InvalidName;
-            fn from_str(text: &str) -> Result<Self, $crate::id::InvalidName> {
+            type Err = InvalidName;
+            fn from_str(text: &str) -> Result<Self, InvalidName> {
                 Self::new(text)
             }
         }
@@ -146,7 +172,6 @@ macro_rules! text_name {
         }
     };
 }
-pub(crate) use text_name;
 
 /// Accepts RFC 1123 labels, because the name becomes the instance's host name.
 fn host_label(s: &str) -> Result<(), &'static str> {
@@ -228,7 +253,7 @@ fn title(s: &str) -> Result<(), &'static str> {
 }
 
 /// Accepts segments that begin with a letter.
-pub(crate) fn worded(s: &str) -> Result<(), &'static str> {
+fn worded(s: &str) -> Result<(), &'static str> {
     if s.starts_with(|c: char| c.is_ascii_alphabetic()) { segment(s) } else { Err("must begin with a letter") }
 }
 
@@ -289,6 +314,10 @@ fn sha256_hex(s: &str) -> Result<(), &'static str> {
     }
 }
 
+text_name!(
+    /// An address set's name.
+    SetName, "network address set name", worded
+);
 text_name!(
     /// An instance's name: unique in its project, and the guest's host name.
     InstanceName, "instance name", host_label
@@ -377,7 +406,7 @@ impl ProjectName {
 
 impl InstanceName {
     /// Returns the lowest feature level at which all members accept the name.
-    pub(crate) fn since(&self) -> u32 {
+    pub fn since(&self) -> u32 {
         if self.0.starts_with(|c: char| c.is_ascii_digit()) { LEVEL_9 } else { 1 }
     }
 }

@@ -1,11 +1,12 @@
-mod values;
-
 use super::check::Check;
 use super::parse::{Proxy, Span, parse_expiry, parse_listen, parse_networks, parse_proxy, parse_span};
 use super::*;
 use crate::kind::Kind;
 use crate::level::LEVEL_9;
-use crate::testing::map;
+
+fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
 
 #[test]
 fn keys_wait_until_all_members_know_them() {
@@ -101,12 +102,6 @@ fn each_key_has_one_row() {
 #[test]
 fn defaults_are_values() {
     read_defaults();
-}
-
-#[test]
-fn the_memory_of_vms_is_documented() {
-    let (told, gibibytes) = (instance::LIMITS_MEMORY.entry.default, crate::instance::VM_MEMORY >> 30);
-    assert!(told.contains(&format!("virtual machines: {gibibytes}GiB")), "{told}");
 }
 
 #[test]

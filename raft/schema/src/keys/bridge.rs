@@ -10,7 +10,7 @@ use super::check::{
 };
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
-use crate::Mac;
+use crate::id::Mac;
 use crate::level::LEVEL_9;
 
 table! {

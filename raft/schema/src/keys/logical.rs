@@ -7,7 +7,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use super::check::{ACTION, BOOL, DOMAIN, DOMAINS, NETWORK_NAME, RANGES4, SUBNET4, SUBNET6, TEXT, number};
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
-use crate::NetworkName;
+use crate::id::NetworkName;
 
 table! {
     "network_ovn", "Logical networks (OVN)", "Set with `basalt network set NETWORK`.";

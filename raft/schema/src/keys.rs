@@ -49,7 +49,7 @@ pub use self::entry::Kinds;
 use check::Takes;
 pub use entry::Entry;
 pub use kinds::{check_kind, ignored};
-pub(crate) use nearest::hint;
+pub use nearest::hint;
 
 type Config = BTreeMap<String, String>;
 

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-use crate::SnapshotName;
+use crate::id::SnapshotName;
 
 /// Ranges with their first and last elements.
 pub type Ranges<T> = Vec<(T, T)>;

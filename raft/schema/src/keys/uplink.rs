@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use super::check::{ADDRESSES, GATEWAY4, GATEWAY6, INTERFACE, NETWORKS4, NETWORKS6, RANGES4, RANGES6, TEXT, one_of};
 use super::parse::Ranges;
 use super::{Family, Key, OptionalKey, table};
-use crate::NetworkName;
+use crate::id::NetworkName;
 
 table! {
     "network_physical", "Uplinks", "Networks of type physical; set with `basalt network set NETWORK`.";

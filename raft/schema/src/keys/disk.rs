@@ -2,7 +2,7 @@
 
 use super::check::{BOOL, DISK_RATE, LINE, MOUNT_FLAGS, SIZE as BYTES, TEXT, number, one_of, text};
 use super::{Family, Key, OptionalKey, table};
-use crate::PoolName;
+use crate::id::PoolName;
 use crate::level::LEVEL_9;
 use crate::limit::DiskRate;
 use crate::mount::MountFlag;

@@ -18,9 +18,9 @@ use super::parse::{
     parse_listen, parse_networks, parse_proxy, parse_ranges, parse_span, parse_ssh_key,
 };
 use crate::architecture::kernel_name;
+use crate::id::{Mac, NetworkName};
 use crate::limit::{self, Allowance, Cpu, DiskRate, Memory};
 use crate::schedule::Schedule;
-use crate::{Mac, NetworkName};
 
 pub use container::Format;
 pub(super) use container::{HOST_IDS, ID_RANGES, MODULES, MOUNT_FLAGS, SECCOMP, SYSCALLS};

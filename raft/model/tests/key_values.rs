@@ -1,14 +1,13 @@
 //! Every key of every table accepts ordinary values, and refuses bad ones by its name.
 
+use basalt_model::device;
+use basalt_model::keys::check::{Check, Format, VmFormat};
+use basalt_model::keys::*;
+use basalt_model::level::FEATURE_LEVEL;
+use basalt_model::testing::map;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config as Options, TestRunner};
-
-use crate::device;
-use crate::keys::check::{Check, Format, VmFormat};
-use crate::keys::*;
-use crate::level::FEATURE_LEVEL;
-use crate::testing::map;
 
 fn one_of(values: &'static [&'static str]) -> BoxedStrategy<String> {
     select(values).prop_map(str::to_owned).boxed()
@@ -199,4 +198,10 @@ fn names_in_families_are_checked() {
 fn text_that_was_stored_is_kept() {
     let stored = "lxc.cap.drop = sys_time\nnonsense";
     assert_eq!(instance::RAW_LXC.of(&map(&[("raw.lxc", stored)])).as_deref(), Some(stored));
+}
+
+#[test]
+fn the_memory_of_vms_is_documented() {
+    let (told, gibibytes) = (instance::LIMITS_MEMORY.entry.default, basalt_model::instance::VM_MEMORY >> 30);
+    assert!(told.contains(&format!("virtual machines: {gibibytes}GiB")), "{told}");
 }

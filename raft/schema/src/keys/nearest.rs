@@ -7,7 +7,7 @@ const MOST: usize = 2;
 
 /// Returns the end of an error about an unknown key: a question that names the most similar key that all members of a
 /// cluster at this feature level know. It is empty if none is similar.
-pub(crate) fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
+pub fn hint(table: &'static [Entry], name: &str, level: u32) -> String {
     // Short names are all similar.
     let most = MOST.min(name.len() / 3);
     let known = table.iter().filter(|entry| entry.since <= level && !entry.name.contains('*'));

@@ -1,0 +1,123 @@
+//! The engines of a host, and the choice of one for a guest.
+//!
+//! **Invariants.** A guest belongs to the engine that has its runtime directory, whatever its configuration says by now. It
+//! changes engines only while it is stopped: the new one prepares it, then the old one forgets it. After a crash in between,
+//! both have a guest that is stopped, and the next start completes the change. Only the engine that a VM ran in can resume
+//! from its saved or migrated memory.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use basalt_model::InstanceId;
+use basalt_model::instance::{Engine, Instance};
+use basalt_model::keys::instance::VM_ENGINE;
+use serde_json::Value;
+use uuid::Uuid;
+
+use crate::{Error, GuestSpec, InstanceDriver, Migratable, State};
+
+type Driver = Arc<dyn InstanceDriver>;
+
+/// The drivers of this host, by engine.
+#[derive(Debug, Clone)]
+pub struct Drivers(BTreeMap<Engine, Driver>);
+
+impl Drivers {
+    pub fn new(drivers: impl IntoIterator<Item = Driver>) -> Self {
+        Drivers(drivers.into_iter().map(|driver| (driver.engine(), driver)).collect())
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Driver> {
+        self.0.values()
+    }
+
+    /// Returns the driver that has the guest of an instance, or else the default one for its kind.
+    pub fn of(&self, instance: &Instance) -> Option<&Driver> {
+        let default = instance.spec.engine();
+        self.alternatives(default).find(|driver| driver.has(instance.id)).or_else(|| self.0.get(&default))
+    }
+
+    /// Returns the engine that keeps the hardware of an instance across starts, even while another engine has its guest.
+    pub fn hardware(&self, instance: &Instance) -> Option<&dyn Migratable> {
+        self.0.get(&instance.spec.engine())?.migratable()
+    }
+
+    /// Returns the engine that has written the description of a VM. QEMU does not name itself there, because earlier
+    /// releases must understand its descriptions.
+    pub fn describing(&self, description: &str) -> Option<&Driver> {
+        let described: Value = serde_json::from_str(description).unwrap_or_default();
+        self.all().find(|driver| described["engine"] == driver.engine().as_str()).or_else(|| self.0.get(&Engine::Qemu))
+    }
+
+    /// Returns the other engines for the same kind of guest.
+    fn alternatives(&self, engine: Engine) -> impl Iterator<Item = &Driver> {
+        self.all().filter(move |other| other.engine() != engine && other.engine().kind() == engine.kind())
+    }
+
+    /// Gives a guest to the engine that it asks for, unless it runs. Returns the one that has it then.
+    async fn assign(&self, guest: &GuestSpec) -> Result<&Driver, Error> {
+        let missing = || Error::Unsupported(format!("this member has no engine {}", guest.engine().as_str()));
+        let wanted = self.0.get(&guest.engine()).ok_or_else(missing)?;
+        let Some(other) = self.alternatives(guest.engine()).find(|other| other.has(guest.id)) else {
+            return Ok(wanted);
+        };
+        if let Some(found) = other.inspect(guest.id).await? {
+            // That one refuses an epoch that is out of date.
+            if found.state != State::Stopped || found.epoch > guest.epoch {
+                return Ok(other);
+            }
+            wanted.prepare(guest).await?;
+        }
+        other.destroy(guest.id).await?;
+        Ok(wanted)
+    }
+
+    /// See [`InstanceDriver::prepare`].
+    pub async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
+        self.assign(guest).await?.prepare(guest).await
+    }
+
+    /// See [`InstanceDriver::start`]. Refuses a VM whose memory another engine has saved: that would stay, and not match
+    /// the disk any more.
+    pub async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
+        for other in self.alternatives(guest.engine()) {
+            if let Some(engine) = other.stateful()
+                && engine.saved(&guest.vm()?.state).await?.is_some()
+            {
+                return Err(Error::Unsupported(format!(
+                    "its memory was saved with {VM_ENGINE}={}: restore that setting, or discard the memory with \
+                     `start --stateless`",
+                    other.engine().as_str()
+                )));
+            }
+        }
+        self.assign(guest).await?.start(guest).await
+    }
+
+    /// Removes a guest from all engines. One that fails keeps no other from ending the guest.
+    pub async fn destroy(&self, id: InstanceId) -> Result<(), Error> {
+        let mut destroyed = Ok(());
+        for driver in self.all() {
+            destroyed = destroyed.and(driver.destroy(id).await);
+        }
+        destroyed
+    }
+
+    /// Returns the name of the memory that any engine has saved in `directory`.
+    pub async fn saved(&self, directory: &Path) -> Result<Option<Uuid>, Error> {
+        let mut found = None;
+        for engine in self.all().filter_map(|driver| driver.stateful()) {
+            found = found.or(engine.saved(directory).await?);
+        }
+        Ok(found)
+    }
+
+    /// Deletes the saved memory of all engines.
+    pub async fn forget(&self, directory: &Path) -> Result<(), Error> {
+        for engine in self.all().filter_map(|driver| driver.stateful()) {
+            engine.forget(directory).await?;
+        }
+        Ok(())
+    }
+}

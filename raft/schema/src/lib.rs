@@ -1,0 +1,21 @@
+//! Ids, validated names, configuration keys and the syntax of their values.
+//!
+//! ```text
+//!   text --validate, parse--> typed value --> records and commands of `basalt_model`, which re-exports these modules
+//! ```
+//!
+//! **Invariants.** Pure: no clock, no I/O. Apply uses these checks, so what they accept changes only with a new [`level`].
+//!
+//! **Failure.** An invalid value is an error that names the key and says why.
+
+pub mod architecture;
+pub mod generation;
+pub mod hardware;
+pub mod id;
+pub mod id_map;
+pub mod keys;
+pub mod kind;
+pub mod level;
+pub mod limit;
+pub mod mount;
+pub mod schedule;
