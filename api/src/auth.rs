@@ -1,4 +1,11 @@
-//! Identifies callers and how far to trust them.
+//! Identifies callers. Routes declare who may use them: see [`crate::route::Access`].
+//!
+//! ```text
+//!  listener --Origin--> identify(view) --Identity--> Access of the route --> handler --> project checks
+//! ```
+//! Callers on the unix socket are root. A TLS caller is identified by the SHA-256 of its certificate, which is looked
+//! up in the replicated state. A request forwarded by another member includes the identity that this member
+//! established, in [`FORWARDED`]. The header is honoured only on the cluster listener, which accepts only members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

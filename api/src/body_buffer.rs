@@ -24,7 +24,7 @@ use crate::error::Error;
 /// token fit.
 const SMALL: usize = 16 * 1024;
 /// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
-const ROOM: usize = 64 << 20;
+const CAPACITY: usize = 64 << 20;
 
 /// Returns the request, with its body in memory if the announced size is small.
 ///
@@ -47,14 +47,14 @@ fn announced(request: &Request) -> Option<usize> {
 /// Memory that the large bodies of all requests share.
 #[derive(Debug)]
 pub(crate) struct Bodies {
-    room: Arc<Semaphore>,
+    space: Arc<Semaphore>,
     /// How long a request waits for buffer space.
     time_limit: Duration,
 }
 
 impl Default for Bodies {
     fn default() -> Self {
-        Bodies { room: Arc::new(Semaphore::new(ROOM)), time_limit: BODY_DEADLINE }
+        Bodies { space: Arc::new(Semaphore::new(CAPACITY)), time_limit: BODY_DEADLINE }
     }
 }
 
@@ -73,19 +73,19 @@ impl Bodies {
         if announced.is_some_and(|size| size <= SMALL) {
             return Ok((request, None));
         }
-        let (limit, room) = if who.trusted() {
-            (MAX_JSON, Some(self.room(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?))
+        let (limit, space) = if who.trusted() {
+            (MAX_JSON, Some(self.space(announced.unwrap_or(MAX_JSON).min(MAX_JSON)).await?))
         } else {
             (SMALL, None)
         };
         let (head, body) = request.into_parts();
         let bytes = read_bytes(body, limit).await?;
-        Ok((Request::from_parts(head, Body::from(bytes)), room))
+        Ok((Request::from_parts(head, Body::from(bytes)), space))
     }
 
-    async fn room(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
+    async fn space(&self, size: usize) -> Result<OwnedSemaphorePermit, Error> {
         let size = u32::try_from(size).unwrap_or(u32::MAX);
-        let waiting = tokio::time::timeout(self.time_limit, self.room.clone().acquire_many_owned(size)).await;
+        let waiting = tokio::time::timeout(self.time_limit, self.space.clone().acquire_many_owned(size)).await;
         let full = || Error::Unavailable("too many concurrent large requests: try again".into());
         waiting.ok().and_then(Result::ok).ok_or_else(full)
     }
@@ -115,7 +115,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_bodies_share_their_room() {
-        let bodies = Bodies { room: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
+        let bodies = Bodies { space: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
         let client = Identity::with(Trust::Full);
         let first = bodies.read(&client, request(MAX_JSON - 1)).await.unwrap();
         assert!(matches!(bodies.read(&client, request(SMALL + 1)).await, Err(Error::Unavailable(_))));

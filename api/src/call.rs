@@ -1,4 +1,4 @@
-//! Request as handlers see it: caller, state and query.
+//! Reads the caller, the state and the parameters of an HTTP request.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};

@@ -1,4 +1,4 @@
-//! Request handlers: one directory per area, one file per object. Each file starts with its part of the route table.
+//! The route table, and the handlers that need more than [`crate::handler`] does: streams, uploads, dialects.
 
 mod backup;
 mod backup_target;

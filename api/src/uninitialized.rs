@@ -1,4 +1,8 @@
-//! A host that is not yet in a cluster, as the stock Incus client sees it.
+//! Requests that are served before this host is in a cluster.
+//!
+//! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and
+//! its first change creates a cluster with this host as the only member. All other changes are refused until there is a
+//! cluster: a mistyped command must not prevent the host from joining one.
 
 use axum::extract::Request;
 use basalt_model::NodeId;

@@ -32,5 +32,5 @@ pub(super) use seed::begin;
 
 /// Returns an instance with its owner, if `node` keeps a copy of it that can be updated now.
 fn reachable(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
-    original(view, node, id).filter(|(_, (home, _))| view.online(*home))
+    original(view, node, id).filter(|(_, (owner, _))| view.online(*owner))
 }

@@ -23,16 +23,16 @@ use basalt_step::{Pass, StepError};
 use basalt_storage::{NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::{self, Source, snapshots};
 
-use self::volumes::Carried;
+use self::volumes::MovingVolumes;
 use crate::context::{Agent, Context, over};
 use crate::failover::{preserve_root, takeover};
 use crate::precopy::Copying;
 use crate::standby;
 
 /// How often to poll the source of a VM for progress.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_secs(1);
 /// How long its number of rounds may take to learn in the end, when the VM is still paused.
-const ANSWER: Duration = Duration::from_millis(300);
+const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Runs one pass for an instance that is being moved here.
 pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, moving: &Move) -> Pass {
@@ -107,12 +107,12 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
         return Err("its root volume is already in this storage pool".into());
     }
     let has = has_root(ctx, view, (instance, moving), &store).await?;
-    let mut carried = Carried::find(&**agent, view, (instance, moving)).await?;
+    let mut carried = MovingVolumes::find(&**agent, view, (instance, moving)).await?;
     if !(has && carried.are_here()) && matches!(moving.stage(), Some(LiveStage::Stopping | LiveStage::Stopped)) {
         // The guest would be down for all that time.
         return Err(Move::TARGET_RESTARTED.into());
     }
-    carried.check_room().await?;
+    carried.check_space().await?;
     tracing::info!(instance = %instance.name, from = %moving.from, "moving here");
     let source = Source {
         node: moving.from,
@@ -146,7 +146,7 @@ async fn land(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance, mov
                     incoming_volume.ready().await?;
                     vm::settle(ctx, instance).await
                 };
-                let all = tokio::time::timeout(ANSWER, incoming_volume.with_those_there(rounds));
+                let all = tokio::time::timeout(TIMEOUT, incoming_volume.with_those_there(rounds));
                 let (settled, all) = tokio::join!(settled, all);
                 settled?;
                 observe(ctx, all.unwrap_or(rounds));
@@ -220,7 +220,7 @@ impl IncomingVolume<'_> {
     }
 
     /// Fetches the volume, or what is missing if this member `has` it, and the `carried` volumes.
-    async fn fetch(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
+    async fn fetch(&self, source: &Source, (has, carried): (bool, &mut MovingVolumes<'_>)) -> Result<(), StepError> {
         let (ctx, progress) = (self.ctx, Progress::new());
         let all = async {
             volume::bring(&ctx.transfers, source, (self.store, self.pool), self.to, has, &progress).await?;
@@ -238,7 +238,7 @@ impl IncomingVolume<'_> {
         &self,
         source: Source,
         (budget, once): (Option<Duration>, bool),
-        (mut has, carried): (bool, &mut Carried<'_>),
+        (mut has, carried): (bool, &mut MovingVolumes<'_>),
     ) -> Result<u64, StepError> {
         let mut copying = Copying::begin(self.ctx, self.to.id, budget);
         loop {
@@ -261,7 +261,7 @@ impl IncomingVolume<'_> {
     }
 
     /// Fetches what is left once the guest is down.
-    async fn complete(&self, source: &Source, (has, carried): (bool, &mut Carried<'_>)) -> Result<(), StepError> {
+    async fn complete(&self, source: &Source, (has, carried): (bool, &mut MovingVolumes<'_>)) -> Result<(), StepError> {
         let (downtimes, id) = (&self.ctx.downtimes, self.id());
         if self.moving.live.is_some() {
             self.ready().await?;
@@ -309,7 +309,7 @@ impl IncomingVolume<'_> {
         };
         let shown = async {
             while self.stage() == Some(LiveStage::Copying) {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL).await;
                 self.with_those_there(rounds).await;
             }
             std::future::pending::<()>().await;

@@ -58,7 +58,7 @@ impl Line {
 pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: &Move) -> Vec<String> {
     let all = layout::attached_volumes(view, moving.from, instance).into_iter();
     let written = all.filter(|(_, disk, volume)| {
-        volume.content == Content::Block && !disk.readonly && view.carrier(volume.id).is_some()
+        volume.content == Content::Block && !disk.readonly && view.moving_with(volume.id).is_some()
     });
     written.map(|(device, ..)| device).collect()
 }
@@ -68,18 +68,18 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, moving: 
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
     /// Asks the source which hardware the VM keeps across starts. `None` if it keeps none, or if its owner runs an
     /// earlier release, which cannot report it.
-    async fn hardware(&self, home: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
+    async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
 
     /// Asks the source for the VM's description.
     ///
     /// # Errors
     /// [`StepError::Refused`] if it cannot be moved while it runs.
-    async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
+    async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
 
     /// Asks the source for the rounds in which it copies disk changes of an outgoing VM. `None` if it does not answer,
     /// or runs an earlier release, which copies them only once the VM is paused.
-    async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds>;
+    async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds>;
 
     /// Connects to the source's engine.
-    async fn open(&self, home: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
+    async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>>;
 }

@@ -18,7 +18,7 @@ use basalt_runtime::{Backoff, Shutdown};
 use tokio::sync::watch;
 
 /// Time between two looks at what the host offers virtual machines.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_secs(2);
 
 /// Capabilities of this host, known before its addresses are.
 #[derive(Debug, Clone, Default)]
@@ -62,7 +62,7 @@ impl Abilities {
     /// Waits until the host offers something else than this.
     async fn offers_other(&self, offer: Option<Offer>) {
         while self.offer() == offer {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 }

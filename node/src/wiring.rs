@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use basalt_agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_at_home, stop_guests};
+use basalt_agent::instance::shutdown::{any_guest_runs, host_is_stopping, keep_on_owner, stop_guests};
 use basalt_migration::lease::guard;
 use basalt_model::{Cluster, StateView};
 use basalt_raft::RaftCluster;
@@ -61,7 +61,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let host_stops = host_is_stopping(&HostRunner).await;
     tracing::info!("stopping; guests {}", if host_stops { "stop with their host" } else { "keep running" });
     if host_stops {
-        keep_at_home(&*cluster, supervisor.shutdown(), &config.state_dir).await;
+        keep_on_owner(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     }
     raft.leave_leadership().await;
     let drain = if guard::is_alive(&config.state_dir) { SHORT_DRAIN } else { DRAIN };

@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod bed;
-mod carried;
 mod custom;
 mod guests;
 mod images;
 mod leftovers;
 mod memory;
+mod moved_volumes;
 mod moves;
 mod owners;
 mod pools;

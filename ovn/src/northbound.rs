@@ -8,11 +8,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use uuid::Uuid;
 
-use crate::Error;
-use crate::marker;
 use crate::nb::{Actual, Table};
 use crate::ovsdb::op::{OpResult, Operation};
 use crate::ovsdb::value::{Datum, Row};
+use crate::{Error, marker};
 
 pub use live::LiveNorthbound;
 

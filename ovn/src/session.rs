@@ -197,9 +197,6 @@ impl Session {
 
     /// Executes a transaction, but only over the link with this number. Use it for changes that were planned from
     /// tables of that link ([`crate::tables::Tables::epoch`]). Over any other link it is not sent.
-    ///
-    /// # Errors
-    /// As [`Session::transact`].
     pub async fn transact_on(&self, epoch: u64, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
         self.call(Some(epoch), &operations).await
     }

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 /// Bytes to request from the system in one read.
 const READ: usize = 64 << 10;
 /// The buffer is extended when less space than this is left.
-const ROOM: usize = 4 << 10;
+const MIN_FREE: usize = 4 << 10;
 /// A message up to this size is copied out of the buffer, which is then reused; a larger one takes the buffer with it.
 const COPIED: usize = 16 << 10;
 /// An empty buffer larger than this is freed.
@@ -66,7 +66,7 @@ impl Decoder {
         if self.buffer.is_empty() && self.buffer.capacity() > KEEP {
             self.buffer = BytesMut::new();
         }
-        if self.buffer.capacity() - self.buffer.len() < ROOM {
+        if self.buffer.capacity() - self.buffer.len() < MIN_FREE {
             self.buffer.reserve(READ);
         }
         &mut self.buffer

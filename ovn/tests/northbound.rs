@@ -4,24 +4,22 @@
 #![allow(clippy::disallowed_methods, reason = "starts its own servers and tools")]
 
 pub(crate) mod bed;
-use crate::reconcile::world;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_ovn::diff::{Fault, diff};
 use basalt_ovn::fake::{Availability, FakeNorthbound};
-use basalt_ovn::marker;
 use basalt_ovn::nb::Rows;
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::ovsdb::op::Operation;
 use basalt_ovn::ovsdb::value::Row;
 use basalt_ovn::reconcile::{Pass, PassError, Reconciler};
-use basalt_ovn::topology;
+use basalt_ovn::{marker, topology};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use uuid::Uuid;
 
+use crate::reconcile::world;
 use bed::{Central, facts_of, lacks};
 
 const OURS: Uuid = Uuid::from_u128(0xba5a17);

@@ -4,9 +4,6 @@
 #![allow(clippy::unwrap_used)]
 #![allow(clippy::too_many_lines, reason = "a table of packets")]
 
-use crate::northbound::bed;
-use crate::reconcile::world;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +15,11 @@ use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::topology;
 use basalt_ovn::topology::facts::{AccessList, AccessRule, Facts, Listener, Network, Peering, PortAcls, Set};
+use bed::{Central, lacks};
 use uuid::Uuid;
 
-use bed::{Central, lacks};
+use crate::northbound::bed;
+use crate::reconcile::world;
 
 const OURS: Uuid = Uuid::from_u128(0xba5a17);
 

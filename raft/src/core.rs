@@ -29,7 +29,6 @@ use crate::transport::client::NetworkFactory;
 use crate::transport::dialer::Dialer;
 use crate::types::TypeConfig;
 use crate::{Error, NodeIdentity, Options, tls, transport};
-
 use batch::Batcher;
 pub(crate) use removals::PendingRemovals;
 use size::Limits;

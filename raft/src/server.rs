@@ -22,8 +22,9 @@ use crate::store::Snapshot;
 use crate::store::snapshot::Receiver;
 use crate::transport::convert::{decode, encode};
 use crate::transport::proto::raft_server::{Raft, RaftServer};
+use crate::transport::proto::snapshot_chunk::Part;
 use crate::transport::proto::{
-    Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply, SnapshotChunk, snapshot_chunk::Part,
+    Message, ProposeReply, ProposeRequest, ReadIndexReply, ReadIndexRequest, Reply, SnapshotChunk,
 };
 use crate::transport::{MAX_MESSAGE, PeerCertificate, Progress, removed};
 use crate::types::{AppendRequest, Fatal, SnapshotMeta, TransferRequest, Vote, VoteRequest};

@@ -37,11 +37,6 @@ impl LocalCluster {
         cluster
     }
 
-    /// The same replicated state, seen from another member.
-    pub fn seen_from(&self, me: NodeId) -> Arc<Self> {
-        Self::with(me, self.view.clone())
-    }
-
     fn with(me: NodeId, view: watch::Sender<StateView>) -> Arc<Self> {
         let (failures, old, reads) = Default::default();
         Arc::new(LocalCluster { me, view, failures, old, reads })

@@ -13,10 +13,9 @@ mod next;
 use basalt_model::command::{EvacuationStep, InstanceCommand};
 use basalt_model::evacuation::{Evacuation, Stage, Task};
 use basalt_model::instance::{Instance, Intent, LiveStage, Move, MovePlan, Phase, Placement, StopMode};
-use basalt_model::keys;
 use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
-use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp};
+use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 
 use self::action::elsewhere;
 pub(crate) use self::action::{away, runs_on};
@@ -36,7 +35,7 @@ pub fn evacuations(
     let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.travel(i)).collect();
     for member in view.members.values() {
         if let Some(order) = member.order {
-            commands.extend(planner.carry_out(member, order));
+            commands.extend(planner.execute(member, order));
         }
     }
     commands
@@ -176,11 +175,11 @@ impl Planner<'_> {
         } else {
             evacuation.failed.clone()
         };
-        let home = instance.placement.home().is_some_and(|(node, _)| node == evacuation.origin);
+        let owner = instance.placement.owner().is_some_and(|(node, _)| node == evacuation.origin);
         // The instance came back, and its user has moved it since: it now belongs where it is.
         let order = self.view.members.get(&evacuation.origin).and_then(|member| member.order);
         let moved_on = order.is_some_and(|order| order.task == Task::Restore && order.at == evacuation.order);
-        match (&failed, (home || moved_on) && open) {
+        match (&failed, (owner || moved_on) && open) {
             (None, true) => self.step(instance, None),
             (_, _) => self.step(instance, Some(Evacuation { stage: Stage::Idle, failed, ..evacuation.clone() })),
         }

@@ -1,14 +1,13 @@
 //! Determines which members can take a request, and why the others cannot.
 
 use basalt_model::instance::{Engine, Kind};
-use basalt_model::keys;
 use basalt_model::limit::Cpu;
 use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::Load;
 use basalt_model::target::Target;
 use basalt_model::volume::Volume;
-use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName};
+use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName, keys};
 
 use crate::Request;
 use crate::capacity::Seat;
@@ -64,8 +63,8 @@ pub enum Reason {
     Disk { pool: PoolName, free: u64, total: u64, needed: u64 },
     #[error("storage volume {0} does not exist")]
     NoVolume(VolumeName),
-    #[error("storage volume {volume} is on member {home}")]
-    VolumeElsewhere { volume: VolumeName, home: MemberName },
+    #[error("storage volume {volume} is on member {owner}")]
+    VolumeElsewhere { volume: VolumeName, owner: MemberName },
     #[error("has another storage volume {volume} in pool {pool}")]
     VolumeNamesake { volume: VolumeName, pool: PoolName },
     #[error("cannot take storage volume {volume}: {why}")]
@@ -232,19 +231,19 @@ fn volumes(view: &ClusterState, seat: &Seat<'_>, request: &Request) -> Result<()
     let member = seat.member;
     for (pool, name) in &request.volumes {
         let mut named = view.volumes_named(pool, &request.project, name);
-        if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.home != member.id) {
+        if let Some(volume) = named.find(|volume| request.carried.contains(&volume.id) && volume.owner != member.id) {
             takes(view, seat, volume)?;
             continue;
         }
-        let homes = view.volumes_named(pool, &request.project, name).filter(|volume| volume.is_ready());
-        let mut homes: Vec<NodeId> = homes.map(|volume| volume.home).collect();
-        if let Some(home) = request.home.filter(|home| homes.contains(home)) {
-            homes = vec![home];
+        let owners = view.volumes_named(pool, &request.project, name).filter(|volume| volume.is_ready());
+        let mut owners: Vec<NodeId> = owners.map(|volume| volume.owner).collect();
+        if let Some(owner) = request.owner.filter(|owner| owners.contains(owner)) {
+            owners = vec![owner];
         }
-        let Some(first) = homes.first() else { return Err(Reason::NoVolume(name.clone())) };
-        if !homes.contains(&member.id) {
-            let home = view.members.get(first).ok_or_else(|| Reason::NoVolume(name.clone()))?;
-            return Err(Reason::VolumeElsewhere { volume: name.clone(), home: home.name.clone() });
+        let Some(first) = owners.first() else { return Err(Reason::NoVolume(name.clone())) };
+        if !owners.contains(&member.id) {
+            let owner = view.members.get(first).ok_or_else(|| Reason::NoVolume(name.clone()))?;
+            return Err(Reason::VolumeElsewhere { volume: name.clone(), owner: owner.name.clone() });
         }
     }
     Ok(())

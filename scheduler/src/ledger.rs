@@ -86,8 +86,8 @@ impl Sums {
         let layers = profiles.layers(instance);
         // A moving instance uses capacity at both ends until the move is complete.
         let to = instance.placement.moving().and_then(|m| m.to);
-        let home = instance.placement.home().map(|(node, _)| node);
-        for node in home.into_iter().chain(to.filter(|to| home != Some(*to))) {
+        let owner = instance.placement.owner().map(|(node, _)| node);
+        for node in owner.into_iter().chain(to.filter(|to| owner != Some(*to))) {
             let Some(member) = view.members.get(&node) else { continue };
             let promised = self.0.entry(node).or_default();
             // An instance that is being deleted frees its memory immediately, but its disk only once it is gone.

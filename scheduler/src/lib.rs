@@ -44,8 +44,8 @@ pub use explain::explain;
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
-    Choice, Decision, Unplaceable, choice, fits, migration_id, next_home, next_placements, next_placements_with,
-    only_home, place,
+    Choice, Decision, Unplaceable, choice, fits, migration_id, next_owner, next_placements, next_placements_with,
+    only_member, place,
 };
 pub use rebalance::{Step, Usage, rebalance};
 pub use request::Request;

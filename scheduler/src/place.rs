@@ -73,9 +73,6 @@ pub fn fits(view: &ClusterState, liveness: &dyn Liveness, request: &Request, nod
 }
 
 /// Like [`place`], and says why it is that member.
-///
-/// # Errors
-/// Same as [`place`].
 pub fn choice(view: &ClusterState, liveness: &dyn Liveness, request: &Request) -> Result<Choice, Unplaceable> {
     let board = Board::new(view, liveness, std::slice::from_ref(request));
     let best = choose(&board, request)?;
@@ -135,7 +132,7 @@ pub fn next_placements_with(
 
 /// Returns the owner of a new instance if it does not depend on other instances, even those placed concurrently: only
 /// one member is eligible, and no memory or disk space has to be reserved.
-pub fn only_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
+pub fn only_member(view: &ClusterState, liveness: &dyn Liveness, instance: &Instance) -> Option<NodeId> {
     let request = Request::of(view, instance);
     if request.memory.is_some() || request.disk.is_some() {
         return None;
@@ -150,13 +147,13 @@ pub fn only_home(view: &ClusterState, liveness: &dyn Liveness, instance: &Instan
 /// Returns the preferred member for a copy: the owner of its source, where no data has to be transferred.
 fn near(view: &ClusterState, instance: &Instance) -> Option<NodeId> {
     match &instance.spec.origin {
-        Origin::Copy(copy) => view.instances.get(&copy.source)?.placement.home().map(|(home, _)| home),
+        Origin::Copy(copy) => view.instances.get(&copy.source)?.placement.owner().map(|(owner, _)| owner),
         Origin::Empty | Origin::Image(_) | Origin::External => None,
     }
 }
 
 /// Chooses the target for a moving instance that has none yet. Returns `None` if there is nothing to choose.
-pub fn next_home(
+pub fn next_owner(
     view: &ClusterState,
     liveness: &dyn Liveness,
     instance: &Instance,
@@ -182,9 +179,12 @@ pub fn migration_id(view: &ClusterState, instance: &Instance) -> Option<Request>
     let near = view.standbys_of(instance.id).find(|node| view.online(*node));
     let not = Some(on_its_way.from).filter(|_| !named);
     let runs_on = instance.spec.kind == Kind::VirtualMachine && on_its_way.live.is_some_and(|live| !live.may_restart);
-    let home = view.members.get(&on_its_way.from).filter(|_| runs_on);
-    let emulated = home.map(|home| home.announced.emulates);
-    Some(Request { near, not, emulated, ..Request::of(view, &planned) }.carrying(&view.carried_by(instance.id)))
+    let owner = view.members.get(&on_its_way.from).filter(|_| runs_on);
+    let emulated = owner.map(|owner| owner.announced.emulates);
+    Some(
+        Request { near, not, emulated, ..Request::of(view, &planned) }
+            .with_volumes(&view.volumes_moving_with(instance.id)),
+    )
 }
 
 /// Returns the index of the best seat.

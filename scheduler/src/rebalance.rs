@@ -51,19 +51,19 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
     let profiles = Profiles::of(view);
     let guest = |instance: &Instance| {
         let usage = *usage.get(&instance.id).filter(|_| is_free(view, instance))?;
-        let (home, _) = instance.placement.home()?;
-        let request = Request { not: Some(home), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
-        let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
-        let can_leave = view.cannot_carry(instance, &carried, None).is_none();
-        can_leave.then(|| Guest { id: instance.id, home, usage, request: request.carrying(&carried) })
+        let (owner, _) = instance.placement.owner()?;
+        let request = Request { not: Some(owner), ..Request::from_layers(view, instance, &profiles.layers(instance)) };
+        let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
+        let can_leave = view.cannot_move(instance, &carried, None).is_none();
+        can_leave.then(|| Guest { id: instance.id, owner, usage, request: request.with_volumes(&carried) })
     };
     let guests: Vec<Guest> = view.instances.values().filter_map(guest).collect();
     let requests: Vec<Request> = guests.iter().map(|guest| guest.request.clone()).collect();
     let board = Board::new(view, liveness, &requests);
     let mut busy: BTreeMap<NodeId, f64> = BTreeMap::new();
     for (id, usage) in usage {
-        if let Some((home, _)) = view.instances.get(id).and_then(|instance| instance.placement.home()) {
-            *busy.entry(home).or_default() += usage.cpus;
+        if let Some((owner, _)) = view.instances.get(id).and_then(|instance| instance.placement.owner()) {
+            *busy.entry(owner).or_default() += usage.cpus;
         }
     }
     let cpus = |seat: &Seat<'_>| busy.get(&seat.member.id).copied().unwrap_or_default();
@@ -89,7 +89,7 @@ fn is_free(view: &ClusterState, instance: &Instance) -> bool {
 
 struct Guest {
     id: InstanceId,
-    home: NodeId,
+    owner: NodeId,
     usage: Usage,
     request: Request,
 }
@@ -147,19 +147,19 @@ impl Plan<'_> {
         let emptiest = seats.last()?.1.share();
         let mut full = seats.iter().take_while(|(_, fill)| fill.share() - emptiest > EVEN);
         let (from, guest, to) = full.find_map(|from| self.relief(*from, &seats))?;
-        let Guest { id, home, usage, request } = self.guests.remove(guest);
+        let Guest { id, owner, usage, request } = self.guests.remove(guest);
         self.fills[from] = self.fills[from].map(|fill| fill.without(usage));
         self.fills[to] = self.fills[to].map(|fill| fill.with(usage));
         self.board.leave(from, &request);
         self.board.book(to, &request);
-        Some(Step { id, from: home, to: self.board.seats[to].member.id })
+        Some(Step { id, from: owner, to: self.board.seats[to].member.id })
     }
 
     /// Returns the best step away from a member: the indexes of its seat, of the guest and of the other seat.
     fn relief(&self, (from, full): (usize, Fill), seats: &[(usize, Fill)]) -> Option<(usize, usize, usize)> {
-        let home = self.board.seats[from].member.id;
+        let owner = self.board.seats[from].member.id;
         let mut best: Option<(f64, usize, usize)> = None;
-        for (guest, Guest { usage, request, .. }) in self.guests.iter().enumerate().filter(|(_, g)| g.home == home) {
+        for (guest, Guest { usage, request, .. }) in self.guests.iter().enumerate().filter(|(_, g)| g.owner == owner) {
             let left = full.without(*usage).share();
             for (to, fill) in seats {
                 let after = left.max(fill.with(*usage).share());

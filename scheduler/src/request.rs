@@ -6,11 +6,10 @@ use basalt_model::device::{self, Device};
 use basalt_model::instance::{Config, Engine, Instance, Kind, VM_MEMORY};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
-use basalt_model::restriction;
 use basalt_model::target::Target;
 use basalt_model::volume::Volume;
 use basalt_model::{
-    ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeId, VolumeName,
+    ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeId, VolumeName, restriction,
 };
 
 use crate::layers::{Layers, Profiles};
@@ -50,7 +49,7 @@ pub struct Request {
     /// Whether a VM is emulated. Only set for live migration, which needs a target that runs it the same way.
     pub emulated: Option<bool>,
     /// The member that has the instance now. Volumes elsewhere are others, even if their names are the same.
-    pub home: Option<NodeId>,
+    pub owner: Option<NodeId>,
     /// The member that is preferred over all others that fit.
     pub near: Option<NodeId>,
     /// The member that must not be chosen.
@@ -88,14 +87,14 @@ impl Request {
             cpu: instance::LIMITS_CPU.read(layers.value(instance::LIMITS_CPU.name())),
             machine_type: machine_type(&instance.spec.config, layers.value(instance::HARDWARE_VERSION.name())),
             emulated: None,
-            home: instance.placement.home().map(|(home, _)| home),
+            owner: instance.placement.owner().map(|(owner, _)| owner),
             near: None,
             not: None,
         }
     }
 
     /// Adds the storage volumes that the instance takes along.
-    pub(crate) fn carrying(self, volumes: &[&Volume]) -> Request {
+    pub(crate) fn with_volumes(self, volumes: &[&Volume]) -> Request {
         Request { carried: volumes.iter().map(|volume| volume.id).collect(), ..self }
     }
 

@@ -38,16 +38,16 @@ pub fn shortages(view: &ClusterState) -> BTreeMap<NodeId, Vec<InstanceId>> {
     }
     let (ids, requests) = requests(view, &covered);
     let all = Board::new(view, &Promises, &requests);
-    let mut homes: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
+    let mut owners: BTreeMap<NodeId, Vec<(InstanceId, Request)>> = BTreeMap::new();
     for (id, request) in ids.into_iter().zip(requests) {
-        if let Some(home) = request.home {
-            homes.entry(home).or_default().push((id, request));
+        if let Some(owner) = request.owner {
+            owners.entry(owner).or_default().push((id, request));
         }
     }
-    let short = homes.into_iter().map(|(home, lost)| {
+    let short = owners.into_iter().map(|(owner, lost)| {
         let mut board = all.clone();
         let stays = |(id, request): (InstanceId, Request)| stays_down(&mut board, id, &request).then_some(id);
-        (home, lost.into_iter().filter_map(stays).collect::<Vec<_>>())
+        (owner, lost.into_iter().filter_map(stays).collect::<Vec<_>>())
     });
     short.filter(|(_, instances)| !instances.is_empty()).collect()
 }
@@ -85,13 +85,13 @@ mod tests {
         let status = [1, 2, 3].map(|id| (NodeId(id), PoolStatus::Ready { total: 1 << 40 })).into();
         let pool = Pool { status, ..testing::pool("default") };
         state.pools.insert(pool.name.clone(), pool);
-        for (name, home, keeper, memory) in instances {
+        for (name, owner, keeper, memory) in instances {
             let mut instance = testing::instance(name);
             instance.spec.profiles.clear();
             instance.spec.devices = testing::root_disk("default");
             instance.spec.config = map(&[("limits.memory", *memory)]);
             instance.run.intent = Intent::Running;
-            instance.placement = Placement::On { node: NodeId(*home), epoch: Epoch(1) };
+            instance.placement = Placement::On { node: NodeId(*owner), epoch: Epoch(1) };
             instance.pending.guarded = Some(Epoch(1));
             state.standbys.insert(instance.id, [NodeId(*keeper)].into());
             state.instances.insert(instance.id, instance);

@@ -25,9 +25,6 @@ pub fn name(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result<S
 }
 
 /// Returns the next name for a snapshot of a storage volume.
-///
-/// # Errors
-/// Same as [`name`].
 pub fn name_for_volume(view: &ClusterState, volume: &Volume, at: Timestamp) -> Result<SnapshotName, String> {
     let held = view.snapshots_of_volume(volume.id).filter(|s| s.holds_name());
     let taken = held.map(|s| s.name.to_string()).collect();
@@ -48,9 +45,6 @@ pub fn expiry(view: &ClusterState, instance: &Instance, at: Timestamp) -> Result
 }
 
 /// Returns when a snapshot of a storage volume expires that is taken at `at`.
-///
-/// # Errors
-/// Same as [`expiry`].
 pub fn expiry_for_volume(volume: &Volume, at: Timestamp) -> Result<Timestamp, String> {
     expires(volume::SNAPSHOTS_EXPIRY.text(&volume.config), at)
 }

@@ -37,18 +37,18 @@ fn wants(view: &StateView, instance: &Instance, is_due: impl Fn(&Schedule) -> bo
     let Some(schedule) = schedule(view, instance, &config) else { return false };
     let stopped_too = instance::SNAPSHOTS_SCHEDULE_STOPPED.of(&config);
     let is_due = instance.made() && (instance.runs() || stopped_too) && is_due(&schedule);
-    is_due && instance.placement.home().is_some_and(|(home, _)| is_online(view, home))
+    is_due && instance.placement.owner().is_some_and(|(owner, _)| is_online(view, owner))
 }
 
 fn volume_wants(view: &StateView, volume: &Volume, is_due: impl Fn(&Schedule) -> bool) -> bool {
     volume.is_ready()
         && volume::SNAPSHOTS_SCHEDULE.of(&volume.config).is_some_and(|schedule| is_due(&schedule))
         && are_allowed(view, &volume.project)
-        && is_online(view, volume.home)
+        && is_online(view, volume.owner)
 }
 
-fn is_online(view: &StateView, home: NodeId) -> bool {
-    view.members.get(&home).is_some_and(|member| member.health == Health::Online)
+fn is_online(view: &StateView, owner: NodeId) -> bool {
+    view.members.get(&owner).is_some_and(|member| member.health == Health::Online)
 }
 
 /// Returns the schedule of an instance, if its project allows snapshots.

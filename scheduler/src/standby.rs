@@ -53,16 +53,16 @@ pub fn standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestamp) ->
         *copies.entry(*node).or_default() += 1;
     }
     let mut planner = Planner { board: Board::new(view, liveness, &[]), copies, now };
-    let plans = all.into_iter().map(|(instance, (home, targets))| {
+    let plans = all.into_iter().map(|(instance, (owner, targets))| {
         let request = Request {
             target: away(&instance.target),
-            not: Some(home),
+            not: Some(owner),
             // It does not run there, and its storage volumes stay on the owner.
             memory: None,
             volumes: BTreeSet::new(),
             ..Request::from_layers(view, instance, &profiles.layers(instance))
         };
-        planner.plan(instance.id, home, targets, &request)
+        planner.plan(instance.id, owner, targets, &request)
     });
     plans.filter(|plan| plan.refused.is_some() || !plan.nodes.iter().copied().eq(view.standbys_of(plan.id))).collect()
 }
@@ -75,13 +75,13 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    fn plan(&mut self, id: InstanceId, home: NodeId, targets: usize, request: &Request) -> Standbys {
+    fn plan(&mut self, id: InstanceId, owner: NodeId, targets: usize, request: &Request) -> Standbys {
         let (mut there, lost): (Vec<_>, Vec<_>) =
             self.board.view.standbys_of(id).partition(|node| self.is_there(*node));
-        there.sort_by_key(|node| self.domain(*node) == self.domain(home));
+        there.sort_by_key(|node| self.domain(*node) == self.domain(owner));
         let mut nodes: BTreeSet<NodeId> = there.into_iter().take(targets).collect();
         while nodes.len() < targets {
-            let Some(node) = self.best(home, &nodes, request) else { break };
+            let Some(node) = self.best(owner, &nodes, request) else { break };
             *self.copies.entry(node).or_default() += 1;
             nodes.insert(node);
         }
@@ -103,8 +103,8 @@ impl Planner<'_> {
     }
 
     /// Returns the best member for another copy: in a failure domain of its own, and with few other copies.
-    fn best(&self, home: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
-        let used: BTreeSet<_> = nodes.iter().chain([&home]).filter_map(|node| self.domain(*node)).collect();
+    fn best(&self, owner: NodeId, nodes: &BTreeSet<NodeId>, request: &Request) -> Option<NodeId> {
+        let used: BTreeSet<_> = nodes.iter().chain([&owner]).filter_map(|node| self.domain(*node)).collect();
         let fits = |seat: &&Seat<'_>| {
             !nodes.contains(&seat.member.id) && filter::check(self.board.view, seat, request).is_ok()
         };

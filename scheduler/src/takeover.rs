@@ -43,7 +43,7 @@ pub(crate) fn requests(view: &ClusterState, lost: &[&Instance]) -> (Vec<Instance
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
             target: away(&instance.target),
-            not: instance.placement.home().map(|(home, _)| home),
+            not: instance.placement.owner().map(|(owner, _)| owner),
             // The copy is on its disk already.
             disk: None,
             ..Request::from_layers(view, instance, &layers)

@@ -22,7 +22,7 @@ use basalt_model::{
     Timestamp, VolumeId,
 };
 use basalt_scheduler::{
-    Decision, Ledger, Request, choice, next_home, next_placements, next_placements_with, only_home, place,
+    Decision, Ledger, Request, choice, next_owner, next_placements, next_placements_with, only_member, place,
 };
 use proptest::prelude::*;
 
@@ -94,16 +94,16 @@ fn nodes(decisions: &[Decision]) -> Vec<u64> {
 fn a_home_is_known_in_advance_only_if_other_instances_do_not_matter() {
     let heard = Heard([1, 2].map(|node| (NodeId(node), Load::default())).into());
     let (alone, pair, plain) = (cluster([member(1)]), cluster([member(1), member(2)]), instance(1, "a"));
-    assert_eq!(only_home(&alone, &heard, &plain), Some(NodeId(1)));
-    assert_eq!(only_home(&alone, &Heard::default(), &plain), None);
-    assert_eq!(only_home(&pair, &heard, &plain), None);
+    assert_eq!(only_member(&alone, &heard, &plain), Some(NodeId(1)));
+    assert_eq!(only_member(&alone, &Heard::default(), &plain), None);
+    assert_eq!(only_member(&pair, &heard, &plain), None);
     let aimed = Instance { target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
-    assert_eq!(only_home(&pair, &heard, &aimed), Some(NodeId(2)));
+    assert_eq!(only_member(&pair, &heard, &aimed), Some(NodeId(2)));
     let [mut memory, mut disk, mut cpus] = [plain.clone(), plain.clone(), plain];
     set(&mut memory, "limits.memory", "1MiB");
     root_of(&mut disk, "1GiB");
     set(&mut cpus, "limits.cpu", "5");
-    assert_eq!([memory, disk, cpus].map(|wanted| only_home(&alone, &heard, &wanted)), [None; 3]);
+    assert_eq!([memory, disk, cpus].map(|wanted| only_member(&alone, &heard, &wanted)), [None; 3]);
 }
 
 #[test]
@@ -133,9 +133,9 @@ fn networks_are_those_of_the_project() {
 #[test]
 fn an_instance_goes_where_its_volumes_are() {
     let mut state = cluster((1..=3).map(member));
-    for (home, name) in [(2, "data"), (3, "logs")] {
-        let volume = Volume { home: NodeId(home), ..testing::volume("default", name) };
-        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+    for (owner, name) in [(2, "data"), (3, "logs")] {
+        let volume = Volume { owner: NodeId(owner), ..testing::volume("default", name) };
+        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, volume.id);
         state.volumes.insert(volume.id, volume);
     }
@@ -177,10 +177,10 @@ fn sizes_of_volumes_reserve_nothing() {
 #[test]
 fn a_volume_of_the_same_name_is_another_one() {
     let mut state = cluster((1..=2).map(member));
-    for home in 1..=2 {
-        let id = VolumeId(uuid::Uuid::from_u128(home.into()));
-        let volume = Volume { id, home: NodeId(home), ..testing::volume("default", "data") };
-        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+    for owner in 1..=2 {
+        let id = VolumeId(uuid::Uuid::from_u128(owner.into()));
+        let volume = Volume { id, owner: NodeId(owner), ..testing::volume("default", "data") };
+        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, id);
         state.volumes.insert(id, volume);
     }
@@ -247,7 +247,7 @@ fn a_move_goes_to_a_member_that_has_a_copy_and_is_online() {
     let (plan, from) = (MovePlan { target, project, name, spec }, NodeId(1));
     let (epoch, target_epoch) = (Epoch(1), Epoch(2));
     web.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live: None }));
-    assert_eq!(next_home(&state, &Heard::default(), &web), Some(Ok(NodeId(4))));
+    assert_eq!(next_owner(&state, &Heard::default(), &web), Some(Ok(NodeId(4))));
 }
 
 #[test]
@@ -389,7 +389,7 @@ fn vms_go_where_they_can_run_well() {
     let (plan, from, live) = (MovePlan { target, project, name, spec }, NodeId(3), Some(Live::begun(None, false)));
     let (epoch, target_epoch) = (Epoch(1), Epoch(2));
     vm.placement = Placement::Moving(Box::new(Move { from, epoch, to: None, target_epoch, plan, live }));
-    let refused = next_home(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
+    let refused = next_owner(&state, &Heard::default(), &vm).unwrap().unwrap_err().to_string();
     assert!(refused.contains("node1: emulates virtual machines, and the running one has KVM"), "{refused}");
 }
 
@@ -516,7 +516,7 @@ prop_compose! {
 
 #[derive(Debug, Clone)]
 struct Demand {
-    home: Option<u64>,
+    owner: Option<u64>,
     memory: Option<&'static str>,
     cpu: Option<&'static str>,
     size: Option<&'static str>,
@@ -526,7 +526,7 @@ struct Demand {
 
 prop_compose! {
     fn any_request()(
-        home in prop::option::of(1u64..6),
+        owner in prop::option::of(1u64..6),
         memory in prop::option::of(prop::sample::select(vec!["512MiB", "1GiB", "3GiB", "25%", "90%"])),
         cpu in prop::option::of(prop::sample::select(vec!["1", "4", "0-1", "3-3", "0,5"])),
         size in prop::option::of(prop::sample::select(vec!["1GiB", "30GiB", "80GiB"])),
@@ -538,7 +538,7 @@ prop_compose! {
             1 => Target::Group(GroupName::new("fast").unwrap()),
             _ => Target::Any,
         };
-        Demand { home, memory, cpu, size, target, deleted }
+        Demand { owner, memory, cpu, size, target, deleted }
     }
 }
 
@@ -564,8 +564,8 @@ fn any_cluster() -> impl Strategy<Value = (ClusterState, Heard)> {
                 root_of(&mut each, size);
             }
             each.target = demand.target.clone();
-            if let Some(home) = demand.home {
-                each.placement = Placement::On { node: NodeId(home), epoch: Epoch(1) };
+            if let Some(owner) = demand.owner {
+                each.placement = Placement::On { node: NodeId(owner), epoch: Epoch(1) };
                 if demand.deleted {
                     each.run.intent = Intent::Deleted;
                 }
@@ -633,7 +633,7 @@ proptest! {
     fn every_decision_is_right((state, heard) in any_cluster()) {
         let decisions = next_placements(&state, &heard, usize::MAX);
         prop_assert_eq!(&decisions, &next_placements(&state, &heard, usize::MAX));
-        let waiting = state.instances.values().filter(|i| i.placement.home().is_none()).count();
+        let waiting = state.instances.values().filter(|i| i.placement.owner().is_none()).count();
         prop_assert_eq!(decisions.len(), waiting);
         let mut fresh: BTreeMap<NodeId, Vec<&Instance>> = BTreeMap::new();
         for decision in &decisions {

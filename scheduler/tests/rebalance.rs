@@ -31,8 +31,8 @@ struct World {
 
 impl Liveness for World {
     fn load(&self, node: NodeId) -> Option<Load> {
-        let home = |id: &InstanceId| self.state.instances.get(id).unwrap().placement.home().unwrap().0;
-        let here = self.used.iter().filter(|(id, _)| home(id) == node).map(|(_, usage)| usage);
+        let owner = |id: &InstanceId| self.state.instances.get(id).unwrap().placement.owner().unwrap().0;
+        let here = self.used.iter().filter(|(id, _)| owner(id) == node).map(|(_, usage)| usage);
         let (memory, cpus) = here.fold((0, 0.0), |(memory, cpus), usage| (memory + usage.memory, cpus + usage.cpus));
         Some(Load { memory_available: MEMORY.saturating_sub(memory), load1: cpus, ..Load::default() })
     }
@@ -81,8 +81,8 @@ impl World {
         rebalance(&self.state, self, &self.used)
     }
 
-    fn carry_out(&mut self, step: Step) {
-        assert_eq!(self.state.instances.get(&step.id).unwrap().placement.home(), Some((step.from, Epoch(1))));
+    fn execute(&mut self, step: Step) {
+        assert_eq!(self.state.instances.get(&step.id).unwrap().placement.owner(), Some((step.from, Epoch(1))));
         self.change(step.id, |i| i.placement = Placement::On { node: step.to, epoch: Epoch(1) });
     }
 
@@ -103,7 +103,7 @@ fn a_guest_moves_if_its_volumes_can() {
     let mut world = World::of(2);
     let [first, second] = [("a", 30), ("b", 40)].map(|(name, memory)| world.add(name, 1, memory, 0.1));
     let volume = testing::volume("default", "data");
-    let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+    let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
     world.state.volume_names.insert(key, volume.id);
     world.state.volumes.insert(volume.id, volume);
     let attach = |instance: &mut Instance| {
@@ -125,7 +125,7 @@ fn few_moves_even_out_memory_and_cpus() {
     world.add("e", 2, 25, 0.1);
     let step = |id, to| Step { id, from: NodeId(1), to: NodeId(to) };
     assert_eq!(world.plan(), [step(large, 3), step(small, 2)]);
-    world.plan().into_iter().for_each(|step| world.carry_out(step));
+    world.plan().into_iter().for_each(|step| world.execute(step));
     assert!(world.difference() < 0.02 && world.plan().is_empty(), "{}", world.difference());
 
     let mut busy = World::of(2);
@@ -244,7 +244,7 @@ proptest! {
         prop_assert_eq!(moved.len(), steps.len());
         for step in steps {
             let before = world.difference();
-            world.carry_out(step);
+            world.execute(step);
             prop_assert!(world.difference() <= before + 1e-9, "{:?}: {} after {}", step, world.difference(), before);
         }
     }

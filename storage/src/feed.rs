@@ -55,13 +55,13 @@ pub async fn pump(
     to: &mpsc::Sender<Chunk>,
     mut passed: impl FnMut(u64),
 ) -> Infallible {
-    while let Ok(room) = to.reserve().await {
+    while let Ok(space) = to.reserve().await {
         let mut chunk = Vec::with_capacity(CHUNK);
         let read = tokio::time::timeout(SILENCE, input.read_buf(&mut chunk)).await;
         let read = read.unwrap_or_else(|_| Err(bad("the sender stopped sending data")));
         let goes_on = matches!(read, Ok(1..));
         passed(chunk.len() as u64);
-        room.send(read.map(|_| chunk));
+        space.send(read.map(|_| chunk));
         if !goes_on {
             break;
         }

@@ -135,4 +135,4 @@ fn broken(place: &str, error: io::Error) -> Error {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -4,7 +4,6 @@
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-
 use basalt_types::{Devices, Map};
 
 use crate::edit;

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Progress};
-use indicatif::{ProgressBar, ProgressStyle};
-
 use basalt_types::operation::Operation;
+use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::text::printable;
 

@@ -1,7 +1,6 @@
 //! The tables of configuration keys that every member serves.
 
 use basalt_client::{Client, Path, Result};
-
 use basalt_types::metadata::{Configuration, Key};
 
 /// Kinds of objects, as `GET /1.0/metadata/configuration` names them.

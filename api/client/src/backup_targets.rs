@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use http::Method;
-
 use basalt_types::backup_target::{BackupTarget, Post, RestorePost, RunPost, StoredBackup, VerifyPost};
 use basalt_types::network::Put;
 use basalt_types::operation::Operation;
+use http::Method;
 
 use crate::client::{Client, encode};
 use crate::error::Result;

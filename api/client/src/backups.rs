@@ -2,13 +2,12 @@
 
 use std::path::PathBuf;
 
+use basalt_types::backup::Post;
+use basalt_types::operation::Operation;
 use futures_util::StreamExt;
 use http::Method;
 use http::header::{CONTENT_DISPOSITION, HeaderName};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-
-use basalt_types::backup::Post;
-use basalt_types::operation::Operation;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

@@ -3,12 +3,11 @@
 use std::path::Path as FilePath;
 use std::sync::Arc;
 
+use basalt_types::operation::Operation;
 use http::Method;
 use http::header::{HeaderValue, IF_MATCH};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use basalt_types::operation::Operation;
 
 use crate::endpoint::Endpoint;
 use crate::envelope::Reply;

@@ -1,13 +1,12 @@
 //! The server, the cluster, its members and groups.
 
-use http::Method;
-
 use basalt_types::cluster::{
     Cluster, Group, GroupPut, JoinToken, Member, MemberName, MemberPut, MemberState, MemberStatePost, Put,
 };
 use basalt_types::operation::Operation;
 use basalt_types::resources::Resources;
 use basalt_types::server::{self, Server};
+use http::Method;
 
 use crate::client::{Client, Tagged};
 use crate::error::Result;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use basalt_types::event::Event;
 use futures_util::StreamExt;
 use tokio_tungstenite::tungstenite::Message;
-
-use basalt_types::event::Event;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

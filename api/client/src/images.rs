@@ -4,6 +4,9 @@ use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::path::{Path as FilePath, PathBuf};
 
+use basalt_types::Map;
+use basalt_types::image::{Alias, Image, Post};
+use basalt_types::operation::Operation;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use http::Method;
@@ -12,10 +15,6 @@ use http_body_util::{BodyExt, BodyStream};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-
-use basalt_types::Map;
-use basalt_types::image::{Alias, Image, Post};
-use basalt_types::operation::Operation;
 
 use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};

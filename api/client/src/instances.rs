@@ -1,13 +1,11 @@
 //! Instances, and running programs in them.
 
+use basalt_types::instance::{Console, Exec, Full, Instance, Post, Put, Rebuild, Rename, StatePut};
+use basalt_types::operation::Operation;
 use bytes::Bytes;
 use http::Method;
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
-
-use basalt_types::instance::{BulkState, Console, Exec, Full, Instance, Post, Put, Rebuild, Rename, StatePut};
-use basalt_types::operation::Operation;
-use basalt_types::state::State;
 
 use crate::client::{Client, Tagged};
 use crate::error::{Error, Result};
@@ -50,11 +48,6 @@ impl Client {
         self.get(path(name).with("recursion", "1")).await
     }
 
-    /// Live state.
-    pub async fn instance_state(&self, name: &str) -> Result<State> {
-        self.get(path(name).segment("state")).await
-    }
-
     /// Creates an instance, on the client's target if it has one.
     pub async fn create_instance(&self, wanted: &Post) -> Result<Operation> {
         self.start(Method::POST, Path::of("instances"), Some(wanted)).await
@@ -63,12 +56,6 @@ impl Client {
     /// Starts, stops, restarts, freezes or unfreezes an instance.
     pub async fn set_instance_state(&self, name: &str, wanted: &StatePut) -> Result<Operation> {
         self.start(Method::PUT, path(name).segment("state"), Some(wanted)).await
-    }
-
-    /// Changes the state of all instances of the project.
-    pub async fn set_all_instance_states(&self, wanted: &StatePut) -> Result<Operation> {
-        let body = BulkState { state: wanted.clone() };
-        self.start(Method::PUT, Path::of("instances"), Some(&body)).await
     }
 
     /// Replaces configuration, devices and profiles, and waits until that is complete.

@@ -3,11 +3,10 @@
 
 use std::future::ready;
 
-use futures_util::StreamExt;
-
 use basalt_types::Map;
 use basalt_types::operation::Operation;
 use basalt_types::volume::Target;
+use futures_util::StreamExt;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

@@ -1,11 +1,10 @@
 //! Moves of instances: those in progress, plans of others, and moves that even out the use of the members.
 
-use http::Method;
-
 use basalt_types::cluster::MemberStatePost;
 use basalt_types::instance::Rename;
 use basalt_types::migration::{Migration, Plan};
 use basalt_types::operation::Operation;
+use http::Method;
 
 use crate::client::{Client, encode};
 use crate::error::Result;

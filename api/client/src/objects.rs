@@ -1,13 +1,12 @@
 //! Profiles, projects, networks and storage pools: list, read, create, replace, rename, delete.
 
-use http::Method;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use basalt_types::network::{self, Lease, Network};
 use basalt_types::pool::{self, Pool, Resources};
 use basalt_types::profile::{self, Profile};
 use basalt_types::project::{self, Project};
+use http::Method;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use crate::client::{Client, Tagged};
 use crate::error::Result;

@@ -3,10 +3,9 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use basalt_types::operation::Operation;
 use http::header::WARNING;
 use http::{HeaderMap, Method, StatusCode};
-
-use basalt_types::operation::Operation;
 
 use crate::path::without_secrets;
 

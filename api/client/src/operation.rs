@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use http::Method;
-
 use basalt_types::event::{Event, Kind};
 use basalt_types::operation::Operation;
+use http::Method;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

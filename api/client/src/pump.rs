@@ -1,13 +1,12 @@
 //! Copies bytes between local streams and the websockets of exec and console: binary frames, and an empty text frame at
 //! the end of a stream. A slow receiver slows the sender: only one frame and the socket's own buffer are held.
 
+use basalt_types::instance;
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::Message;
-
-use basalt_types::instance;
 
 use crate::error::{Error, Result};
 use crate::transport::WebSocket;

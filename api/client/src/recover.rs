@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use http::Method;
-
 use basalt_types::recover::{Findings, Post};
+use http::Method;
 
 use crate::client::{Client, encode};
 use crate::error::Result;

@@ -3,12 +3,11 @@
 
 use std::io;
 
+use basalt_types::operation::Operation;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
-
-use basalt_types::operation::Operation;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

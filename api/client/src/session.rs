@@ -10,12 +10,11 @@
 
 use std::future::pending;
 
+use basalt_types::operation::Operation;
 use futures_util::StreamExt;
 use futures_util::future::{try_join, try_join_all};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
-
-use basalt_types::operation::Operation;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

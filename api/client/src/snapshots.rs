@@ -1,9 +1,8 @@
 //! Snapshots of instances.
 
-use http::Method;
-
-use basalt_types::instance::{Put, Rename, Snapshot, SnapshotPost, SnapshotPut};
+use basalt_types::instance::{Put, Rename, Snapshot, SnapshotPost};
 use basalt_types::operation::Operation;
+use http::Method;
 
 use crate::client::{Client, Tagged};
 use crate::error::Result;
@@ -27,17 +26,6 @@ impl Client {
     /// Takes a snapshot. The server chooses a name if there is none.
     pub async fn create_snapshot(&self, instance: &str, wanted: &SnapshotPost) -> Result<Operation> {
         self.start(Method::POST, path(instance), Some(wanted)).await
-    }
-
-    /// Sets the expiry of a snapshot.
-    pub async fn replace_snapshot(
-        &self,
-        instance: &str,
-        name: &str,
-        wanted: &SnapshotPut,
-        etag: Option<&str>,
-    ) -> Result<()> {
-        self.replace(path(instance).segment(name), wanted, etag).await
     }
 
     /// Renames a snapshot.

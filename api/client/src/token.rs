@@ -3,15 +3,14 @@
 //! A join token lets one named host join a cluster; a trust token adds one client. Both contain the addresses and the
 //! certificate fingerprint of the cluster, so that no server is trusted on first use.
 
+use basalt_types::certificate::AddToken;
+use basalt_types::cluster::JoinToken;
+use basalt_types::operation::Operation;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-
-use basalt_types::certificate::AddToken;
-use basalt_types::cluster::JoinToken;
-use basalt_types::operation::Operation;
 
 use crate::error::{Error, Result};
 

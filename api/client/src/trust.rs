@@ -1,8 +1,7 @@
 //! Trusted certificates, and tokens with which a client adds its own.
 
-use http::Method;
-
 use basalt_types::certificate::{AddToken, Certificate, Post};
+use http::Method;
 
 use crate::client::Client;
 use crate::error::{Error, Result};

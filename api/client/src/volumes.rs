@@ -2,11 +2,10 @@
 
 use std::path::Path as FilePath;
 
-use http::Method;
-use http::header::{HeaderName, HeaderValue};
-
 use basalt_types::operation::Operation;
 use basalt_types::volume::{Post, Put, Volume};
+use http::Method;
+use http::header::{HeaderName, HeaderValue};
 
 use crate::client::{Client, encode};
 use crate::error::Result;

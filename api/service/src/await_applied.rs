@@ -65,9 +65,6 @@ impl Late {
 impl Call {
     /// Waits for the `creation` of an object that is in the state by now. If it fails, the object is pending again, with
     /// what was set for each member.
-    ///
-    /// # Errors
-    /// That of `creation`.
     pub(crate) async fn complete<T: Send + 'static>(
         &self,
         (what, name): (What, String),
@@ -133,7 +130,7 @@ impl Call {
         networks: impl IntoIterator<Item = NetworkKey>,
         version: Version,
     ) -> Result<Late, Error> {
-        // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
+        // Not a refusal: the API would repeat a `PATCH` that got one.
         let saved = |why| Error::Internal(format!("saved, but cannot be applied: {why}"));
         self.networks_follow(version, &networks.into_iter().collect()).await.map_err(saved)
     }

@@ -126,9 +126,9 @@ pub fn describe(view: &StateView, backup: &Backup) -> Option<Index> {
     let mut index = index::of(view, &owner, backup, &pool).0;
     // The location distinguishes volumes of the same name, even after they are deleted.
     if let (Owner::Volume(found), Some(described)) = (&owner, &mut index.config.volume)
-        && let Some(home) = view.members.get(&found.home)
+        && let Some(member) = view.members.get(&found.owner)
     {
-        described.location = home.name.to_string();
+        described.location = member.name.to_string();
     }
     Some(index)
 }
@@ -150,7 +150,7 @@ pub async fn create(call: Call, owner: Owner, body: wire::Post) -> Outcome {
         let project = owner.project().as_str();
         return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow backups")));
     }
-    refuse(wait::backup::lost_home(&call.view, owner.id()))?;
+    refuse(wait::backup::lost_owner(&call.view, owner.id()))?;
     let pool = owner.pool(&call.view)?.kind;
     let options = Options {
         alone: body.instance_only || body.container_only || body.volume_only,
@@ -228,7 +228,7 @@ pub async fn rename(call: Call, owner: Owner, name: &str, body: wire::Rename) ->
 
 pub async fn delete(call: Call, owner: Owner, name: &str) -> Outcome {
     let found = find(&call.view, &owner, name)?;
-    refuse(wait::backup::lost_home(&call.view, found.volume))?;
+    refuse(wait::backup::lost_owner(&call.view, found.volume))?;
     call.propose(Command::Backup(BackupCommand::Delete { volume: found.volume, id: found.id })).await?;
     let new = owner.operation(&call, "Deleting backup", &found.name);
     call.start(new, |call, _| async move {

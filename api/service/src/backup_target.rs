@@ -36,14 +36,14 @@ fn url(name: &BackupTargetName) -> String {
 }
 
 fn show(view: &StateView, backup_target: &BackupTarget) -> wire::BackupTarget {
-    let home = backup_target.home.and_then(|home| view.members.get(&home));
+    let owner = backup_target.owner.and_then(|owner| view.members.get(&owner));
     let runs = view.series.iter().filter(|((_, of), _)| *of == backup_target.name);
     wire::BackupTarget {
         name: backup_target.name.to_string(),
         description: backup_target.description.clone(),
         driver: backup_target.kind.as_str().into(),
         config: backup_target.config.clone(),
-        location: home.map_or_else(|| "none".into(), |home| home.name.to_string()),
+        location: owner.map_or_else(|| "none".into(), |owner| owner.name.to_string()),
         used_by: view.backup_target_users(&backup_target.name),
         runs: runs.filter_map(|((volume, _), series)| show_run(view, *volume, series)).collect(),
         verified: backup_target.verified.as_ref().map(|verified| wire::Verified {
@@ -86,8 +86,7 @@ fn checked(call: &Call, config: Map, present: &Map) -> Result<Map, Error> {
     Ok(config.into_iter().filter(|(_, value)| !value.is_empty()).collect())
 }
 
-/// The member that handles the request owns the directory, so the whole request is forwarded if the target is another
-/// member.
+/// The member that handles the request owns the directory.
 pub async fn create(call: Call, body: wire::Post) -> Outcome {
     call.on_target()?;
     let kind = match body.driver.as_str() {
@@ -98,7 +97,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let backup_target = BackupTarget {
         name: BackupTargetName::new(body.name).map_err(|why| Error::invalid("name", why))?,
         kind,
-        home: (kind == BackupTargetKind::Dir).then(|| call.me()),
+        owner: (kind == BackupTargetKind::Dir).then(|| call.me()),
         description: body.description,
         config: checked(&call, body.config, &Map::new())?,
         generation: Generation(1),
@@ -107,7 +106,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let expect = match call.view.backup_targets.get(&backup_target.name) {
         None => Expect::Absent,
         // It cannot be deleted first while instances name it.
-        Some(lost) if lost.kind == kind && lost.has_lost_home(&call.view) => Expect::Present(Some(lost.generation)),
+        Some(lost) if lost.kind == kind && lost.has_lost_owner(&call.view) => Expect::Present(Some(lost.generation)),
         Some(_) => {
             return Err(Error::Conflict(format!("Backup target {:?} already exists", backup_target.name.as_str())));
         }

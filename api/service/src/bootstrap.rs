@@ -1,8 +1,4 @@
-//! A host that is not yet in a cluster, as the stock Incus client sees it.
-//!
-//! `incus admin init` expects a server that works from the start. So its reads are answered from an empty state, and
-//! its first change creates a cluster with this host as the only member. All other changes are refused until there is a
-//! cluster: a mistyped command must not prevent the host from joining one.
+//! A host that is not yet in a cluster: the state that it shows, and the creation of a cluster of one.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use basalt_model::instance::{Instance, Kind};
-use basalt_model::{Applied, Command, Generation, NodeId, ProjectName, StateView};
+use basalt_model::command::InstanceCommand;
+use basalt_model::instance::{Instance, Intent, Kind, StopMode};
+use basalt_model::{Applied, Command, Generation, InstanceId, NodeId, ProjectName, StateView};
+use basalt_port::clock;
 use serde_json::Map;
 
 use crate::error::Error;
@@ -78,6 +80,12 @@ impl Call {
             Ok(_) | Err(_) => return Err(missing()),
         };
         if self.who.sees(&name) { Ok(name) } else { Err(Error::NotFound(format!("Project {:?}", name.as_str()))) }
+    }
+
+    /// Returns another project that a request names, if the caller may see it.
+    pub(crate) fn project_named(&self, name: &str) -> Result<ProjectName, Error> {
+        let found = ProjectName::new(name).ok().filter(|p| self.view.projects.contains_key(p) && self.who.sees(p));
+        found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))
     }
 
     /// Returns the project whose networks, access control lists and address sets the request uses.
@@ -185,6 +193,13 @@ impl Call {
             requestor: Some(self.who.requestor()),
             context: Map::new(),
         });
+    }
+
+    /// Requests a state of an instance, and returns the number of the request. A guest that has to stop is killed.
+    pub(crate) async fn force_run(&self, id: InstanceId, intent: Intent) -> Result<u64, Error> {
+        let (stop, at) = (StopMode { force: true, timeout_secs: None }, clock::now());
+        self.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+        Ok(self.latest().instances.get(&id).map_or(0, |instance| instance.run.request))
     }
 
     /// Publishes a lifecycle event of an instance.

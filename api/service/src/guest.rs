@@ -30,7 +30,7 @@ pub async fn set_ready(service: &Service, instance: &Instance, is_ready: bool) -
         tokio::time::sleep(PAUSE).await;
     }
     let (_, epoch) =
-        placement.home().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
+        placement.owner().ok_or_else(|| Error::Conflict("the instance is not placed on a member".into()))?;
     let set = [(keys::VOLATILE_LAST_STATE_READY.name().to_owned(), Some(is_ready.to_string()))].into();
     service.tasks.propose(Command::Instance(InstanceCommand::SetVolatile { id: *id, epoch, set })).await?;
     if is_ready {

@@ -1,17 +1,16 @@
-//! Long-running work of a member: image downloads, and waits for an instance's owner to finish a request.
+//! What the API does, without HTTP: one module per object, with one function per request.
 //!
 //! ```text
-//!   basalt_api (handlers) ----.                    .--> Cluster port (propose, view)
-//!   node (controllers) -------+--> TaskContext ----+--> Images, Remotes, Transfers (implemented by the node)
-//!                                    |             '--> Operations --> EventHub --> listeners
-//!                                    '--> pull, wait
+//!   basalt_api --Call, typed request--> instance, volume, network, ... --> commands, ports of this member
+//!   controllers ----------------------> TaskContext: operations, events, pull, wait
 //! ```
 //!
-//! **Purpose.** Work that outlives the request or the controller pass that started it. Both use the same code, and
-//! users see both as operations. Helpers for such work are here too: clock, snapshot names, secrets.
+//! **Purpose.** A function takes a [`Call`] (caller, state view, common parameters) and a request, checks it, proposes
+//! commands, and returns an [`outcome`]. Work that outlives a request or a controller pass runs as an operation.
 //!
-//! **Invariants.** No HTTP: errors have a kind, which `basalt_api` maps to a status code. Only commands change the
-//! model. Operations live in the memory of one member; their ids contain its number.
+//! **Invariants.** Errors have a kind, which `basalt_api` maps to a status code. Only commands change the model, and this
+//! crate chooses their ids, timestamps, MAC addresses and subnets. It does not place instances, and of the host it reads only
+//! facts about network interfaces. Operations live in the memory of one member; their ids contain its number.
 //!
 //! **Failure.** When a member dies, its operations are lost, but the changes that they proposed remain in the
 //! replicated state. A wait fails when the quorum has been lost for a minute and, except for moves, when the instance's

@@ -6,11 +6,11 @@ pub mod allocation;
 pub mod balancer;
 pub mod forward;
 pub mod host;
+pub mod lease;
 mod listen;
 pub mod logical;
 pub mod peer;
 mod reach;
-pub mod state;
 mod subnet;
 pub mod zone;
 

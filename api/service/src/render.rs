@@ -26,8 +26,8 @@ pub fn instance_url(instance: &Instance) -> String {
 /// Returns the status of a guest as clients know it. Clients treat only Stopped and Error as inactive, and some know
 /// only Running, Stopped and Frozen. Error is therefore reserved for guests that are broken or unreachable.
 pub fn status(view: &StateView, instance: &Instance, runs: bool) -> Status {
-    let home = instance.placement.home().and_then(|(node, _)| view.members.get(&node));
-    if home.is_some_and(|m| matches!(m.health, Health::Offline { .. })) {
+    let owner = instance.placement.owner().and_then(|(node, _)| view.members.get(&node));
+    if owner.is_some_and(|m| matches!(m.health, Health::Offline { .. })) {
         return Status::Error;
     }
     let Some(report) = instance.current_report() else { return Status::Stopped };
@@ -44,15 +44,15 @@ pub fn status(view: &StateView, instance: &Instance, runs: bool) -> Status {
 
 /// Returns the name of an instance's owner, or `none` in a single-member cluster.
 pub fn location(view: &StateView, instance: &Instance) -> String {
-    member(view, instance.placement.home().map(|(node, _)| node))
+    member(view, instance.placement.owner().map(|(node, _)| node))
 }
 
 /// Returns the name of the member that has an object, or `none` in a cluster of one.
-pub fn member(view: &StateView, home: Option<NodeId>) -> String {
+pub fn member(view: &StateView, owner: Option<NodeId>) -> String {
     if view.members.len() < 2 {
         return "none".into();
     }
-    home.and_then(|node| view.members.get(&node)).map(|member| member.name.to_string()).unwrap_or_default()
+    owner.and_then(|node| view.members.get(&node)).map(|member| member.name.to_string()).unwrap_or_default()
 }
 
 /// Formats the time of the last start. For an instance that was never started, LXD and Incus give the start of 1970:

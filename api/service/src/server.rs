@@ -1,4 +1,4 @@
-//! `/` and `/1.0`, and endpoints for the server as a whole.
+//! Configuration of the cluster, and of this member.
 
 pub mod address;
 pub mod warning;

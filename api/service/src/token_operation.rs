@@ -1,4 +1,4 @@
-//! Operations of all members, and tokens, which clients see as operations.
+//! Tokens, which clients see as operations.
 
 use basalt_model::Command;
 use basalt_model::command::IdentityCommand;

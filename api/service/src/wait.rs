@@ -30,7 +30,7 @@ pub use root::{moved, not_started, rebuilt, received, refreshed, restored};
 pub use transfer::{following, rounds, transferred};
 
 /// Interval between quorum checks.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_secs(5);
 /// How long a wait continues without a quorum.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the remains of a failed creation to disappear.
@@ -49,7 +49,7 @@ async fn until<T>(
         }
         tokio::select! {
             next = tasks.cluster.changed_since(view.version) => view = next,
-            () = tokio::time::sleep(LOOK) => {
+            () = tokio::time::sleep(POLL) => {
                 let stale = tasks.cluster.standing().stale;
                 let since = blind.get_or_insert_with(Instant::now);
                 match stale {
@@ -65,17 +65,17 @@ async fn until<T>(
 }
 
 /// Returns an error if the instance's owner is offline.
-pub fn lost_home(view: &StateView, instance: &Instance) -> Option<Error> {
-    let (node, _) = instance.placement.home()?;
+pub fn lost_owner(view: &StateView, instance: &Instance) -> Option<Error> {
+    let (node, _) = instance.placement.owner()?;
     let member = view.members.get(&node)?;
     matches!(member.health, Health::Offline { .. }).then(|| {
         Error::Unavailable(format!("member {}, which hosts instance {}, is offline", member.name, instance.name))
     })
 }
 
-/// Like [`lost_home`], for a request that is stored and will therefore be executed later.
+/// Like [`lost_owner`], for a request that is stored and will therefore be executed later.
 fn put_off(view: &StateView, instance: &Instance) -> Option<Error> {
-    lost_home(view, instance)
+    lost_owner(view, instance)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
 }
 
@@ -121,13 +121,13 @@ fn creation(view: &StateView, instance: &Instance, handle: &Handle) -> Option<Re
             }
         };
     }
-    if let Some(lost) = lost_home(view, instance) {
+    if let Some(lost) = lost_owner(view, instance) {
         return Some(Err(lost));
     }
     let Some(report) = instance.current_report() else {
-        let home = instance.placement.home().and_then(|(node, _)| view.members.get(&node));
-        let home = home.map(|m| m.name.to_string()).unwrap_or_default();
-        handle.progress(PROGRESS, format!("Creating the root file system on {home}"));
+        let owner = instance.placement.owner().and_then(|(node, _)| view.members.get(&node));
+        let owner = owner.map(|m| m.name.to_string()).unwrap_or_default();
+        handle.progress(PROGRESS, format!("Creating the root file system on {owner}"));
         return None;
     };
     let why = || report.reason.clone().unwrap_or_else(|| "the member gave no reason".into());
@@ -230,7 +230,7 @@ pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(
 ///
 /// # Errors
 /// Some instances could not be moved, another order has replaced this one, or the member is offline.
-pub async fn carried_out(tasks: &TaskContext, node: NodeId, order: Order, handle: &Handle) -> Result<(), Error> {
+pub async fn executed(tasks: &TaskContext, node: NodeId, order: Order, handle: &Handle) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(member) = view.members.get(&node) else {
             return Some(Err(Error::Refused("the member was removed meanwhile".into())));
@@ -272,14 +272,14 @@ fn incomplete(member: &Member, order: Order, why: String) -> Error {
 pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
-        let (Some(home), Some(snapshot)) = (view.instances.get(&instance), view.snapshots.get(&(instance, id))) else {
+        let (Some(owner), Some(snapshot)) = (view.instances.get(&instance), view.snapshots.get(&(instance, id))) else {
             return gone();
         };
         match &snapshot.stage {
             Stage::Ready | Stage::Former => Some(Ok(())),
             Stage::Deleting => gone(),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}")))),
-            Stage::Pending | Stage::Receiving => lost_home(view, home).map(Err),
+            Stage::Pending | Stage::Receiving => lost_owner(view, owner).map(Err),
         }
     })
     .await;
@@ -301,10 +301,10 @@ pub async fn snapshot_taken(tasks: &TaskContext, instance: InstanceId, id: Snaps
 /// The owner is offline.
 pub async fn snapshot_gone(tasks: &TaskContext, instance: InstanceId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| {
-        let home = view.instances.get(&instance).filter(|_| view.snapshots.contains_key(&(instance, id)));
-        match home {
+        let owner = view.instances.get(&instance).filter(|_| view.snapshots.contains_key(&(instance, id)));
+        match owner {
             None => Some(Ok(())),
-            Some(home) => lost_home(view, home).map(Err),
+            Some(owner) => lost_owner(view, owner).map(Err),
         }
     })
     .await

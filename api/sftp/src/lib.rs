@@ -252,7 +252,7 @@ impl Session {
     }
 
     async fn open(&mut self, id: u32, path: &Path, how: OpenOptions, answers: &mut Packets) -> Answered {
-        self.has_room()?;
+        self.has_space()?;
         let reads_only = how == OpenOptions { read: true, ..OpenOptions::default() };
         let opened = match self.files.open(self.tree, path, how).await {
             // As in open(2). Incus's client opens whatever it fetches, and then checks its type.
@@ -264,7 +264,7 @@ impl Session {
     }
 
     async fn open_dir(&mut self, id: u32, path: &Path, answers: &mut Packets) -> Answered {
-        self.has_room()?;
+        self.has_space()?;
         let dir = self.files.open_dir(self.tree, path).await?;
         answers.handle(id, self.keep(Handle::Dir(dir)));
         Ok(())
@@ -302,7 +302,7 @@ impl Session {
         }
     }
 
-    fn has_room(&self) -> Answered {
+    fn has_space(&self) -> Answered {
         if self.handles.len() < MAX_HANDLES {
             Ok(())
         } else {

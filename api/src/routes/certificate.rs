@@ -6,6 +6,7 @@ use basalt_types::certificate as wire;
 use crate::route::{Access, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    const ONE: &str = "/1.0/certificates/{fingerprint}";
     vec![
         Route::get("/1.0/certificates", Access::Admin, list, "Trusted certificates.").lists::<wire::Certificate>(),
         Route::post(
@@ -18,22 +19,15 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates()
         .starts_operation(),
         // Restricted clients see and renew only their own certificate.
-        Route::get("/1.0/certificates/{fingerprint}", Access::Projects, get, "A certificate.")
-            .returns_editable::<wire::Certificate>(),
-        Route::put(
-            "/1.0/certificates/{fingerprint}",
-            Access::Projects,
-            update,
-            "Replaces the editable fields of a certificate.",
-        )
-        .in_turn("certificates")
-        .takes::<wire::Put>()
-        .edits(),
-        Route::patch("/1.0/certificates/{fingerprint}", Access::Projects, update, "Changes a certificate.")
+        Route::get(ONE, Access::Projects, get, "A certificate.").returns_editable::<wire::Certificate>(),
+        Route::put(ONE, Access::Projects, update, "Replaces the editable fields of a certificate.")
             .in_turn("certificates")
             .takes::<wire::Put>()
             .edits(),
-        Route::delete("/1.0/certificates/{fingerprint}", Access::Admin, delete, "Removes a trusted certificate.")
-            .returns_nothing(),
+        Route::patch(ONE, Access::Projects, update, "Changes a certificate.")
+            .in_turn("certificates")
+            .takes::<wire::Put>()
+            .edits(),
+        Route::delete(ONE, Access::Admin, delete, "Removes a trusted certificate.").returns_nothing(),
     ]
 }

@@ -10,33 +10,21 @@ use basalt_types::image as wire;
 use crate::route::{Access, Feature, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    const OWNER: Access = Access::Owner(Feature::Images);
+    const ONE: &str = "/1.0/images/{fingerprint}";
     vec![
         Route::get("/1.0/images", Access::Public, list, "Images.")
             .with(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Image>(),
-        Route::get("/1.0/images/{fingerprint}", Access::Public, get, "An image.").returns_editable::<wire::Image>(),
-        Route::put(
-            "/1.0/images/{fingerprint}",
-            Access::Owner(Feature::Images),
-            put,
-            "Replaces the editable fields of an image.",
-        )
-        .in_turn("images")
-        .takes::<wire::Put>()
-        .edits(),
-        Route::patch("/1.0/images/{fingerprint}", Access::Owner(Feature::Images), patch, "Changes an image.")
+        Route::get(ONE, Access::Public, get, "An image.").returns_editable::<wire::Image>(),
+        Route::put(ONE, OWNER, put, "Replaces the editable fields of an image.")
             .in_turn("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::delete("/1.0/images/{fingerprint}", Access::Owner(Feature::Images), delete, "Removes an image.")
+        Route::patch(ONE, OWNER, patch, "Changes an image.").in_turn("images").takes::<wire::Put>().edits(),
+        Route::delete(ONE, OWNER, delete, "Removes an image.").starts_operation(),
+        Route::post("/1.0/images/{fingerprint}/refresh", OWNER, refresh, "Updates an image from its source.")
             .starts_operation(),
-        Route::post(
-            "/1.0/images/{fingerprint}/refresh",
-            Access::Owner(Feature::Images),
-            refresh,
-            "Updates an image from its source.",
-        )
-        .starts_operation(),
         // Restricted clients may share, but not change, images of the default project that their project uses.
         Route::post(
             "/1.0/images/{fingerprint}/secret",
@@ -45,14 +33,9 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates a secret for one download of an image.",
         )
         .starts_operation(),
-        Route::post(
-            "/1.0/images/{fingerprint}/export",
-            Access::Owner(Feature::Images),
-            secret::push,
-            "Sends an image to another server.",
-        )
-        .takes::<wire::ExportPost>()
-        .starts_operation(),
+        Route::post("/1.0/images/{fingerprint}/export", OWNER, secret::push, "Sends an image to another server.")
+            .takes::<wire::ExportPost>()
+            .starts_operation(),
     ]
     .into_iter()
     .chain(alias::routes())

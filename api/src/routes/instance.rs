@@ -143,8 +143,8 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.instance(&name)?;
     let etag = volatile::tag(&call.view, &instance);
     let telemetry = &call.ports.telemetry;
-    let live = match instance.placement.home() {
-        Some((home, _)) if home != call.me() => telemetry.live().await,
+    let live = match instance.placement.owner() {
+        Some((owner, _)) if owner != call.me() => telemetry.live().await,
         Some(_) | None => telemetry.here(),
     };
     let live = live.get(&instance.id);

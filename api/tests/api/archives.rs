@@ -37,7 +37,7 @@ fn report(view: &StateView, backup: &Backup) -> Option<Command> {
         };
         return Some(Command::Volume(VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report }));
     }
-    let (_, epoch) = view.instances.get(&instance)?.placement.home()?;
+    let (_, epoch) = view.instances.get(&instance)?.placement.owner()?;
     Some(Command::Snapshot(match backup.stage {
         Stage::Pending if fails => SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() },
         Stage::Pending => SnapshotCommand::Taken { instance, id, epoch, size: 0 },
@@ -126,7 +126,7 @@ pub(crate) async fn arrived(cluster: &LocalCluster, id: VolumeId) -> Result<(), 
         Some(instance) => Command::Instance(InstanceCommand::Report {
             id: instance.id,
             report: Report {
-                epoch: instance.placement.home().unwrap().1,
+                epoch: instance.placement.owner().unwrap().1,
                 generation: instance.generation,
                 phase: Phase::Stopped,
                 made: true,

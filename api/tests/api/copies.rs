@@ -233,12 +233,12 @@ async fn a_move_ends_on_the_target_with_all_that_is_its_own() {
     let full = client.get("/1.0/instances/a?recursion=1").await.ok();
     assert_eq!((&full["location"], &full["config"]["user.x"]), (&json!("node3"), &json!("y")));
     assert_eq!(full["snapshots"][0]["name"], "s0");
-    let before = world.state().instances.values().next().unwrap().placement.home().unwrap();
+    let before = world.state().instances.values().next().unwrap().placement.owner().unwrap();
     // Moves and renames in one request.
     client.done(client.post("/1.0/instances/a?target=node2", json!({"name": "b", "migration": true})).await).await;
     assert_eq!(client.get("/1.0/instances/b").await.ok()["location"], "node2");
     client.get("/1.0/instances/a").await.error(404);
-    assert!(world.state().instances.values().next().unwrap().placement.home().unwrap().1 > before.1);
+    assert!(world.state().instances.values().next().unwrap().placement.owner().unwrap().1 > before.1);
     client.done(client.put("/1.0/instances/b/state", json!({"action": "start"})).await).await;
     assert_eq!(client.get("/1.0/instances/b").await.ok()["status"], "Running");
 }

@@ -35,7 +35,7 @@ async fn copied(world: &World, name: &str, runs: bool) {
 /// Acts as the leader: has the third member take over.
 async fn take_over(world: &World, name: &str) {
     let lost = find(world, name);
-    let (_, epoch) = lost.placement.home().unwrap();
+    let (_, epoch) = lost.placement.owner().unwrap();
     let take_over = FailoverCommand::TakeOver { id: lost.id, epoch, to: KEEPER, round: Round::default() };
     world.propose(Command::Failover(take_over)).await;
 }

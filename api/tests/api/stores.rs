@@ -16,10 +16,10 @@ use crate::world::LocalCluster;
 /// Returns the volume owners' next reports. Volumes and snapshots named `full…` fail, and so does any work on such a
 /// volume.
 pub(crate) fn reports(view: &StateView) -> Vec<Command> {
-    let volumes = view.volumes.values().filter(|volume| view.online(volume.home));
+    let volumes = view.volumes.values().filter(|volume| view.online(volume.owner));
     let volumes = volumes.filter_map(|volume| Some((volume, of_volume(volume)?)));
     let snapshots = view.volume_snapshots.values().filter_map(|snapshot| {
-        let volume = view.volumes.get(&snapshot.volume).filter(|volume| view.online(volume.home))?;
+        let volume = view.volumes.get(&snapshot.volume).filter(|volume| view.online(volume.owner))?;
         Some((volume, of_snapshot(snapshot)?))
     });
     let report = |(volume, report): (&Volume, Report)| {

@@ -263,7 +263,7 @@ impl World {
             tokio::spawn(serve_unix(listener, basalt_api::router(&api), Limits::default(), shutdown.clone()));
             nodes.push(Node { api, client: Client::new(&socket), socket, cluster, diagnostics, volumes, backups });
         }
-        tokio::spawn(homes(nodes[0].cluster.clone(), held, shutdown.clone()));
+        tokio::spawn(owners(nodes[0].cluster.clone(), held, shutdown.clone()));
         World { nodes, shared, peers, telemetry, remotes, directory, shutdown }
     }
 
@@ -311,7 +311,7 @@ fn trail(original: &watch::Sender<StateView>, late: Duration) -> watch::Sender<S
 }
 
 /// Places every instance and reports as its owner would. Names select the failures: see [`fate`].
-async fn homes(cluster: LocalCluster, held: Arc<Mutex<Held>>, shutdown: CancellationToken) {
+async fn owners(cluster: LocalCluster, held: Arc<Mutex<Held>>, shutdown: CancellationToken) {
     let mut view = cluster.view();
     loop {
         let instances = view.instances.values().filter_map(|i| next(&view, i));
@@ -381,7 +381,7 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         Placement::Moving(on_its_way) => return on_the_way(view, id, on_its_way),
     };
     if instance.run.intent == Intent::Deleted {
-        let is_up = instance.placement.home().is_some_and(|(home, _)| view.online(home));
+        let is_up = instance.placement.owner().is_some_and(|(owner, _)| view.online(owner));
         return is_up.then_some(Command::Instance(InstanceCommand::Forget { id, epoch }));
     }
     if instance.settled() {
@@ -473,7 +473,7 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
 /// Takes and deletes snapshots; those called `full…` fail.
 fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
     let (instance, id) = (snapshot.instance, snapshot.id);
-    let (_, epoch) = view.instances.get(&instance)?.placement.home()?;
+    let (_, epoch) = view.instances.get(&instance)?.placement.owner()?;
     Some(Command::Snapshot(match snapshot.stage {
         Stage::Pending if snapshot.name.as_str().starts_with("full") => {
             SnapshotCommand::Failed { instance, id, epoch, reason: "no space".into() }
@@ -489,7 +489,7 @@ fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
 /// move; all others work.
 fn fate(instance: &Instance) -> (Phase, bool, Option<&'static str>) {
     let name = instance.name.as_str();
-    let is_moved = instance.placement.home().is_some_and(|(_, epoch)| epoch > Epoch(1));
+    let is_moved = instance.placement.owner().is_some_and(|(_, epoch)| epoch > Epoch(1));
     match instance.run.intent {
         _ if name.starts_with("broken") => (Phase::Failed, false, Some("the image is corrupt")),
         _ if name.starts_with("full") && instance.pending.refresh.is_some() => (Phase::Stopped, true, Some("no space")),

@@ -37,7 +37,7 @@ use crate::protocol::{Socket, block};
 use crate::{NodeMigrations, Rsync, add, form, index, lost};
 
 /// How long the other side may take for its offer, and for the index.
-const ANSWER: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the other side may take to close the connection after the end.
 const LINGER: Duration = Duration::from_secs(5);
 /// Bytes that a session has on the way from the socket.
@@ -53,7 +53,7 @@ pub(super) async fn open(
     mut sockets: Sockets,
     payload_kind: PayloadKind,
 ) -> Result<Box<dyn Incoming>, PortError> {
-    let offer = tokio::time::timeout(ANSWER, header::receive(&mut sockets.control)).await;
+    let offer = tokio::time::timeout(TIMEOUT, header::receive(&mut sockets.control)).await;
     let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
     let snapshots = offered(&offer, payload_kind);
     Ok(Box::new(Transfer {
@@ -110,7 +110,7 @@ impl Incoming for Transfer {
         let Sockets { control, files } = &mut self.sockets;
         header::send(control, &self.answer).await.map_err(lost)?;
         if self.answer.has_index() {
-            let text = tokio::time::timeout(ANSWER, files.receive_text(index::MOST)).await;
+            let text = tokio::time::timeout(TIMEOUT, files.receive_text(index::MOST)).await;
             let text = text.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
             self.config = index::read(&text)?;
             files.send_text(index::Receipt::write(refresh)).await.map_err(lost)?;

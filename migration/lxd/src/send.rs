@@ -27,7 +27,7 @@ use crate::protocol::{Socket, block, files};
 use crate::{NodeMigrations, add, form, index, lost, rsync_failed};
 
 /// How long the other side may take to answer.
-const ANSWER: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the last bytes may take, once the other side has said that it has them.
 const LAST: Duration = Duration::from_secs(30);
 /// Bytes that a session has on the way to the socket.
@@ -65,12 +65,12 @@ impl Source<'_> {
         let form = form(*payload_kind);
         let offer = self.offer(&store, (form, epoch)).await?;
         header::send(control, &offer).await.map_err(lost)?;
-        let answer = tokio::time::timeout(ANSWER, header::receive(control)).await;
+        let answer = tokio::time::timeout(TIMEOUT, header::receive(control)).await;
         let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
         answer.check(&offer, form).map_err(lost)?;
         if answer.has_index() {
             files.send_text(index::write(&self.payload.config)?).await.map_err(lost)?;
-            let receipt = tokio::time::timeout(ANSWER, files.receive_text(index::MOST)).await;
+            let receipt = tokio::time::timeout(TIMEOUT, files.receive_text(index::MOST)).await;
             let receipt = receipt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(lost)?;
             index::Receipt::check(&receipt)?;
         }

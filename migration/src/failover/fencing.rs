@@ -53,7 +53,7 @@ fn is_wanted(view: &ClusterState, instance: &Instance) -> bool {
 
 /// Whether the guest may only run under a lease. On a member that was said to be off, that holds for all.
 fn is_bound(view: &ClusterState, instance: &Instance) -> bool {
-    let is_fenced = instance.placement.home().is_some_and(|(home, _)| view.is_fenced(home));
+    let is_fenced = instance.placement.owner().is_some_and(|(owner, _)| view.is_fenced(owner));
     instance.is_guarded() || is_fenced || is_wanted(view, instance)
 }
 
@@ -126,7 +126,7 @@ pub async fn tell(agent: Arc<dyn Agent>) {
         }
         let changes = view.assigned_to(ctx.me).filter_map(|instance| {
             let on = is_wanted(&view, instance);
-            let (_, epoch) = instance.placement.home()?;
+            let (_, epoch) = instance.placement.owner()?;
             (on != instance.is_guarded()).then_some((instance.id, epoch, on))
         });
         let changes: Vec<_> = changes.collect();

@@ -39,7 +39,7 @@ pub async fn set(ctx: &Context, view: &ClusterState, instance: &Instance) -> Res
             pool,
             project: view.volume_project(&instance.project),
             name,
-            home: ctx.me,
+            owner: ctx.me,
             epoch: Epoch(1),
             content,
             origin: Origin::Abandoned,
@@ -68,7 +68,7 @@ fn free_name(
     let (mut name, mut number) = (first.clone(), 1);
     loop {
         let found = VolumeName::new(name.as_str()).map_err(|why| StepError::Refused(why.to_string()))?;
-        if !view.volumes_named(pool, &instance.project, &found).any(|volume| volume.home == me) {
+        if !view.volumes_named(pool, &instance.project, &found).any(|volume| volume.owner == me) {
             return Ok(found);
         }
         number += 1;
@@ -87,7 +87,7 @@ mod tests {
         let (mut state, web) = (ClusterState::default(), testing::instance("web"));
         let earlier = testing::volume("default", "web-lost-1");
         let (pool, project, name) = (earlier.pool.clone(), earlier.project.clone(), earlier.name.clone());
-        state.volume_names.insert((pool.clone(), project, name, earlier.home), earlier.id);
+        state.volume_names.insert((pool.clone(), project, name, earlier.owner), earlier.id);
         state.volumes.insert(earlier.id, earlier);
         let named = |me, epoch| free_name(&state, (&pool, me), &web, Epoch(epoch)).unwrap().to_string();
         assert_eq!(named(NodeId(1), 1), "web-lost-1-2");

@@ -176,11 +176,11 @@ pub async fn watch(state_dir: &Path, drivers: &Drivers) -> io::Result<()> {
     }
     io::stdout().write_all(READY.as_bytes())?;
     io::stdout().flush()?;
-    carry_out(order, orders, drivers).await
+    execute(order, orders, drivers).await
 }
 
 /// Kills the guests of the last order when that says so, until there are none.
-async fn carry_out(mut order: Order, mut orders: Orders, drivers: &Drivers) -> io::Result<()> {
+async fn execute(mut order: Order, mut orders: Orders, drivers: &Drivers) -> io::Result<()> {
     let mut is_alone = false;
     // Since when which guests are killed, and when that is due again.
     let (mut over, mut due): (Option<(Instant, BTreeSet<InstanceId>)>, _) = (None, Instant::now());

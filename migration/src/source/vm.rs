@@ -270,8 +270,8 @@ async fn stay_if_here(ctx: &Context, migration_id: OutgoingId) {
     };
     // A later move may have sent the VM already.
     let tended = view.instances.get(&migration_id.id).filter(|instance| instance.placement.is_tended());
-    let home = tended.and_then(|instance| instance.placement.home());
-    if home.is_some_and(|(home, epoch)| home == ctx.me && epoch < migration_id.target_epoch) {
+    let owner = tended.and_then(|instance| instance.placement.owner());
+    if owner.is_some_and(|(owner, epoch)| owner == ctx.me && epoch < migration_id.target_epoch) {
         stay(ctx, migration_id.id).await;
     }
 }
@@ -296,7 +296,7 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, why: &str) {
 pub async fn resume_all(ctx: &Context, view: &StateView) {
     let runs = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
-            && instance.placement.home().is_some_and(|(home, _)| home == ctx.me)
+            && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.me)
             && instance.placement.is_tended()
             && instance.run.intent == Intent::Running
             && instance.phase() == Some(Phase::Running)

@@ -93,7 +93,7 @@ impl Receiving<'_> {
     async fn stream(&self, ctx: &Context, again: bool) -> Result<Option<Sent>, StepError> {
         for (epoch, refresh) in streams(self.found.map(|found| found.epoch), self.to.epoch, again) {
             let sent = if self.found.is_some() && !refresh { Sent::Again } else { Sent::Changes };
-            if sent == Sent::Again && !self.has_room().await? {
+            if sent == Sent::Again && !self.has_space().await? {
                 continue;
             }
             match self.fetch(ctx, (epoch, refresh), Way::Native).await {
@@ -119,7 +119,7 @@ impl Receiving<'_> {
     }
 
     /// Whether the pool can hold the copy twice for a while, and then still has as much space left.
-    async fn has_room(&self) -> Result<bool, StepError> {
+    async fn has_space(&self) -> Result<bool, StepError> {
         let used = self.found.and_then(|found| found.bytes_used).unwrap_or(u64::MAX);
         let space = self.place.0.volumes.space().await?;
         Ok(space.total.saturating_sub(space.used) / 2 > used)

@@ -19,18 +19,18 @@ use crate::context::Context;
 /// Brings the copy of an instance up to date.
 pub(super) async fn run(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
     let view = ctx.cluster.view();
-    let (instance, home) = reachable(&view, ctx.me, id).ok_or(StepError::Overtaken)?;
+    let (instance, owner) = reachable(&view, ctx.me, id).ok_or(StepError::Overtaken)?;
     tokio::select! {
-        done = refresh(ctx, &view, instance, home) => done,
-        () = over(ctx, id, home) => Err(StepError::Overtaken),
+        done = refresh(ctx, &view, instance, owner) => done,
+        () = over(ctx, id, owner) => Err(StepError::Overtaken),
     }
 }
 
 /// Waits until there is nothing left to copy from this owner. Its absence alone does not end a transfer, which would
 /// have to restart.
-async fn over(ctx: &Context, id: InstanceId, home: (NodeId, Epoch)) {
+async fn over(ctx: &Context, id: InstanceId, owner: (NodeId, Epoch)) {
     let mut view = ctx.cluster.view();
-    while original(&view, ctx.me, id).is_some_and(|(_, now)| now == home) {
+    while original(&view, ctx.me, id).is_some_and(|(_, now)| now == owner) {
         view = ctx.cluster.changed_since(view.version).await;
     }
 }
@@ -87,9 +87,9 @@ fn lacks_any(view: &ClusterState, id: InstanceId, kept: &BTreeSet<SnapshotId>) -
 /// Identifies the history that a volume's states belong to. A file system cannot continue from a state of another
 /// history; a new one begins with each change of owner, rebuild and restore. The last bits are reserved for
 /// [`super::fetch`].
-fn history(instance: &Instance, home: Epoch) -> Epoch {
+fn history(instance: &Instance, owner: Epoch) -> Epoch {
     let restored = instance.pending.restore.map_or(0, |restore| restore.request);
-    Epoch((home.0 << 32) + (restored << 8))
+    Epoch((owner.0 << 32) + (restored << 8))
 }
 
 /// Returns what is copied, and as of when that is.

@@ -90,7 +90,7 @@ impl Kept {
     }
 
     /// Whether its pool was full and now has more free space. `space` returns the free bytes and the size of the pool.
-    fn has_more_room(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
+    fn has_more_space(&self, space: impl FnOnce() -> (u64, u64)) -> bool {
         if self.runs || !matches!(self.failed, Some(StepError::NoSpace(_))) {
             return false;
         }
@@ -143,7 +143,7 @@ impl Keeper {
         };
         let is_due = |(id, copy): (&InstanceId, &Kept)| {
             let (instance, _) = reachable(view, ctx.me, *id)?;
-            let is_due = copy.is_due(now, interval(view, instance)) || copy.has_more_room(|| space(*id));
+            let is_due = copy.is_due(now, interval(view, instance)) || copy.has_more_space(|| space(*id));
             is_due.then_some((copy.begun, *id))
         };
         let mut due: Vec<_> = self.0.iter().filter_map(is_due).collect();
@@ -241,9 +241,9 @@ mod tests {
         let begun = Instant::now();
         for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
             let mut copy = Kept { free: 50, ..copy(begun) };
-            assert!(!copy.has_more_room(|| (1000, 1000)), "it runs");
+            assert!(!copy.has_more_space(|| (1000, 1000)), "it runs");
             copy.end(begun, Err(why));
-            assert_eq!([0, 60, 61].map(|free| copy.has_more_room(|| (free, 1000))), [false, false, more]);
+            assert_eq!([0, 60, 61].map(|free| copy.has_more_space(|| (free, 1000))), [false, false, more]);
         }
     }
 

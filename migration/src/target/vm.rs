@@ -13,7 +13,7 @@ use crate::context::{Agent, Context};
 use crate::vm_transport::{Line, OutgoingId, written_volumes};
 
 /// How often to check that the source is still present.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_secs(5);
 
 fn no_engine() -> StepError {
     StepError::Missing("this member cannot run virtual machines".into())
@@ -28,13 +28,13 @@ fn migration_id(instance: &Instance, moving: &Move) -> OutgoingId {
 }
 
 /// How long the source may take to report which hardware a VM needs.
-const ANSWER: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks whether the VM can start here with the hardware that it keeps.
 pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, moving: &Move) -> Result<(), StepError> {
     let asked = ctx.vms.hardware(moving.from, migration_id(instance, moving));
     let late = |_| Err(StepError::PeerGone("the source member is not responding".into()));
-    match tokio::time::timeout(ANSWER, asked).await.unwrap_or_else(late) {
+    match tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(late) {
         Ok(Some(hardware)) => {
             Ok(ctx.drivers.hardware(instance).ok_or_else(no_engine)?.check_hardware(&hardware).await?)
         }
@@ -117,7 +117,7 @@ pub(super) async fn take_over(
 async fn lost(ctx: &Context, member: NodeId) {
     loop {
         // First: one that has just come back is still marked as offline.
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
         if !ctx.cluster.view().online(member) {
             return;
         }

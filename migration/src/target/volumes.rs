@@ -17,7 +17,7 @@ use basalt_transfer::volume::{Source, bring};
 use crate::context::{Agent, Context};
 
 /// The volumes of one move.
-pub(super) struct Carried<'a> {
+pub(super) struct MovingVolumes<'a> {
     ctx: &'a Context,
     instance: InstanceId,
     volumes: Vec<Receiving<'a>>,
@@ -32,7 +32,7 @@ struct Receiving<'a> {
     has: bool,
 }
 
-impl<'a> Carried<'a> {
+impl<'a> MovingVolumes<'a> {
     /// Finds what this member has of the volumes, and removes what is of no use.
     pub(super) async fn find(
         agent: &'a dyn Agent,
@@ -40,14 +40,14 @@ impl<'a> Carried<'a> {
         (instance, moving): (&Instance, &Move),
     ) -> Result<Self, StepError> {
         let (ctx, mut volumes) = (agent.migration(), Vec::new());
-        for record in view.carried_by(instance.id) {
+        for record in view.volumes_moving_with(instance.id) {
             if let Some(pool) = view.pools.get(&record.pool) {
                 agent.wait_for_pool(pool).await;
             }
             let found = Receiving::find(ctx, view, record, moving).await;
             volumes.push(found.map_err(|why| why.of_volume(&record.name))?);
         }
-        Ok(Carried { ctx, instance: instance.id, volumes })
+        Ok(MovingVolumes { ctx, instance: instance.id, volumes })
     }
 
     /// Whether only changes are left to fetch.
@@ -56,12 +56,12 @@ impl<'a> Carried<'a> {
     }
 
     /// Refuses volumes that hold more than their pools here have free. Their sizes say nothing about that: those are limits.
-    pub(super) async fn check_room(&self) -> Result<(), StepError> {
+    pub(super) async fn check_space(&self) -> Result<(), StepError> {
         let mut needed: BTreeMap<&PoolName, u64> = BTreeMap::new();
         for Receiving { record, store, .. } in self.volumes.iter().filter(|volume| !volume.has) {
-            let Volume { id, name, pool, home, .. } = *record;
+            let Volume { id, name, pool, owner, .. } = *record;
             // The transfer itself fails if the pool gets full.
-            let Some(bytes) = self.ctx.transfers.transport.usage(*home, *id).await else {
+            let Some(bytes) = self.ctx.transfers.transport.usage(*owner, *id).await else {
                 tracing::warn!(volume = %name, "cannot query the usage of a storage volume");
                 continue;
             };
@@ -118,7 +118,7 @@ impl<'a> Receiving<'a> {
         // Changed in place, a volume is gone if that is interrupted, and nobody would look for its snapshots.
         let to = NewVolume { epoch, idle: snapshots.is_empty(), ..layout::custom_volume(&store, record) };
         let source = Source {
-            node: record.home,
+            node: record.owner,
             pool: record.pool.clone(),
             volume: id,
             epoch: record.epoch,

@@ -69,7 +69,7 @@ struct Decision {
 #[derive(Debug, Clone, Copy)]
 struct State {
     length: Duration,
-    home: usize,
+    owner: usize,
     epoch: u64,
     /// Whether the owner has notified its guard, so that others may take over.
     is_guarded: bool,
@@ -111,7 +111,7 @@ impl Cluster {
         let mut members: Vec<Member> = (0..count).map(|_| Member::new(zero, &mut random)).collect();
         members.iter_mut().for_each(|member| member.restart(0));
         let length = Duration::from_secs(random.random_range(5..=20));
-        let first = State { length, home: 0, epoch: 1, is_guarded: false, round: (0, 0), recorded: Duration::ZERO };
+        let first = State { length, owner: 0, epoch: 1, is_guarded: false, round: (0, 0), recorded: Duration::ZERO };
         let (obeys, agenda) = (random.random_bool(0.5), BinaryHeap::new());
         let (log, leader, trace) = (vec![first], (1, 0), Vec::new());
         let (ran, takeovers, gap) = (0, 0, u64::MAX);
@@ -259,19 +259,19 @@ impl Cluster {
         let member = &mut self.members[at];
         let Some(kill_at) = member.lease.killed_at() else { return };
         let known = self.log[member.applied];
-        member.kill_at = (known.home == at).then_some(kill_at);
+        member.kill_at = (known.owner == at).then_some(kill_at);
         let may_run = matches!(member.lease.permission(member.uptime(now)), Permission::Run(_));
-        let is_home = (known.home, known.epoch) == (at, last.epoch);
-        if may_run && can_propose && is_home && !last.is_guarded {
+        let is_owner = (known.owner, known.epoch) == (at, last.epoch);
+        if may_run && can_propose && is_owner && !last.is_guarded {
             self.log.push(State { is_guarded: true, ..last });
         }
     }
 
     fn look_after(&mut self, now: u64, at: usize) {
         let member = &self.members[at];
-        let (is_home, runs) = (self.log[member.applied].home == at, member.ends > now);
+        let (is_owner, runs) = (self.log[member.applied].owner == at, member.ends > now);
         match member.lease.permission(member.uptime(now)) {
-            Permission::Run(since) if version(member.applied) >= since => match (is_home, runs) {
+            Permission::Run(since) if version(member.applied) >= since => match (is_owner, runs) {
                 (true, false) => self.start(now, at),
                 (false, true) => self.end(now, at),
                 (true, true) | (false, false) => {}
@@ -325,20 +325,20 @@ impl Cluster {
             return;
         }
         let (applied, known) = (member.applied, self.log[member.applied]);
-        if !known.is_guarded || !member.grants.take(node(known.home), here) {
+        if !known.is_guarded || !member.grants.take(node(known.owner), here) {
             return;
         }
         let round = member.round;
-        let heirs = (0..self.members.len()).filter(|heir| *heir != known.home && self.reaches(now, at, *heir));
+        let heirs = (0..self.members.len()).filter(|heir| *heir != known.owner && self.reaches(now, at, *heir));
         let heirs: Vec<usize> = heirs.collect();
         if heirs.is_empty() {
-            self.members[at].grants.allow(node(known.home), version(applied));
+            self.members[at].grants.allow(node(known.owner), version(applied));
             return;
         }
         let to = heirs[self.random.random_range(0..heirs.len())];
         self.members[at].decides = Some(now);
-        self.note(now, &format!("member {at} has member {to} take over from member {}", known.home));
-        let decision = Decision { made: now, round, from: known.home, epoch: known.epoch, to };
+        self.note(now, &format!("member {at} has member {to} take over from member {}", known.owner));
+        let decision = Decision { made: now, round, from: known.owner, epoch: known.epoch, to };
         let longest = if self.random.random_bool(0.1) { 3000 } else { 50 };
         self.after(now, 1..=longest, Event::Decide(at, decision));
     }
@@ -352,7 +352,7 @@ impl Cluster {
         let (_, last) = self.last();
         let is_valid = (last.round, last.epoch) == (decision.round, decision.epoch);
         if is_valid && self.has_quorum(now, self.leader.1) {
-            self.log.push(State { home: decision.to, epoch: last.epoch + 1, is_guarded: false, ..last });
+            self.log.push(State { owner: decision.to, epoch: last.epoch + 1, is_guarded: false, ..last });
         }
         let is_known = self.can_propose(now, at) && !self.random.random_bool(0.1);
         let (newest, _) = self.last();

@@ -23,7 +23,7 @@ impl Cluster {
     pub(super) fn fail(&mut self, now: u64) {
         let (_, last) = self.last();
         let any = self.random.random_range(0..self.members.len());
-        let at = if self.random.random_bool(0.5) { last.home } else { any };
+        let at = if self.random.random_bool(0.5) { last.owner } else { any };
         let longest = if self.random.random_bool(0.5) { 2000 } else { 40_000 };
         let back = now + self.random.random_range(100..=longest);
         let member = &mut self.members[at];

@@ -106,7 +106,7 @@ impl Output {
     }
 
     fn poll_send(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.window.poll_room(cx))?;
+        ready!(self.window.poll_space(cx))?;
         if !self.chunk.is_empty() {
             self.window.push(std::mem::take(&mut self.chunk).freeze());
         }

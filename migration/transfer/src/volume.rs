@@ -69,13 +69,13 @@ pub struct Source {
 #[async_trait]
 pub trait VolumeTransport: Send + Sync + std::fmt::Debug {
     /// Opens the stream that the volume's owner sends; the error names the member and the reason.
-    async fn open(&self, home: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
+    async fn open(&self, owner: NodeId, ask: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String>;
 
     /// Asks a volume's owner how many bytes it uses there; level 9. `None` if the owner does not report it.
-    async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64>;
+    async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64>;
 
     /// Returns the way to the sessions of a member; level 9.
-    fn link(&self, home: NodeId) -> Box<dyn Link>;
+    fn link(&self, owner: NodeId) -> Box<dyn Link>;
 }
 
 /// Makes volume `to` in the pool from a volume that lies on any member, this one included, in any pool. With `refresh`,
@@ -138,15 +138,15 @@ pub async fn fetch(
 /// Makes a volume from one stream with all of it, which every release can send.
 async fn whole(
     ctx: &Context,
-    home: NodeId,
+    owner: NodeId,
     ask: VolumeRequest,
     (store, to): (&Store, &NewVolume),
     progress: &Progress,
 ) -> Result<Attached, StepError> {
-    let mut stream: Box<dyn AsyncRead + Send + Unpin> = if home == ctx.me {
+    let mut stream: Box<dyn AsyncRead + Send + Unpin> = if owner == ctx.me {
         Box::new(ctx.volume_sender.send(ask).await?)
     } else {
-        ctx.transport.open(home, &ask).await.map_err(StepError::PeerGone)?
+        ctx.transport.open(owner, &ask).await.map_err(StepError::PeerGone)?
     };
     Ok(store.streams.receive(to, &mut *stream, progress).await?)
 }

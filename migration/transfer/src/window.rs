@@ -64,7 +64,7 @@ impl Window {
     }
 
     /// Waits until another chunk may be written.
-    pub(crate) fn poll_room(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_space(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut state = self.lock();
         if state.is_over {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the transfer has ended")));

@@ -146,7 +146,7 @@ impl Agent {
     /// Wakes the tasks of all volumes here that have work. `found` are those that the pools hold.
     pub(super) fn volumes_pass(self: &Arc<Self>, found: BTreeSet<(VolumeId, PoolName)>) {
         let view = self.ctx.cluster.view();
-        for volume in view.volumes.values().filter(|volume| volume.home == self.ctx.me) {
+        for volume in view.volumes.values().filter(|volume| volume.owner == self.ctx.me) {
             if self.has_work(&view, volume) {
                 self.wake_volume(volume.id);
             }
@@ -186,7 +186,7 @@ fn changed<'a>(before: &StateView, now: &'a StateView, me: NodeId) -> Vec<&'a Vo
             || !before.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id))
             || !before.backups_of(volume.id).eq(now.backups_of(volume.id))
     };
-    now.volumes.values().filter(|volume| volume.home == me).filter(differs).collect()
+    now.volumes.values().filter(|volume| volume.owner == me).filter(differs).collect()
 }
 
 #[cfg(test)]

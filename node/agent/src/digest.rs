@@ -31,7 +31,7 @@ struct Digest {
 impl Digest {
     fn of(view: &StateView, instance: &Instance) -> Self {
         Digest {
-            epoch: instance.placement.home().map_or(Epoch(0), |(_, epoch)| epoch),
+            epoch: instance.placement.owner().map_or(Epoch(0), |(_, epoch)| epoch),
             target: instance.placement.moving().map(|m| m.target_epoch),
             stage: instance.placement.moving().and_then(Move::stage),
             configuration: desired::configuration(view, instance),

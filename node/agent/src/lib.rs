@@ -39,10 +39,16 @@ use std::time::{Duration, Instant};
 
 use basalt_driver::{Drivers, InstanceDriver};
 use basalt_migration::failover::fencing;
+use basalt_migration::lease::Leases;
+use basalt_migration::lease::guard::Guard;
+use basalt_migration::source::vm;
+use basalt_migration::vm_transport::VmTransport;
 use basalt_model::network::Network;
 use basalt_model::pool::Pool;
 use basalt_model::{Cluster, InstanceId, NodeId, StateView, Version};
+use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
+use basalt_runtime::clock::Clock;
 use basalt_runtime::{Backoff, OnExit, Supervisor};
 use basalt_transfer::external::IncomingVolumes;
 use basalt_transfer::volume;
@@ -51,13 +57,6 @@ pub use instance::sample::Samples;
 pub use network::bridges::Networks;
 pub use network::ovn::Overlay;
 use tokio::sync::{Semaphore, mpsc};
-
-use basalt_migration::lease::Leases;
-use basalt_migration::lease::guard::Guard;
-use basalt_migration::source::vm;
-use basalt_migration::vm_transport::VmTransport;
-use basalt_pools::Pools;
-use basalt_runtime::clock::Clock;
 
 use crate::metrics::AgentMetrics;
 use digest::Digests;

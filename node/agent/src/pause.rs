@@ -80,7 +80,7 @@ async fn pause(ctx: &Context, vm: &Instance) -> Result<bool, StepError> {
 async fn resume(ctx: &Context, id: InstanceId) {
     let view = ctx.cluster.view();
     let is_ours =
-        |vm: &&Instance| vm.placement.is_tended() && vm.placement.home().is_some_and(|(home, _)| home == ctx.me);
+        |vm: &&Instance| vm.placement.is_tended() && vm.placement.owner().is_some_and(|(owner, _)| owner == ctx.me);
     let vm = view.instances.get(&id).filter(is_ours).filter(|vm| vm.run.intent != Intent::Frozen);
     if let Some(driver) = vm.and_then(|vm| ctx.drivers.of(vm))
         && let Err(error) = driver.resume(id).await

@@ -137,15 +137,15 @@ impl Failover {
 
     /// Returns the members whose instances others may take over now. They get no lease meanwhile.
     fn lost(&self, view: &StateView) -> BTreeSet<NodeId> {
-        let homes = view.instances.values().filter(|instance| is_concerned(view, instance));
-        let homes: BTreeSet<NodeId> = homes.filter_map(|instance| Some(instance.placement.home()?.0)).collect();
+        let owners = view.instances.values().filter(|instance| is_concerned(view, instance));
+        let owners: BTreeSet<NodeId> = owners.filter_map(|instance| Some(instance.placement.owner()?.0)).collect();
         let (mut grants, now) = (self.leases.grants(), Instant::now());
-        homes.into_iter().filter(|node| grants.take(*node, now)).collect()
+        owners.into_iter().filter(|node| grants.take(*node, now)).collect()
     }
 
     /// Has others take over, and warns of the instances that stay down. Some of these are `stranded` already.
     async fn take_over(&mut self, view: &StateView, lost: &BTreeSet<NodeId>, mut stranded: Stranded) {
-        let is_lost = |i: &&Instance| i.placement.home().is_some_and(|(home, _)| lost.contains(&home));
+        let is_lost = |i: &&Instance| i.placement.owner().is_some_and(|(owner, _)| lost.contains(&owner));
         let instances: Vec<&Instance> =
             view.instances.values().filter(is_lost).filter(|i| is_concerned(view, i)).collect();
         let ids: BTreeSet<InstanceId> = instances.iter().map(|instance| instance.id).collect();
@@ -207,7 +207,7 @@ impl Failover {
             return (decisions, stranded);
         }
         for (id, successor) in basalt_scheduler::successors(view, &*self.heartbeats, lost, copies) {
-            let Some((instance, (_, epoch))) = view.instances.get(&id).and_then(|i| Some((i, i.placement.home()?)))
+            let Some((instance, (_, epoch))) = view.instances.get(&id).and_then(|i| Some((i, i.placement.owner()?)))
             else {
                 continue;
             };

@@ -67,7 +67,7 @@ fn next(
     let moving = instance.placement.moving()?;
     let (id, target_epoch) = (instance.id, moving.target_epoch);
     match moving.to {
-        None => match basalt_scheduler::next_home(view, liveness, instance)? {
+        None => match basalt_scheduler::next_owner(view, liveness, instance)? {
             Ok(node) => Some(InstanceCommand::AssignMove { id, target_epoch, node }),
             Err(why) if why.passing() && may_wait(id, target_epoch) => None,
             Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() }),

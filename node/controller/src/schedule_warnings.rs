@@ -23,7 +23,7 @@ struct Owner<'a> {
     project: &'a ProjectName,
     /// API path, without `?project=`.
     path: String,
-    home: NodeId,
+    owner: NodeId,
     config: Config,
 }
 
@@ -55,13 +55,13 @@ fn owners(view: &StateView) -> Vec<Owner<'_>> {
     let mut all = Vec::new();
     for found in view.instances.values().filter(|found| found.made()) {
         let has_key = keys.iter().any(|key| view.config_value(&found.project, &found.spec, key).is_some());
-        let Some((home, _)) = found.placement.home().filter(|_| has_key) else { continue };
+        let Some((owner, _)) = found.placement.owner().filter(|_| has_key) else { continue };
         let (project, path) = (&found.project, format!("/1.0/instances/{}", found.name));
         all.push(Owner {
             id: found.id.into(),
             project,
             path,
-            home,
+            owner,
             config: view.expanded_config(project, &found.spec),
         });
     }
@@ -72,7 +72,7 @@ fn owners(view: &StateView) -> Vec<Owner<'_>> {
                 id: found.id,
                 project: &found.project,
                 path,
-                home: found.home,
+                owner: found.owner,
                 config: found.config.clone(),
             });
         }
@@ -83,13 +83,13 @@ fn owners(view: &StateView) -> Vec<Owner<'_>> {
 impl Owner<'_> {
     fn cause(&self, view: &StateView, collection: &str) -> Cause {
         // Members may have volumes of the same name.
-        let node = view.volumes.contains_key(&self.id).then_some(self.home);
+        let node = view.volumes.contains_key(&self.id).then_some(self.owner);
         let (project, entity) = (Some(self.project.clone()), format!("{}/{collection}", self.path));
         Cause { kind: Kind::BackupFailure, project, entity, node }
     }
 
     fn offline(&self, view: &StateView) -> Option<String> {
-        let member = view.members.get(&self.home).filter(|member| !view.online(member.id))?;
+        let member = view.members.get(&self.owner).filter(|member| !view.online(member.id))?;
         Some(format!("member {} is offline", member.name))
     }
 

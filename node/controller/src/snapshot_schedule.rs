@@ -117,7 +117,7 @@ mod tests {
             ..testing::volume("default", name)
         };
         let idle = Config::new();
-        let away = Volume { home: NodeId(2), ..volume("d", "default", &daily) };
+        let away = Volume { owner: NodeId(2), ..volume("d", "default", &daily) };
         let all = [volume("a", "default", &daily), volume("b", "default", &idle), volume("c", "guarded", &daily), away];
         for volume in all {
             state.volumes.insert(volume.id, volume);

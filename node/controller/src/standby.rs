@@ -75,7 +75,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
             lacking.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
-    lacking.extend(without_room(view));
+    lacking.extend(without_space(view));
     let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
     let ours = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
     let fresh = || WarningId(uuid::Uuid::new_v4());
@@ -89,7 +89,7 @@ fn cause(instance: &Instance) -> Cause {
 }
 
 /// Returns a warning for each member whose instances others could not all run if it were lost.
-fn without_room(view: &ClusterState) -> BTreeMap<Cause, String> {
+fn without_space(view: &ClusterState) -> BTreeMap<Cause, String> {
     let warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
         let member = &view.members.get(&node)?.name;
         let (kind, entity) = (Kind::FailoverMemory, format!("/1.0/cluster/members/{member}"));

@@ -10,9 +10,8 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use basalt_model::InstanceId;
 use basalt_model::instance::{Ability, StopMode};
-use basalt_model::{Epoch, Generation, Mac};
+use basalt_model::{Epoch, Generation, InstanceId, Mac};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 

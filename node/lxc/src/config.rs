@@ -15,10 +15,9 @@ use basalt_driver::{Container, Error, GuestSpec, Syscalls};
 use basalt_model::InstanceId;
 
 use crate::cgroup::{Group, Layout, Setting, Version, settings};
-use crate::device_file;
 use crate::init::Init;
 use crate::proxy::Proxy;
-use crate::{links, lxcfs, reboot};
+use crate::{device_file, links, lxcfs, reboot};
 use ids::id_map;
 use mount::{disk_entry, file_entry, mount};
 use network::network;

@@ -28,16 +28,14 @@ use basalt_model::{Generation, InstanceId};
 use basalt_runtime::CommandRunner;
 use tokio::sync::mpsc;
 
-use crate::LxcOptions;
 use crate::cgroup::Group;
 use crate::config::Host;
-use crate::probe;
 use crate::process::Process;
 use crate::programs::Programs;
 use crate::record::{Directory, Stamp, ignore_missing};
 use crate::sealed::SealedProgram;
-use crate::staged;
 use crate::watch::Watcher;
+use crate::{LxcOptions, probe, staged};
 
 pub(crate) use basalt_driver::host::step;
 use change::is_changing;

@@ -19,10 +19,8 @@ use std::net::IpAddr;
 use basalt_model::acl::{Action, Direction, Protocol, Subject, Terms};
 use ipnet::IpNet;
 
-use crate::{
-    AclPolicy, AclRule, BridgeSpec, NicAcl, Verdict,
-    table::{chain, hooked},
-};
+use crate::table::{chain, hooked};
+use crate::{AclPolicy, AclRule, BridgeSpec, NicAcl, Verdict};
 
 /// The bit of the connection mark that lets replies pass. The other bits are left as they are.
 const ALLOWED: &str = "0x04000000";

@@ -2,11 +2,9 @@
 
 use basalt_runtime::CommandRunner;
 
-use crate::{
-    BridgeSpec, Error, IfName, NatOrder, acl, forward,
-    state::State,
-    table::{Table, hooked},
-};
+use crate::state::State;
+use crate::table::{Table, hooked};
+use crate::{BridgeSpec, Error, IfName, NatOrder, acl, forward};
 
 pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
     table(state, &spec.name).ensure(runner, &chains(spec)).await

@@ -9,23 +9,20 @@ mod routes;
 mod tunnels;
 mod vlans;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
 
 use basalt_runtime::{CommandRunner, ExecError};
 use ipnet::IpNet;
 use tokio::sync::Mutex;
 use tracing::info;
 
+use crate::netlink::{self, Change};
+use crate::state::{self, State};
 use crate::{
-    BridgeSpec, Error, HwAddr, IfName, Lease, Link, PortRules, Scope, Translation, dnsmasq, firewall, foreign,
-    netlink::{self, Change},
-    ports,
-    state::{self, State},
+    BridgeSpec, Error, HwAddr, IfName, Lease, Link, PortRules, Scope, Translation, dnsmasq, firewall, foreign, ports,
     sysctl, translation,
 };
 

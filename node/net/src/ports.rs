@@ -14,11 +14,9 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use basalt_model::device::Rates;
 use basalt_runtime::CommandRunner;
 
-use crate::{
-    Error, HwAddr, IfName,
-    state::State,
-    table::{Table, chain, hooked},
-};
+use crate::state::State;
+use crate::table::{Table, chain, hooked};
+use crate::{Error, HwAddr, IfName};
 
 const NAME: &str = "basalt_ports";
 /// Two of the largest packets that a guest hands over, in bytes. The kernel adds one second's worth: that much can pass

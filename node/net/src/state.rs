@@ -3,12 +3,10 @@
 //! Files are replaced by renaming, so a reader sees either the old or the new text. Directory and files are readable by
 //! all, because dnsmasq reads its hosts file without being root.
 
-use std::{
-    fs, io,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
 
 use crate::{Error, IfName};
 

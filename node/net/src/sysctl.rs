@@ -3,10 +3,8 @@
 //! `/proc/sys/net` shows the namespace of the reading thread. If a required key cannot be set, the bridge would not
 //! work: that is an error. The others only keep the host off the guests' link: a warning.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use tracing::warn;
 

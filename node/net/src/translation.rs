@@ -13,11 +13,9 @@ use std::collections::BTreeSet;
 use basalt_runtime::CommandRunner;
 use ipnet::IpNet;
 
-use crate::{
-    Error, Forward, IfName, forward,
-    state::State,
-    table::{Table, hooked},
-};
+use crate::state::State;
+use crate::table::{Table, hooked};
+use crate::{Error, Forward, IfName, forward};
 
 /// No bridge has this table: names of interfaces do not begin with `_` here.
 const NAME: &str = "basalt__proxies";

@@ -36,7 +36,7 @@ const CONNECT: Duration = Duration::from_secs(10);
 /// Time limit for resolving a name that a proxy resolves anyway: hosts behind one often reach no name server.
 const KNOWN: Duration = Duration::from_secs(2);
 /// Time limit from the request to the head of the answer.
-const ANSWER: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for one chunk of a body.
 const CHUNK: Duration = Duration::from_secs(30);
 /// Time limit for a body that is read as a whole.
@@ -121,7 +121,7 @@ impl Fetcher {
             .header(SEC_WEBSOCKET_KEY, generate_key())
             .body(Body::empty())
             .map_err(|e| Error::refused(url, e))?;
-        let sent = tokio::time::timeout(ANSWER, sender.send_request(request)).await;
+        let sent = tokio::time::timeout(TIMEOUT, sender.send_request(request)).await;
         let sent = sent.map_err(|_| Error::unreachable(url, "no answer in time"))?;
         let response = sent.map_err(|e| Error::unreachable(url, basalt_runtime::chain(&e)))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -165,7 +165,7 @@ impl Fetcher {
         request: Request<Body>,
     ) -> Result<(StatusCode, Answer), Error> {
         // No deadline for uploads: they take as long as the image needs.
-        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(ANSWER);
+        let deadline = (!request.headers().contains_key(CONTENT_TYPE)).then_some(TIMEOUT);
         self.send(access, url, request, deadline).await
     }
 

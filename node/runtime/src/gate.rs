@@ -2,10 +2,8 @@
 //!
 //! Guards are named, so that whatever delays a shutdown can be reported.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 
@@ -126,8 +124,9 @@ impl Drop for Guard {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn waits_for_the_last_guard() {

@@ -10,16 +10,15 @@
 //! Tasks are asked to stop through the token; none is aborted. [`Supervisor::drain`] waits, and names those that did
 //! not stop.
 
-use std::{future::Future, time::Duration};
+use std::future::Future;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
-use crate::{
-    Backoff, BoxError, Shutdown, chain,
-    task::{Panicked, catch_panic},
-};
+use crate::task::{Panicked, catch_panic};
+use crate::{Backoff, BoxError, Shutdown, chain};
 
 const RESTART_MIN: Duration = Duration::from_millis(100);
 const RESTART_MAX: Duration = Duration::from_secs(30);
@@ -143,11 +142,10 @@ impl Supervisor {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use super::*;
-    use std::sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    };
 
     fn supervisor() -> Supervisor {
         Supervisor::new(Shutdown::new())

@@ -24,7 +24,7 @@ use super::soft_limits;
 /// Time between two checks: a user may have deleted the warning.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Minimum time between two looks at the host's firewall rules, which other programs can change at any time.
-const LOOK: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_secs(30);
 /// Looks may take at most a hundredth of the time, but come at least every `LONGEST`.
 const SHARE: u32 = 100;
 const LONGEST: Duration = Duration::from_secs(600);
@@ -77,7 +77,7 @@ impl HostWarnings {
                 if let Some(found) = self.networks.blocked().await {
                     looks.add(found);
                 }
-                next = now + (now.elapsed() * SHARE).clamp(LOOK, LONGEST);
+                next = now + (now.elapsed() * SHARE).clamp(POLL, LONGEST);
             }
             self.tell(looks.confirmed.as_ref()).await;
             tokio::select! {

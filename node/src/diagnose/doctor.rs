@@ -26,7 +26,7 @@ const LOAD: Duration = Duration::from_secs(5);
 /// How long an apparent error may take to resolve itself.
 const SETTLE: Duration = Duration::from_secs(6);
 /// Time between two checks during that period.
-const LOOK: Duration = Duration::from_millis(300);
+const POLL: Duration = Duration::from_millis(300);
 
 impl Diagnostics {
     pub(super) async fn examine(&self, network: &Network, hosts: &BTreeMap<String, wire::Host>) -> Vec<wire::Finding> {
@@ -62,7 +62,7 @@ impl Diagnostics {
             if !wrong.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
                 break wrong;
             }
-            sleep(LOOK).await;
+            sleep(POLL).await;
         };
         found.extend(wrong);
         ask(&*northbound).await.map_err(|e| chain(&e))
@@ -99,7 +99,7 @@ impl Diagnostics {
             if !found.iter().any(|finding| finding.severity == Severity::Error) || Instant::now() >= until {
                 return found;
             }
-            sleep(LOOK).await;
+            sleep(POLL).await;
         }
     }
 

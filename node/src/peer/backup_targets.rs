@@ -71,7 +71,7 @@ pub fn routes(cluster: Arc<dyn Cluster>) -> Router {
 fn store(cluster: &dyn Cluster, backup_target: &str) -> Result<Directory, Error> {
     let (view, me) = (cluster.view(), cluster.standing().me);
     let found = BackupTargetName::new(backup_target).ok().and_then(|name| view.backup_targets.get(&name).cloned());
-    let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.home == Some(me));
+    let found = found.filter(|found| found.kind == BackupTargetKind::Dir && found.owner == Some(me));
     let path = found.and_then(|found| keys::backup_target::PATH.of(&found.config));
     let unknown =
         || Error::Invalid { what: format!("backup target {backup_target}"), why: "is not on this member".into() };
@@ -94,7 +94,7 @@ fn refusal(error: &Error) -> Response {
 #[derive(Debug)]
 pub(crate) struct PeerDirectory {
     pub(crate) peers: Arc<PeerClient>,
-    pub(crate) home: NodeId,
+    pub(crate) owner: NodeId,
     pub(crate) backup_target: BackupTargetName,
 }
 
@@ -105,7 +105,7 @@ impl PeerDirectory {
         let request = Request::builder().method(method).uri(path).body(Body::from(body));
         let request = request.map_err(|error| self.lost(error.to_string()))?;
         let exchange = async {
-            let answer = self.peers.send(self.home, request).await.map_err(|error| self.lost(chain(&error)))?;
+            let answer = self.peers.send(self.owner, request).await.map_err(|error| self.lost(chain(&error)))?;
             let status = answer.status();
             let body = axum::body::to_bytes(Body::new(answer.into_body()), LARGEST_ANSWER).await;
             let body = body.map_err(|error| self.lost(chain(&error)))?;
@@ -115,7 +115,7 @@ impl PeerDirectory {
     }
 
     fn place(&self) -> String {
-        format!("backup target {} on member {}", self.backup_target, self.home)
+        format!("backup target {} on member {}", self.backup_target, self.owner)
     }
 
     fn lost(&self, why: String) -> Error {
@@ -162,6 +162,6 @@ impl ObjectStore for PeerDirectory {
 
 impl PeerStores for PeerClient {
     fn directory(self: Arc<Self>, member: NodeId, name: &BackupTargetName) -> Arc<dyn ObjectStore> {
-        Arc::new(PeerDirectory { peers: self, home: member, backup_target: name.clone() })
+        Arc::new(PeerDirectory { peers: self, owner: member, backup_target: name.clone() })
     }
 }

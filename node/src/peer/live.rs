@@ -60,7 +60,7 @@ impl PeerLiveStates {
         join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
         let mut told = self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         told.retain(|node, _| members.contains(node));
-        of_homes(&view, &told)
+        of_owners(&view, &told)
     }
 
     async fn ask(&self, node: NodeId) {
@@ -76,11 +76,11 @@ impl PeerLiveStates {
 }
 
 /// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
-fn of_homes(state: &ClusterState, told: &BTreeMap<NodeId, Told>) -> BTreeMap<InstanceId, LiveState> {
-    let home = |id: &InstanceId| Some(state.instances.get(id)?.placement.home()?.0);
+fn of_owners(state: &ClusterState, told: &BTreeMap<NodeId, Told>) -> BTreeMap<InstanceId, LiveState> {
+    let owner = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
     let mut all = BTreeMap::new();
     for (node, (_, states)) in told {
-        let own = states.iter().filter(|(id, _)| home(id) == Some(*node));
+        let own = states.iter().filter(|(id, _)| owner(id) == Some(*node));
         all.extend(own.map(|(id, live)| (*id, live.clone())));
     }
     all
@@ -103,7 +103,7 @@ mod tests {
         });
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
-        let shown = of_homes(&state, &BTreeMap::from(told));
+        let shown = of_owners(&state, &BTreeMap::from(told));
         assert_eq!(shown.get(&web.id).map(|live| live.pid), Some(11));
     }
 }

@@ -31,11 +31,11 @@ const HARDWARE: &str = "hardware";
 const LONGEST: usize = 1 << 20;
 
 /// Returns this member's agent once there is one.
-pub type Home = Arc<dyn Fn() -> Option<Arc<Agent>> + Send + Sync>;
+pub type AgentSource = Arc<dyn Fn() -> Option<Arc<Agent>> + Send + Sync>;
 
 #[derive(Clone)]
 struct Service {
-    agent: Home,
+    agent: AgentSource,
     supervisor: Supervisor,
 }
 
@@ -45,7 +45,7 @@ fn refusal(why: &StepError) -> Response {
 }
 
 /// Serves the VMs that leave this member.
-pub fn routes(agent: Home, supervisor: Supervisor) -> Router {
+pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
         match vm::describe(agent.for_migration().migration(), OutgoingId { id, target_epoch: Epoch(epoch) }).await {
@@ -100,8 +100,8 @@ fn path(OutgoingId { id, target_epoch }: OutgoingId) -> String {
 
 impl PeerVms {
     /// Asks a member for a text. `None` if it has none.
-    async fn ask(&self, home: NodeId, path: &str) -> Result<Option<String>, StepError> {
-        let answer = self.0.get(home, path).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
+    async fn ask(&self, owner: NodeId, path: &str) -> Result<Option<String>, StepError> {
+        let answer = self.0.get(owner, path).await.map_err(|error| StepError::PeerGone(chain(&error)))?;
         let status = answer.status();
         let text = axum::body::to_bytes(Body::new(answer.into_body()), LONGEST).await;
         let text = text.map_err(|error| StepError::PeerGone(chain(&error)))?;
@@ -110,28 +110,28 @@ impl PeerVms {
             StatusCode::OK => Ok(Some(text)),
             StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => Ok(None),
             StatusCode::CONFLICT => Err(StepError::Refused(text)),
-            _ => Err(StepError::PeerGone(format!("member {home} answered {status}: {text}"))),
+            _ => Err(StepError::PeerGone(format!("member {owner} answered {status}: {text}"))),
         }
     }
 }
 
 #[async_trait]
 impl VmTransport for PeerVms {
-    async fn hardware(&self, home: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
-        self.ask(home, &format!("{}/{HARDWARE}", path(migration_id))).await
+    async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
+        self.ask(owner, &format!("{}/{HARDWARE}", path(migration_id))).await
     }
 
-    async fn describe(&self, home: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
-        let described = self.ask(home, &path(migration_id)).await?;
-        described.ok_or_else(|| StepError::PeerGone(format!("member {home} did not return the VM's description")))
+    async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
+        let described = self.ask(owner, &path(migration_id)).await?;
+        described.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
     }
 
-    async fn rounds(&self, home: NodeId, id: InstanceId) -> Option<Rounds> {
-        transfers::rounds(&self.0, home, id.into()).await
+    async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds> {
+        transfers::rounds(&self.0, owner, id.into()).await
     }
 
-    async fn open(&self, home: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>> {
+    async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>> {
         let path = format!("{}/{}", path(migration_id), line.name());
-        Ok(Box::new(upgrade::open(&self.0, home, &path, PROTOCOL).await?))
+        Ok(Box::new(upgrade::open(&self.0, owner, &path, PROTOCOL).await?))
     }
 }

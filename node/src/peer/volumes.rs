@@ -59,24 +59,24 @@ pub struct PeerVolumes(pub Arc<PeerClient>);
 
 #[async_trait]
 impl VolumeTransport for PeerVolumes {
-    async fn open(&self, home: NodeId, request: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String> {
+    async fn open(&self, owner: NodeId, request: &VolumeRequest) -> Result<Box<dyn AsyncRead + Send + Unpin>, String> {
         // No deadline: the sender may have to wait until the volume is free.
-        let answer = self.0.post(home, super::VOLUMES, request).await.map_err(|e| chain(&e))?;
+        let answer = self.0.post(owner, super::VOLUMES, request).await.map_err(|e| chain(&e))?;
         let status = answer.status();
         let body = Body::new(answer.into_body());
         if status != StatusCode::OK {
             let text = axum::body::to_bytes(body, REFUSAL).await.unwrap_or_default();
-            return Err(format!("member {home} did not send the volume: {}", String::from_utf8_lossy(&text)));
+            return Err(format!("member {owner} did not send the volume: {}", String::from_utf8_lossy(&text)));
         }
         Ok(Box::new(StreamReader::new(Box::pin(chunks(body)))))
     }
 
-    async fn usage(&self, home: NodeId, id: VolumeId) -> Option<u64> {
-        self.0.get_json(home, &format!("{}/{id}/usage", super::VOLUMES), MEASURING).await.ok()
+    async fn usage(&self, owner: NodeId, id: VolumeId) -> Option<u64> {
+        self.0.get_json(owner, &format!("{}/{id}/usage", super::VOLUMES), MEASURING).await.ok()
     }
 
-    fn link(&self, home: NodeId) -> Box<dyn Link> {
-        Box::new(PeerLink { peers: self.0.clone(), home })
+    fn link(&self, owner: NodeId) -> Box<dyn Link> {
+        Box::new(PeerLink { peers: self.0.clone(), owner })
     }
 }
 

@@ -14,7 +14,7 @@ use super::plan::Step;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns what has failed.
-pub(super) async fn carry_out(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
+pub(super) async fn execute(cluster: &dyn Cluster, steps: Vec<Step>) -> Vec<String> {
     let mut failures = Vec::new();
     for step in steps {
         let failed = match step {

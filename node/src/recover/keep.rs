@@ -148,7 +148,7 @@ fn digest(record: &[u8], replaced: u64) -> String {
 fn concerns(state: &ClusterState, me: NodeId, id: VolumeId) -> bool {
     let instance = state.instances.get(&InstanceId(id.0));
     instance.is_some_and(|instance| instance.placement.concerns(me))
-        || state.volumes.get(&id).is_some_and(|volume| volume.home == me)
+        || state.volumes.get(&id).is_some_and(|volume| volume.owner == me)
 }
 
 /// Returns the volumes on this member whose records may have to change.
@@ -157,7 +157,7 @@ fn changed(seen: &ClusterState, now: &ClusterState, me: NodeId) -> BTreeSet<Volu
     let instances = now.instances.changed_since(&seen.instances).filter(|_| same);
     let instances = instances.unwrap_or_else(|| now.concerning(me).map(|instance| instance.id).collect());
     let volumes = now.volumes.values().filter(|volume| {
-        volume.home == me
+        volume.owner == me
             && (!same
                 || seen.volumes.get(&volume.id) != Some(*volume)
                 || !seen.snapshots_of_volume(volume.id).eq(now.snapshots_of_volume(volume.id)))

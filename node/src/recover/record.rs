@@ -106,7 +106,7 @@ impl Record {
     }
 
     fn of_volume(state: &ClusterState, me: NodeId, volume: &Volume) -> Option<Due> {
-        if volume.home != me || !volume.is_ready() || volume.job.work.is_some() {
+        if volume.owner != me || !volume.is_ready() || volume.job.work.is_some() {
             return None;
         }
         let snapshots = state.snapshots_of_volume(volume.id).filter(|snapshot| snapshot.is_ready()).cloned().collect();

@@ -124,7 +124,7 @@ impl Search {
             let is_root = |i: &Instance| view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name);
             let mut volumes = view.volumes.values();
             let is_used = view.assigned_to(me).any(is_root)
-                || volumes.any(|volume| volume.home == me && volume.pool == pool.name);
+                || volumes.any(|volume| volume.owner == me && volume.pool == pool.name);
             if known.kind != pool.kind || is_used {
                 return Err("the cluster uses another pool of this name on this member".into());
             }

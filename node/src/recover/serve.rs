@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use tokio::sync::oneshot;
 
-use super::execute::carry_out;
+use super::execute::execute;
 use super::plan::{Plan, plan};
 use super::search::{Finds, NewPool, Search};
 use crate::peer::client::PeerClient;
@@ -222,7 +222,7 @@ impl Recovery {
         for note in &findings.notes {
             tracing::warn!(%note, "recovery");
         }
-        let failures = carry_out(&*self.search.cluster, plan.steps).await;
+        let failures = execute(&*self.search.cluster, plan.steps).await;
         if failures.is_empty() { Ok(findings) } else { Err(Error::Failed(failures)) }
     }
 }

@@ -129,12 +129,12 @@ fn frames(raft: Arc<RaftCluster>) -> OtherProtocol {
 /// middleware here finds out which member it is.
 fn cluster_router(api: &Arc<Api>, raft: &Arc<RaftCluster>, services: &Services) -> Router {
     let telemetry = services.telemetry.clone();
-    let home: vms::Home = Arc::new(move || telemetry.agent.get().cloned());
+    let agent: vms::AgentSource = Arc::new(move || telemetry.agent.get().cloned());
     let internal = Router::new()
         .merge(heartbeat::routes(services.cluster.clone(), services.heartbeats.clone(), services.leases.clone()))
         .merge(images::routes(services.image_cache.store.clone()))
         .merge(live::routes(services.samples.clone()))
-        .merge(vms::routes(home, services.supervisor.clone()))
+        .merge(vms::routes(agent, services.supervisor.clone()))
         .merge(volumes::routes(services.volume_sender.clone()))
         .merge(streams::routes(services.volume_sender.sessions(), services.supervisor.clone()))
         .merge(transfers::routes(services.pools.clone()))

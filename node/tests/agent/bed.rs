@@ -50,10 +50,10 @@ impl Fetch for Hangs {
 
 /// Reaches no other member, except for the volumes that a test exports.
 #[derive(Debug, Default)]
-struct NoCarry(Option<Arc<basalt_transfer::Sessions>>);
+struct NoTransfers(Option<Arc<basalt_transfer::Sessions>>);
 
 #[async_trait::async_trait]
-impl VolumeTransport for NoCarry {
+impl VolumeTransport for NoTransfers {
     async fn open(&self, _: NodeId, _: &VolumeRequest) -> Result<Box<dyn tokio::io::AsyncRead + Send + Unpin>, String> {
         Err("this test has no other member".into())
     }
@@ -69,7 +69,7 @@ impl VolumeTransport for NoCarry {
 }
 
 #[async_trait::async_trait]
-impl VmTransport for NoCarry {
+impl VmTransport for NoTransfers {
     async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
         Ok(Some("pc-q35-0.1".into()))
     }
@@ -157,8 +157,8 @@ impl Node {
             me: ME,
             cluster: self.cluster.clone(),
             volume_sender,
-            transport: Arc::new(NoCarry(self.exported.clone())),
-            vms: Arc::new(NoCarry::default()),
+            transport: Arc::new(NoTransfers(self.exported.clone())),
+            vms: Arc::new(NoTransfers::default()),
             incoming_volumes: self.incoming_volumes.clone(),
             drivers,
             pools,

@@ -6,8 +6,7 @@ use basalt_model::command::{IdentityCommand, ImageCommand, InstanceCommand, Memb
 use basalt_model::identity::{Grant, Token};
 use basalt_model::image::Image;
 use basalt_model::instance::{Intent, Origin, Phase};
-use basalt_model::testing;
-use basalt_model::{Command, Epoch, NodeId, Timestamp, TokenId};
+use basalt_model::{Command, Epoch, NodeId, Timestamp, TokenId, testing};
 
 use crate::agent::bed::{ME, Node};
 

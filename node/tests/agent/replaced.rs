@@ -59,7 +59,7 @@ const WAYS: [Way; 3] = [Way::Rebuild, Way::Refresh, Way::Restore];
 struct Pair {
     keeper: Node,
     /// Only has the volume.
-    home: Node,
+    owner: Node,
     exporter: Arc<Exporter>,
     id: InstanceId,
 }
@@ -73,19 +73,20 @@ impl Pair {
         instance.spec.devices.insert("root".into(), testing::map(&root));
         instance.spec.config =
             testing::map(&[("replication.interval", "1h"), ("volatile.uuid", &first), (GENERATION, &first)]);
-        let (mut home, mut keeper) = (Node::begin().await, Node::without_agent(FEATURE_LEVEL));
+        let (mut owner, mut keeper) = (Node::begin().await, Node::without_agent(FEATURE_LEVEL));
         keeper.join();
-        for (node, place) in [(&home, ME), (&keeper, OTHER)] {
+        for (node, place) in [(&owner, ME), (&keeper, OTHER)] {
             node.propose(InstanceCommand::Create(Box::new(instance.clone())));
             node.propose(InstanceCommand::Place { id, node: place, epoch: Epoch(1) });
         }
-        assert_eq!(home.settled(id).await, (Phase::Stopped, None));
-        let store = home.sender().pools.get(&testing::pool("default").name).unwrap();
-        home.kill_agent();
+        assert_eq!(owner.settled(id).await, (Phase::Stopped, None));
+        let store = owner.sender().pools.get(&testing::pool("default").name).unwrap();
+        owner.kill_agent();
         let exporter = Arc::new(Exporter { store, is_lost: AtomicBool::new(false) });
-        let (notes, supervisor) = (Scratch::new(home.dir.path().join("notes")), Supervisor::new(home.shutdown.clone()));
+        let (notes, supervisor) =
+            (Scratch::new(owner.dir.path().join("notes")), Supervisor::new(owner.shutdown.clone()));
         keeper.exported = Some(Sessions::new(exporter.clone(), notes, supervisor));
-        let pair = Pair { keeper, home, exporter, id };
+        let pair = Pair { keeper, owner, exporter, id };
         pair.report();
         match kind {
             Kind::Container => pair.write("old"),
@@ -102,7 +103,7 @@ impl Pair {
     }
 
     fn epoch(&self) -> Epoch {
-        self.instance().placement.home().unwrap().1
+        self.instance().placement.owner().unwrap().1
     }
 
     /// Settles the last request.
@@ -114,7 +115,7 @@ impl Pair {
     }
 
     fn write(&self, text: &str) {
-        std::fs::write(self.home.root(self.id).join("diary"), text).unwrap();
+        std::fs::write(self.owner.root(self.id).join("diary"), text).unwrap();
     }
 
     fn copied(&self) -> Option<String> {

@@ -8,9 +8,8 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, MovePlan, Phase, Report};
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::target::Target;
-use basalt_model::testing;
 use basalt_model::volume::Content;
-use basalt_model::{Cluster, Command, Epoch, Generation, InstanceId, ProposeError, StateView, Timestamp};
+use basalt_model::{Cluster, Command, Epoch, Generation, InstanceId, ProposeError, StateView, Timestamp, testing};
 use basalt_storage::NewVolume;
 
 use crate::agent::bed::{ME, Node, volume};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_agent::instance::shutdown::{TELLS, host_is_stopping, keep_at_home, stop_guests};
+use basalt_agent::instance::shutdown::{TELLS, host_is_stopping, keep_on_owner, stop_guests};
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
@@ -48,7 +48,7 @@ async fn nobody_takes_over_while_the_host_reboots() {
     node.cluster.apply(&Command::Failover(guard)).unwrap();
     let guarded = |id| node.cluster.view().instances.get(&id).unwrap().is_guarded();
     assert_eq!([web, other].map(guarded), [true, false]);
-    keep_at_home(&*node.cluster, &node.shutdown, node.dir.path()).await;
+    keep_on_owner(&*node.cluster, &node.shutdown, node.dir.path()).await;
     assert_eq!([web, other].map(guarded), [false, false]);
 }
 
@@ -63,7 +63,7 @@ async fn what_the_agent_says_last_is_taken_back_too() {
         node.cluster.apply(&Command::Failover(guard)).unwrap();
         drop(task);
     };
-    tokio::join!(keep_at_home(&*node.cluster, &node.shutdown, node.dir.path()), last_word);
+    tokio::join!(keep_on_owner(&*node.cluster, &node.shutdown, node.dir.path()), last_word);
     assert!(!node.cluster.view().instances.get(&web).unwrap().is_guarded());
 }
 

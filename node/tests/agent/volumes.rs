@@ -7,8 +7,7 @@ use basalt_model::instance::{CopyOf, Intent, MovePlan, Origin, Phase, Spec, Stop
 use basalt_model::pool::PoolStatus;
 use basalt_model::snapshot::Stage;
 use basalt_model::target::Target;
-use basalt_model::testing;
-use basalt_model::{Cluster, Command, Epoch, InstanceId, InstanceName, PoolName, SnapshotId, Timestamp};
+use basalt_model::{Cluster, Command, Epoch, InstanceId, InstanceName, PoolName, SnapshotId, Timestamp, testing};
 
 use crate::agent::bed::{ME, Node, pool};
 
@@ -163,7 +162,7 @@ async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
     node.start_agent();
     node.until(|view| view.instances.get(&id)?.placement.moving().is_none().then_some(())).await;
     let moved = node.cluster.view().instances.get(&id).unwrap().clone();
-    assert_eq!((moved.placement.home(), moved.name.as_str()), (Some((ME, Epoch(2))), "c2"), "{:?}", moved.pending);
+    assert_eq!((moved.placement.owner(), moved.name.as_str()), (Some((ME, Epoch(2))), "c2"), "{:?}", moved.pending);
     assert_eq!(std::fs::read_to_string(node.root_in("other", id).join("diary")).unwrap(), "now");
     node.restore(id, snapshot);
     assert_eq!(node.settled(id).await, (Phase::Stopped, None));
@@ -189,7 +188,7 @@ async fn an_instance_moves_into_a_pool_that_was_made_a_moment_ago() {
     node.cluster.apply(&pool("new")).unwrap();
     node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expect: None });
     let moved = node.until(|view| view.instances.get(&id).filter(|i| i.placement.moving().is_none()).cloned()).await;
-    assert_eq!((moved.placement.home(), moved.pending.move_failed), (Some((ME, Epoch(2))), None));
+    assert_eq!((moved.placement.owner(), moved.pending.move_failed), (Some((ME, Epoch(2))), None));
 }
 
 #[tokio::test]

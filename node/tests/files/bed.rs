@@ -45,10 +45,10 @@ impl Fetch for NoFetch {
 }
 
 #[derive(Debug)]
-struct NoCarry;
+struct NoTransfers;
 
 #[async_trait::async_trait]
-impl VolumeTransport for NoCarry {
+impl VolumeTransport for NoTransfers {
     async fn open(&self, _: NodeId, _: &VolumeRequest) -> Result<Box<dyn tokio::io::AsyncRead + Send + Unpin>, String> {
         Err("this test has no other member".into())
     }
@@ -63,7 +63,7 @@ impl VolumeTransport for NoCarry {
 }
 
 #[async_trait::async_trait]
-impl VmTransport for NoCarry {
+impl VmTransport for NoTransfers {
     async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
         Err("this test has no other member".into())
     }
@@ -166,8 +166,8 @@ impl Bed {
         });
         let agent = Agent::new(Context {
             volume_sender,
-            transport: Arc::new(NoCarry),
-            vms: Arc::new(NoCarry),
+            transport: Arc::new(NoTransfers),
+            vms: Arc::new(NoTransfers),
             incoming_volumes: Arc::new(IncomingVolumes::new(cluster.clone())),
             me: ME,
             cluster: cluster.clone(),

@@ -102,7 +102,7 @@ fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
 fn ports(wanted: &Wanted, found: &Bindings, translated: bool) -> Vec<Finding> {
     let mut all = Vec::new();
     for port in wanted.ports.iter().filter(|port| port.runs) {
-        let home = port.chassis.first().map(|name| wanted.member(name)).unwrap_or_default();
+        let owner = port.chassis.first().map(|name| wanted.member(name)).unwrap_or_default();
         let finding = match found.ports.get(&port.name) {
             // Reported once already by `behind`.
             None if !translated => continue,
@@ -116,12 +116,12 @@ fn ports(wanted: &Wanted, found: &Bindings, translated: bool) -> Vec<Finding> {
                     Component::Port,
                     format!("{} is not plugged in: no chassis has claimed it", port.label),
                     format!(
-                        "on {home}: is its interface on the integration bridge (ovs-vsctl show), and is ovn-controller running?"
+                        "on {owner}: is its interface on the integration bridge (ovs-vsctl show), and is ovn-controller running?"
                     ),
                 ),
                 Some(at) if !port.chassis.is_empty() && !port.chassis.contains(at) => Finding::error(
                     Component::Port,
-                    format!("{} is plugged in on {}, but its instance is on {home}", port.label, wanted.member(at)),
+                    format!("{} is plugged in on {}, but its instance is on {owner}", port.label, wanted.member(at)),
                     format!("remove the interface from the switch of {}: ovs-vsctl del-port", wanted.member(at)),
                 ),
                 Some(at) if !binding.up => Finding::error(
@@ -132,7 +132,7 @@ fn ports(wanted: &Wanted, found: &Bindings, translated: bool) -> Vec<Finding> {
                 Some(_) => continue,
             },
         };
-        all.push(finding.on(home));
+        all.push(finding.on(owner));
     }
     all
 }
@@ -144,10 +144,10 @@ mod tests {
     use crate::southbound::{Binding, Chassis};
 
     fn wanted() -> Wanted {
-        let port = |n: u8, home: &str, runs| Port {
+        let port = |n: u8, owner: &str, runs| Port {
             name: format!("p{n}"),
             label: format!("eth0 of c{n}"),
-            chassis: vec![home.into()],
+            chassis: vec![owner.into()],
             runs,
         };
         Wanted {

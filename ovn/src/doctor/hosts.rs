@@ -53,10 +53,10 @@ pub fn hosts(wanted: &Wanted, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
 }
 
 fn ports(wanted: &Wanted, member: &str, host: &Host) -> Vec<Finding> {
-    let home =
+    let owner =
         |port: &&super::Port| port.runs && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref();
     let mut all = Vec::new();
-    for port in wanted.ports.iter().filter(home) {
+    for port in wanted.ports.iter().filter(owner) {
         let what = match host.ports.get(&port.name) {
             None => format!("{} is not on any bridge of the switch", port.label),
             Some(found) if !found.error.is_empty() => {

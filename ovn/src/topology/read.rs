@@ -165,9 +165,9 @@ fn proxied(
 /// The chassis where the instance may be connected: its owner and the target of its move. The target comes first as
 /// soon as the guest is down for the move, so that OVN has switched over by the time the guest resumes.
 fn chassis(state: &ClusterState, instance: &Instance) -> Vec<String> {
-    let home = instance.placement.home().map(|(node, _)| node);
+    let owner = instance.placement.owner().map(|(node, _)| node);
     let moving = instance.placement.moving();
-    let mut nodes: Vec<_> = home.into_iter().chain(moving.and_then(|on_its_way| on_its_way.to)).collect();
+    let mut nodes: Vec<_> = owner.into_iter().chain(moving.and_then(|on_its_way| on_its_way.to)).collect();
     if moving.and_then(Move::stage).is_some_and(LiveStage::rests) {
         nodes.reverse();
     }

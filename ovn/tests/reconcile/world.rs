@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 fn port(net: u8) -> impl Strategy<Value = Port> {
     (0u8..6, 0u8..2, any::<bool>(), any::<bool>(), 0u8..3, any::<bool>()).prop_map(
-        move |(n, device, v4, v6, home, routed)| Port {
+        move |(n, device, v4, v6, owner, routed)| Port {
             name: format!("basalt-net{net}-instance-{n}-eth{device}"),
             key: format!("{n}/eth{device}"),
             host: format!("Host{}", n % 4),
@@ -24,7 +24,7 @@ fn port(net: u8) -> impl Strategy<Value = Port> {
             ipv6: v6.then(|| [0xfd42, 0, net.into(), 0, 0, 0, 0, 10 + u16::from(n)].into()),
             routes: if routed { vec![format!("10.9{n}.{net}.0/24").parse().unwrap()] } else { Vec::new() },
             proxied: if routed { [[198, 51, net, n].into()].into() } else { BTreeSet::new() },
-            chassis: if home == 0 { Vec::new() } else { vec![format!("chassis{home}")] },
+            chassis: if owner == 0 { Vec::new() } else { vec![format!("chassis{owner}")] },
             secured: n % 3 != 0,
             isolated: n % 2 == 0,
             rates: Rates { ingress: (n == 1).then_some(10_000_000), egress: v6.then_some(1_500), priority: None },

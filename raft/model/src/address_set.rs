@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, Held, Section};
 use crate::generation::Expect;
 use crate::keys::{self, InvalidKey};
 use crate::rejected::{Outcome, exists, invalid, next_generation, not_found};
@@ -111,10 +111,6 @@ impl Change for AddressSetCommand {
 
     fn feature_level(&self) -> u32 {
         2
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {

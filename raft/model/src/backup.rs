@@ -1,9 +1,9 @@
 //! Backups of instances and storage volumes: points in time that can be exported as a file.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
+//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
-//!                    +---home--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
+//!                    +--owner--> Failed ----user Delete-----+      the volume moves away, or is replaced: Deleting
 //! ```
 //! A backup is this record and a snapshot of the volume with the same id, which users do not see among the others. The
 //! file is made of both while it is downloaded, so it takes no space on any member.

@@ -1,7 +1,7 @@
 //! Backup targets: where scheduled backups are kept, when they are made, and how long they stay.
 //!
 //! ```text
-//!  leader, user --Begin--> Series { current } + a hidden backup --home sends that--> End --> Series { last, newest }
+//!  leader, user --Begin--> Series { current } + a hidden backup -owner sends that--> End --> Series { last, newest }
 //!                                                                  '--> the target: what can be restored
 //! ```
 //! A target's contents are known from the target alone, so that they can be restored after the cluster is lost. This
@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::Backup;
 use crate::instance::Config;
-use crate::keys::backup_target as keys;
-use crate::keys::{self as tables, InvalidKey};
+use crate::keys::{self as tables, InvalidKey, backup_target as keys};
 use crate::schedule::Schedule;
 use crate::{BackupTargetName, ClusterState, Generation, NodeId, SnapshotId, Timestamp, VolumeId};
 
@@ -47,7 +46,8 @@ pub struct BackupTarget {
     pub name: BackupTargetName,
     pub kind: BackupTargetKind,
     /// The member that has the directory.
-    pub home: Option<NodeId>,
+    #[serde(rename = "home")]
+    pub owner: Option<NodeId>,
     pub description: String,
     /// Keys of [`crate::keys::backup_target`].
     pub config: Config,
@@ -98,8 +98,8 @@ pub struct Keep {
 
 impl BackupTarget {
     /// Whether its directory was on a member that has been removed.
-    pub fn has_lost_home(&self, state: &ClusterState) -> bool {
-        self.home.is_some_and(|home| !state.members.contains_key(&home))
+    pub fn has_lost_owner(&self, state: &ClusterState) -> bool {
+        self.owner.is_some_and(|owner| !state.members.contains_key(&owner))
     }
 
     /// Returns how many backups of each volume are kept.
@@ -135,7 +135,7 @@ pub fn check(backup_target: &BackupTarget, level: u32) -> Result<(), InvalidKey>
         Some(_) => Ok(()),
     };
     match backup_target.kind {
-        BackupTargetKind::Dir if backup_target.home.is_none() => Err(wrong(keys::PATH.name(), "is on no member")),
+        BackupTargetKind::Dir if backup_target.owner.is_none() => Err(wrong(keys::PATH.name(), "is on no member")),
         BackupTargetKind::Dir => match path {
             None => Err(wrong(keys::PATH.name(), "is missing: the directory for the backups")),
             Some(path) if !path.starts_with('/') || path.split('/').any(|part| part == "..") => {

@@ -20,7 +20,9 @@ pub(crate) trait Change {
 
     /// Returns the projects whose limits the command could violate. Only commands that add or change a spec can do
     /// that.
-    fn scope(&self, state: &ClusterState) -> Scope;
+    fn scope(&self, _state: &ClusterState) -> Scope {
+        Scope::Nothing
+    }
 
     /// Returns the devices of the instance or profile that the command creates or changes.
     fn devices(&self) -> Option<&Devices> {

@@ -14,9 +14,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::keys;
 use crate::target::Target;
-use crate::{NodeId, Timestamp};
+use crate::{NodeId, Timestamp, keys};
 
 /// Instance configuration key that shows clients which member the instance belongs to.
 pub const MARK: &str = keys::instance::VOLATILE_EVACUATE_ORIGIN.name();

@@ -49,7 +49,7 @@ impl Failover {
 impl Instance {
     /// Whether the owner terminates the guest when its lease ends.
     pub fn is_guarded(&self) -> bool {
-        self.placement.home().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
+        self.placement.owner().is_some_and(|(_, epoch)| self.pending.guarded == Some(epoch))
     }
 
     /// Whether its user wants the guest to run now. An evacuation may have stopped it, but only for its way to another member.
@@ -88,7 +88,7 @@ impl ClusterState {
 
     /// Whether an operator has said that the member of the instance is off.
     pub fn is_off(&self, instance: &Instance) -> bool {
-        instance.placement.home().is_some_and(|(home, _)| self.is_fenced(home))
+        instance.placement.owner().is_some_and(|(owner, _)| self.is_fenced(owner))
     }
 
     /// Whether an operator has said that the member is off.

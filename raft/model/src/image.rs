@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::instance::Kind;
-use crate::keys;
-use crate::{AliasKey, AliasName, ClusterState, Fingerprint, ImageKey, NodeId, ProfileName, ProjectName, Timestamp};
+use crate::{
+    AliasKey, AliasName, ClusterState, Fingerprint, ImageKey, NodeId, ProfileName, ProjectName, Timestamp, keys,
+};
 
 /// Upload format of an image, which is also its export format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

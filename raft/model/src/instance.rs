@@ -37,12 +37,11 @@ pub use screen::ScreenProtocol;
 pub use table::{InstanceMut, Instances};
 
 use crate::evacuation::Evacuation;
-use crate::keys;
 use crate::level::LEVEL_9;
 use crate::target::Target;
 use crate::{
     Epoch, Fingerprint, Generation, InstanceId, InstanceName, Mac, NodeId, ProfileName, ProjectName, Rejected,
-    SnapshotId, Timestamp,
+    SnapshotId, Timestamp, keys,
 };
 
 /// Free-form configuration: keys of [`keys::instance`].
@@ -228,7 +227,7 @@ impl Move {
 
 impl Placement {
     /// Returns the owner, if the instance has one.
-    pub fn home(&self) -> Option<(NodeId, Epoch)> {
+    pub fn owner(&self) -> Option<(NodeId, Epoch)> {
         match self {
             Placement::Unplaced { .. } => None,
             Placement::On { node, epoch } => Some((*node, *epoch)),
@@ -238,7 +237,7 @@ impl Placement {
 
     /// Whether `node` must handle the instance: it is placed there, or moving there.
     pub fn concerns(&self, node: NodeId) -> bool {
-        self.home().is_some_and(|(home, _)| home == node) || self.moving_to(node).is_some()
+        self.owner().is_some_and(|(owner, _)| owner == node) || self.moving_to(node).is_some()
     }
 
     /// Whether the owner supervises the guest. A move ends that, unless the guest is still running there.
@@ -345,11 +344,11 @@ pub struct Instance {
 impl Instance {
     /// Whether the guest is down, or about to be, because of an evacuation and not because its user stopped it.
     pub fn held(&self) -> bool {
-        let home = self.placement.home().map(|(node, _)| node);
+        let owner = self.placement.owner().map(|(node, _)| node);
         self.pending
             .evacuation
             .as_ref()
-            .is_some_and(|evacuation| evacuation.under_way() || Some(evacuation.origin) == home)
+            .is_some_and(|evacuation| evacuation.under_way() || Some(evacuation.origin) == owner)
     }
 
     /// Returns the restore that the owner has not settled yet.
@@ -380,13 +379,13 @@ impl Instance {
 
     /// Returns the report of the current epoch.
     pub fn current_report(&self) -> Option<&Report> {
-        let (_, epoch) = self.placement.home()?;
+        let (_, epoch) = self.placement.owner()?;
         self.report.as_ref().filter(|r| r.epoch == epoch)
     }
 
     /// Returns the highest epoch that the instance has had, or that a move or a rebuild was to give it.
     pub(crate) fn latest_epoch(&self) -> Epoch {
-        self.placement.home().map_or(self.pending.highest_epoch, |(_, epoch)| epoch.max(self.pending.highest_epoch))
+        self.placement.owner().map_or(self.pending.highest_epoch, |(_, epoch)| epoch.max(self.pending.highest_epoch))
     }
 
     /// Whether the owner has settled the user's latest request.

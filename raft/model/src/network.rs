@@ -26,12 +26,11 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use balance::{Balancer, Forward};
-use peer::Peer;
-
 use crate::keys::parse::{Ranges, is_true};
 use crate::keys::{Entry, OptionalKey, bridge, logical, uplink};
 use crate::{AclKey, Generation, InProject, InstanceId, Mac, NetworkKey, NetworkName, PeerName, ProjectName, acl};
+use balance::{Balancer, Forward};
+use peer::Peer;
 
 /// Type of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

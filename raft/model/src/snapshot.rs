@@ -1,9 +1,9 @@
 //! Snapshots of instances: the volume and the configuration at one point in time.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
+//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
-//!                    +---home--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
+//!                    +--owner--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
 //!
 //!  while the root file system is rebuilt: Ready -> Former -> gone with the old one, or Ready again if that fails
 //!  while it is refreshed, if its source does not have the snapshot: Ready -> Former -> Deleting, or Ready again

@@ -26,8 +26,8 @@ impl ClusterState {
     /// make one.
     pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         let id = volume.original(node);
-        let home = self.instances.get(&id).and_then(|instance| instance.placement.home());
-        let is_needed = home.is_some_and(|(home, _)| !self.online(home));
+        let owner = self.instances.get(&id).and_then(|instance| instance.placement.owner());
+        let is_needed = owner.is_some_and(|(owner, _)| !self.online(owner));
         let is_chosen =
             || self.standbys_of(id).any(|holder| holder == node) && self.pool_of(id.into()).as_ref() == Some(pool);
         volume.is_standby() && (is_needed || is_chosen())

@@ -105,7 +105,7 @@ pub struct ClusterState {
     /// Index of the `volumes` that are not being deleted.
     pub volume_names: Table<(PoolName, ProjectName, VolumeName, NodeId), VolumeId>,
     /// Level 9: the instance that a volume will move with to another member, and the epoch of that move. It remains
-    /// after an abort, so that the epoch is not reused: see [`ClusterState::carrier`].
+    /// after an abort, so that the epoch is not reused: see [`ClusterState::moving_with`].
     #[serde(skip_serializing_if = "Table::is_empty")]
     pub volume_moves: Table<VolumeId, (InstanceId, Epoch)>,
     /// Keyed by volume first, like `snapshots`.

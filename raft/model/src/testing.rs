@@ -148,7 +148,7 @@ pub fn volume(pool: &str, name: &str) -> Volume {
         pool: PoolName::new(pool).expect("a valid name"),
         project: ProjectName::default_project(),
         name: VolumeName::new(name).expect("a valid name"),
-        home: NodeId(1),
+        owner: NodeId(1),
         epoch: Epoch(1),
         content: Content::Files,
         origin: volume::Origin::Empty,
@@ -166,7 +166,7 @@ pub fn backup_target(name: &str) -> BackupTarget {
     BackupTarget {
         name: BackupTargetName::new(name).expect("a valid name"),
         kind: BackupTargetKind::Dir,
-        home: Some(NodeId(1)),
+        owner: Some(NodeId(1)),
         description: String::new(),
         config: map(&[("path", "/srv/backups")]),
         generation: Generation(1),

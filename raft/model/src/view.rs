@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use uuid::Uuid;
+
 use crate::acl::{Acl, Subject};
 use crate::device::{self, Device, Reference, Root};
 use crate::instance::{Config, Devices, Instance, Intent, Spec};
-use crate::keys;
 use crate::level::LEVEL_9;
 use crate::member::{EVERYBODY, Health, Member};
 use crate::network::nic::fixed;
@@ -16,9 +17,8 @@ use crate::snapshot::Snapshot;
 use crate::volume::Volume;
 use crate::{
     AclKey, AliasKey, AliasName, ClusterState, ImageKey, InstanceId, InstanceName, MemberName, NetworkKey, NetworkName,
-    NodeId, PeerName, PoolName, ProjectName, SetKey, SnapshotId, SnapshotName, Version,
+    NodeId, PeerName, PoolName, ProjectName, SetKey, SnapshotId, SnapshotName, Version, keys,
 };
-use uuid::Uuid;
 
 /// Snapshot of the state at one version. Cheap to clone; never changes.
 #[derive(Debug, Clone, Default)]
@@ -64,7 +64,7 @@ impl ClusterState {
 
     /// Returns the instances that `node` owns.
     pub fn assigned_to(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
-        self.concerning(node).filter(move |i| i.placement.home().is_some_and(|(home, _)| home == node))
+        self.concerning(node).filter(move |i| i.placement.owner().is_some_and(|(owner, _)| owner == node))
     }
 
     /// Returns the instances that `node` has to handle: those placed on it and those moving to it.

@@ -2,11 +2,11 @@
 //! devices, and which stay when those are deleted.
 //!
 //! ```text
-//!  user Create -> Wanted --home--> Ready --user Delete--> Deleting --home--> gone
+//!  user Create -> Wanted -owner--> Ready --user Delete--> Deleting -owner--> gone
 //!                    |                                      ^
-//!                    +---home--> Failed ----user Delete-----+
+//!                    +--owner--> Failed ----user Delete-----+
 //!
-//!  user Begin --> Job { number: 3, work: Some(..) } --home--> Job { number: 3, work: None, failed }
+//!  user Begin --> Job { number: 3, work: Some(..) } -owner--> Job { number: 3, work: None, failed }
 //! ```
 //! The user requests a change; the owner executes it and reports it under the volume's epoch. A volume never changes
 //! its pool, and changes its owner only along with an instance: see `attached_move`. Any other move is a copy that replaces its
@@ -68,7 +68,8 @@ pub struct Volume {
     /// Unique in the pool and project on this member: other members may have a volume of the same name.
     pub name: VolumeName,
     /// The member that has the data, chosen by the proposer.
-    pub home: NodeId,
+    #[serde(rename = "home")]
+    pub owner: NodeId,
     /// Stamped on the data, and part of every report.
     pub epoch: Epoch,
     pub content: Content,

@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests: a failure here is a failure of the test")]
 
-use basalt_model::level::LEVEL_9;
 use std::collections::BTreeMap;
 
 use basalt_model::command::{
@@ -11,6 +10,7 @@ use basalt_model::command::{
 };
 use basalt_model::decision::warning;
 use basalt_model::instance::{Devices, Instance, MovePlan, Phase, Report, StopMode};
+use basalt_model::level::LEVEL_9;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::profile::Profile;
 use basalt_model::target::Target;
@@ -21,7 +21,7 @@ use basalt_model::{
 };
 use uuid::Uuid;
 
-const HOME: NodeId = NodeId(1);
+const OWNER: NodeId = NodeId(1);
 
 fn lab() -> NetworkName {
     NetworkName::new("lab").unwrap()
@@ -85,7 +85,7 @@ impl World {
     fn make(&mut self, instance: Instance) {
         let id = instance.id;
         self.ok(create(instance));
-        self.ok(Command::Instance(InstanceCommand::Place { id, node: HOME, epoch: Epoch(1) }));
+        self.ok(Command::Instance(InstanceCommand::Place { id, node: OWNER, epoch: Epoch(1) }));
         let report = Report {
             epoch: Epoch(1),
             generation: Generation(1),
@@ -99,7 +99,7 @@ impl World {
     }
 
     fn warnings(&self) -> Vec<String> {
-        warning::causes(&self.0, &[HOME], Timestamp(5)).into_values().collect()
+        warning::causes(&self.0, &[OWNER], Timestamp(5)).into_values().collect()
     }
 
     fn update(&self, name: &str, devices: Devices) -> Command {
@@ -248,7 +248,7 @@ fn a_restore_or_a_move_does_not_take_an_address_back() {
     let stop = StopMode::default();
     world.taken(Command::Instance(InstanceCommand::Restore { id, snapshot, spec: Box::new(before.clone()), stop }));
     let plan = MovePlan { target: Target::Any, project: shared(), name: testing::instance("a").name, spec: before };
-    world.taken(Command::Instance(InstanceCommand::Move { id, to: Some(HOME), plan: Box::new(plan), expect: None }));
+    world.taken(Command::Instance(InstanceCommand::Move { id, to: Some(OWNER), plan: Box::new(plan), expect: None }));
 }
 
 #[test]

@@ -5,17 +5,17 @@
 use basalt_model::command::{
     ClusterCommand, ImageCommand, Init, InstanceCommand, MemberCommand, PoolCommand, ProjectCommand,
 };
-use basalt_model::decision;
 use basalt_model::image::{Alias, Edit, Format, Image, Protocol, UpdateSource};
 use basalt_model::instance::{Instance, Origin};
 use basalt_model::level::LEVEL_9;
-use basalt_model::project::Project;
 use basalt_model::testing::{self, map};
 use basalt_model::{
     AliasKey, AliasName, ClusterState, Command, Fingerprint, ImageKey, InstanceId, NodeId, ProjectName, Rejected,
-    Timestamp, invariant, warning,
+    Timestamp, decision, invariant, warning,
 };
 use uuid::Uuid;
+
+use crate::projects::{add_project, update_project};
 
 fn project(name: &str) -> ProjectName {
     ProjectName::new(name).unwrap()
@@ -80,15 +80,6 @@ impl World {
     fn images(&self) -> Vec<String> {
         self.0.images.keys().map(|id| id.to_string().chars().filter(|c| *c != 'a').collect()).collect()
     }
-}
-
-fn add_project(name: &str, config: &[(&str, &str)]) -> Command {
-    Command::Project(ProjectCommand::Add(Project { config: map(config), ..testing::project(name) }))
-}
-
-fn update_project(name: &str, config: &[(&str, &str)]) -> Command {
-    let (name, config) = (project(name), map(config));
-    Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
 }
 
 fn image(id: &str, holders: &[u64]) -> Image {

@@ -96,11 +96,11 @@ impl World {
     }
 }
 
-fn add_project(name: &str, config: &[(&str, &str)]) -> Command {
+pub(crate) fn add_project(name: &str, config: &[(&str, &str)]) -> Command {
     Command::Project(ProjectCommand::Add(Project { config: map(config), ..testing::project(name) }))
 }
 
-fn update_project(name: &str, config: &[(&str, &str)]) -> Command {
+pub(crate) fn update_project(name: &str, config: &[(&str, &str)]) -> Command {
     let (name, config) = (project(name), map(config));
     Command::Project(ProjectCommand::Update { name, expect: None, description: String::new(), config })
 }

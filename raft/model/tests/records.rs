@@ -258,9 +258,9 @@ fn an_instance_is_created_on_a_member_or_waits_for_one() {
     world.0.feature_level = LEVEL_9;
     world.ok(on("b", B));
     world.ok(on("b", B));
-    assert_eq!(world.get("b").placement.home(), Some((B, Epoch(1))));
+    assert_eq!(world.get("b").placement.owner(), Some((B, Epoch(1))));
     world.ok(on("c", NodeId(9)));
-    assert_eq!(world.get("c").placement.home(), None, "the member is gone");
+    assert_eq!(world.get("c").placement.owner(), None, "the member is gone");
     world.ok(on("c", B));
-    assert_eq!(world.get("c").placement.home(), None, "a repeated command changes nothing");
+    assert_eq!(world.get("c").placement.owner(), None, "a repeated command changes nothing");
 }

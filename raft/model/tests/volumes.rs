@@ -37,7 +37,7 @@ fn a_volume_comes_and_goes() {
     assert!(matches!(world.refused(Command::Volume(other)), Rejected::Stale(_)));
     world.ok(report(1, Report::Ready));
     assert!(matches!(world.refused(create(volume(2, "data"), &[])), Rejected::AlreadyExists { .. }));
-    world.made(Volume { home: B, ..volume(2, "data") });
+    world.made(Volume { owner: B, ..volume(2, "data") });
     assert_eq!(world.0.volumes_named(&pool("p"), &ProjectName::default_project(), &name("data")).count(), 2);
 
     world.ok(world.attach("a", Some(&mount("data"))));
@@ -74,7 +74,7 @@ fn one_that_cannot_be_made_is_not_in_use() {
     let mut world = World::new();
     world.made(volume(1, "data"));
     world.ok(profile(Some(&mount("data"))));
-    world.ok(create(Volume { home: B, ..volume(2, "data") }, &[]));
+    world.ok(create(Volume { owner: B, ..volume(2, "data") }, &[]));
     world.ok(report(2, Report::Failed { reason: "no space".into() }));
     world.ok(delete(2));
     world.busy(delete(1), "in use");
@@ -106,7 +106,7 @@ fn devices_follow_a_new_name() {
 fn instances_on_other_members_keep_their_volume_of_that_name() {
     let mut world = World::new();
     world.made(volume(1, "data"));
-    world.made(Volume { home: B, ..volume(2, "data") });
+    world.made(Volume { owner: B, ..volume(2, "data") });
     world.place("b", B);
     for instance in ["a", "b"] {
         world.ok(world.attach(instance, Some(&mount("data"))));
@@ -141,7 +141,7 @@ fn a_volume_that_moves_takes_its_devices_along() {
     world.busy(away.clone(), "used by instance a");
     world.ok(run("a", Intent::Stopped));
     world.settle("a");
-    let beyond = world.refused(moved(1, Volume { home: B, ..volume(2, "data") })).to_string();
+    let beyond = world.refused(moved(1, Volume { owner: B, ..volume(2, "data") })).to_string();
     assert!(beyond.contains("used by instance a") && beyond.contains("detach it first"), "{beyond}");
     world.ok(away);
     // Nothing that is written from now on would come along.
@@ -348,8 +348,8 @@ fn a_new_instance_is_placed_where_its_volumes_are() {
 #[test]
 fn pools_and_members_with_volumes_stay() {
     let mut world = World::new();
-    world.made(Volume { home: B, pool: pool("q"), ..volume(1, "data") });
-    world.made(Volume { home: B, ..volume(2, "data") });
+    world.made(Volume { owner: B, pool: pool("q"), ..volume(1, "data") });
+    world.made(Volume { owner: B, ..volume(2, "data") });
     let remove_pool = Command::Pool(PoolCommand::Remove(pool("q")));
     world.busy(remove_pool.clone(), "/1.0/storage-pools/q/volumes/custom/data");
     world.ok(delete(1));
@@ -427,7 +427,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
     assert_eq!(shares[&quota::Resource::Disk].used, 3 << 30);
     // What moves counts once.
     let copy = CopyOf { source: id(1), point: None, snapshots: Vec::new(), moves: true };
-    let there = Volume { project: own.clone(), home: B, origin: Origin::Copy(Box::new(copy)), ..volume(3, "v1") };
+    let there = Volume { project: own.clone(), owner: B, origin: Origin::Copy(Box::new(copy)), ..volume(3, "v1") };
     for (number, size, is_there) in [(3, "4GiB", false), (4, "4GiB", true)] {
         let there = Volume { id: id(number), config: map(&[("size", size)]), ..there.clone() };
         world.ok(create(there, &[]));
@@ -463,8 +463,8 @@ fn an_instance_from_elsewhere_has_its_home_from_the_start() {
     };
     let created = Command::Instance(InstanceCommand::Create(Box::new(new.clone())));
     assert!(matches!(world.refused(created), Rejected::Invalid { field, .. } if field == "source"));
-    let homeless = Instance { placement: Placement::Unplaced { refused: None }, ..new.clone() };
-    assert!(matches!(world.refused(import(&homeless)), Rejected::Stale(_)));
+    let unplaced = Instance { placement: Placement::Unplaced { refused: None }, ..new.clone() };
+    assert!(matches!(world.refused(import(&unplaced)), Rejected::Stale(_)));
     world.ok(import(&new));
     world.ok(import(&new));
     assert_eq!(world.get("b").placement, new.placement);
@@ -476,7 +476,7 @@ fn an_instance_from_elsewhere_has_its_home_from_the_start() {
 #[test]
 fn what_went_with_its_member_can_come_back() {
     let mut world = World::new();
-    world.made(Volume { home: B, ..volume(1, "data") });
+    world.made(Volume { owner: B, ..volume(1, "data") });
     world.place("b", B);
     let lost = world.get("b").clone();
     let root = VolumeId::from(lost.id);

@@ -38,20 +38,20 @@ pub(crate) struct Spare {
     length: u64,
     state: Mutex<State>,
     changed: Condvar,
-    room: AtomicU64,
+    space: AtomicU64,
     /// Set for good when a write failed: whether the disk was full, and the error.
     broken: Mutex<Option<(bool, String)>>,
 }
 
 impl Spare {
     /// Starts the thread that creates spares.
-    pub(crate) fn start(dir: &Path, length: u64, room: u64) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+    pub(crate) fn start(dir: &Path, length: u64, space: u64) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let spare = Arc::new(Spare {
             dir: dir.to_owned(),
             length,
             state: Mutex::new(State::Making),
             changed: Condvar::new(),
-            room: AtomicU64::new(room),
+            space: AtomicU64::new(space),
             broken: Mutex::new(None),
         });
         let maker = Arc::clone(&spare);
@@ -130,8 +130,8 @@ impl Spare {
         }
     }
 
-    pub(crate) fn set_room(&self, room: u64) {
-        self.room.store(room, Ordering::Relaxed);
+    pub(crate) fn set_space(&self, space: u64) {
+        self.space.store(space, Ordering::Relaxed);
     }
 
     pub(crate) fn fail(&self, error: &io::Error) {
@@ -150,21 +150,21 @@ impl Spare {
 
     /// Whether users' commands may still enter the log; if not, why.
     pub(crate) fn admit(&self) -> Result<(), String> {
-        self.room_for(self.length / 2)
+        self.space_for(self.length / 2)
     }
 
     /// Whether entries that may use part of the reserve can still enter the log: commands that free space, and
     /// whatever a leader sends.
     pub(crate) fn admit_reserved(&self) -> Result<(), String> {
-        self.room_for(self.length / 4)
+        self.space_for(self.length / 4)
     }
 
-    fn room_for(&self, reserve: u64) -> Result<(), String> {
+    fn space_for(&self, reserve: u64) -> Result<(), String> {
         if let Some(why) = self.broken() {
             return Err(why);
         }
         match &*self.lock() {
-            State::Failed(_, why) if self.room.load(Ordering::Relaxed) < reserve => Err(why.clone()),
+            State::Failed(_, why) if self.space.load(Ordering::Relaxed) < reserve => Err(why.clone()),
             State::Failed(..) | State::Making | State::Ready(_) => Ok(()),
             State::Stopped => Err("the log is closed".into()),
         }

@@ -179,7 +179,7 @@ impl Writer {
         self.current.file.sync_data()?;
         self.current.offset += bytes.len() as u64;
         self.current.last = self.current.last.max(batch.last);
-        self.spare.set_room(self.current.length - self.current.offset);
+        self.spare.set_space(self.current.length - self.current.offset);
         self.metrics.fsync_seconds.observe(began.elapsed().as_secs_f64());
         Ok(())
     }

@@ -20,7 +20,8 @@ use super::dialer::Dialer;
 use super::link::Link;
 use super::pipeline::Pipeline;
 use super::proto::raft_client::RaftClient;
-use super::proto::{Reply, SnapshotChunk, SnapshotHead, snapshot_chunk::Part};
+use super::proto::snapshot_chunk::Part;
+use super::proto::{Reply, SnapshotChunk, SnapshotHead};
 use super::{Progress, Purpose, time_to_send};
 use crate::store::{Snapshot, SnapshotFile};
 use crate::types::{

@@ -49,7 +49,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     ) -> Result<Self, Status> {
         let (stale, waiting, outbox) = (connection.unanswered(), dialer.waiting(target), Outbox::new(Instant::now()));
         let mut pipeline = Pipeline { dialer, target, connection, requests: Some(requests), outbox, waiting, stale };
-        if pipeline.has_room() {
+        if pipeline.has_space() {
             pipeline.send(&first)?
         } else {
             pipeline.outbox.add(first, Instant::now())
@@ -83,7 +83,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
 
     /// Sends what waits in the outbox, or returns when that is due.
     fn send_if_due(&mut self) -> Result<Option<Instant>, Status> {
-        if self.outbox.is_empty() || !self.has_room() {
+        if self.outbox.is_empty() || !self.has_space() {
             return Ok(None);
         }
         let now = Instant::now();
@@ -101,7 +101,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
         Ok(due)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.connection.unanswered() < WINDOW && self.connection.unanswered_bytes() < WINDOW_BYTES
     }
 

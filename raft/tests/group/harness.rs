@@ -8,9 +8,8 @@ use basalt_model::command::{Init, MemberCommand, ProjectCommand};
 use basalt_model::identity::{Grant, Token};
 use basalt_model::member::Member;
 use basalt_model::secrets::Secrets;
-use basalt_model::testing;
 use basalt_model::{
-    Applied, Cluster, Command, Fingerprint, MemberName, NodeId, ProjectName, ProposeError, Timestamp, TokenId,
+    Applied, Cluster, Command, Fingerprint, MemberName, NodeId, ProjectName, ProposeError, Timestamp, TokenId, testing,
 };
 use basalt_raft::transport::PeerCertificate;
 use basalt_raft::{NodeIdentity, Options, RaftCluster, pki, tls};

@@ -51,14 +51,14 @@ pub(super) fn elsewhere(view: &ClusterState, instance: &Instance) -> Result<Requ
     if let Some(name) = view.bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
-    let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
-    if let Some(why) = view.cannot_carry(instance, &carried, None) {
+    let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
+    if let Some(why) = view.cannot_move(instance, &carried, None) {
         return Err(why);
     }
-    let not = instance.placement.home().map(|(node, _)| node);
+    let not = instance.placement.owner().map(|(node, _)| node);
     // As for the move itself: see `basalt_migration::source::vm`.
     let near = view.standbys_of(instance.id).next();
-    Ok(Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.carrying(&carried))
+    Ok(Request { target: away(&instance.target), near, not, ..Request::of(view, instance) }.with_volumes(&carried))
 }
 
 /// Returns the target for an instance, or its copy, that cannot be on its own member.

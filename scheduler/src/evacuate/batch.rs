@@ -1,21 +1,20 @@
 //! Begins to move or stop the instances that an order concerns: some at a time, as `cluster.evacuation_parallelism` says.
 
-use basalt_model::Command;
 use basalt_model::command::MemberCommand;
 use basalt_model::evacuation::{Evacuation, Mode, Order, Stage, Task};
 use basalt_model::instance::{Instance, Intent, Placement};
 use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
 use basalt_model::member::Member;
-use basalt_model::{NodeId, Timestamp};
+use basalt_model::{Command, NodeId, Timestamp};
 
 use super::action::{Action, action, runs_on};
-use super::capacity::Rooms;
+use super::capacity::Capacities;
 use super::next::{Next, empty, fill};
 use super::{Planner, command, runs};
 
 impl Planner<'_> {
     /// Returns the steps for the instances in the current batch.
-    pub(super) fn carry_out(&self, member: &Member, order: Order) -> Vec<Command> {
+    pub(super) fn execute(&self, member: &Member, order: Order) -> Vec<Command> {
         let (mut under_way, mut waiting) = (Vec::new(), Vec::new());
         for instance in self.view.instances.values().filter(|i| i.run.intent != Intent::Deleted) {
             let next = match order.task {
@@ -56,10 +55,10 @@ impl Planner<'_> {
         };
         let earlier: Vec<&Instance> = under_way.iter().copied().filter(is_leaving).collect();
         let all = [&earlier[..], waiting].concat();
-        let (mut rooms, requests) = Rooms::new(self.view, self.liveness, &all);
+        let (mut capacities, requests) = Capacities::new(self.view, self.liveness, &all);
         let ways = all.iter().zip(requests).map(|(instance, request)| {
             let chosen = self.destinations.of(member.id, instance.id);
-            action(self.view, instance, mode, || rooms.find(&request?, chosen))
+            action(self.view, instance, mode, || capacities.find(&request?, chosen))
         });
         let ways: Vec<Action<NodeId>> = ways.collect();
         let turn = all.into_iter().zip(ways).skip(earlier.len());
@@ -96,13 +95,13 @@ impl Planner<'_> {
 
     fn come_back(&self, member: &Member, order: Order, instance: &Instance) -> Option<Command> {
         let present = instance.pending.evacuation.as_ref()?;
-        let (home, _) = instance.placement.home()?;
+        let (owner, _) = instance.placement.owner()?;
         let evacuation = Evacuation { order: order.at, failed: None, ..present.clone() };
-        if home == member.id {
+        if owner == member.id {
             return Some(self.arrive(instance, &evacuation, None));
         }
-        if !self.view.online(home) {
-            return Some(self.leave_behind(instance, &evacuation, home));
+        if !self.view.online(owner) {
+            return Some(self.leave_behind(instance, &evacuation, owner));
         }
         let runs = runs(instance);
         let stops = runs && !runs_on(self.view, instance);

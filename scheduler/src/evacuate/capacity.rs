@@ -14,10 +14,9 @@ use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
 use super::action::{Action, action, elsewhere};
-use crate::Request;
 use crate::capacity::{Board, Seat};
-use crate::filter;
 use crate::place::choose;
+use crate::{Request, filter};
 
 /// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses anew for those
 /// that are left.
@@ -28,7 +27,7 @@ pub struct Destinations(BTreeMap<NodeId, Chosen>);
 struct Chosen {
     /// The order that it was chosen for.
     order: Timestamp,
-    homes: BTreeMap<InstanceId, NodeId>,
+    owners: BTreeMap<InstanceId, NodeId>,
 }
 
 impl Destinations {
@@ -48,7 +47,7 @@ impl Destinations {
                 };
                 Chosen {
                     order: at,
-                    homes: ways(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
+                    owners: ways(view, liveness, member.id, mode).into_iter().filter_map(moves).collect(),
                 }
             });
         }
@@ -56,7 +55,7 @@ impl Destinations {
 
     /// Returns the target for an instance on `node`.
     pub(super) fn of(&self, node: NodeId, id: InstanceId) -> Option<NodeId> {
-        self.0.get(&node)?.homes.get(&id).copied()
+        self.0.get(&node)?.owners.get(&id).copied()
     }
 }
 
@@ -68,15 +67,16 @@ pub(super) fn ways<'a>(
     mode: Mode,
 ) -> Vec<(&'a Instance, Action<NodeId>)> {
     let instances: Vec<&Instance> = view.living_on(node).filter(|i| i.placement.moving().is_none()).collect();
-    let (mut rooms, requests) = Rooms::new(view, liveness, &instances);
+    let (mut capacities, requests) = Capacities::new(view, liveness, &instances);
     let all = instances.into_iter().zip(requests);
-    all.map(|(instance, request)| (instance, action(view, instance, mode, || rooms.find(&request?, None)))).collect()
+    all.map(|(instance, request)| (instance, action(view, instance, mode, || capacities.find(&request?, None))))
+        .collect()
 }
 
 /// The members, with what instances need that leave theirs one after another.
-pub(super) struct Rooms<'a>(Board<'a>);
+pub(super) struct Capacities<'a>(Board<'a>);
 
-impl<'a> Rooms<'a> {
+impl<'a> Capacities<'a> {
     /// Also returns what each of these instances needs of another member, or what binds it to its own.
     pub(super) fn new(
         view: &'a ClusterState,
@@ -85,7 +85,7 @@ impl<'a> Rooms<'a> {
     ) -> (Self, Vec<Result<Request, String>>) {
         let requests: Vec<Result<Request, String>> = instances.iter().map(|i| elsewhere(view, i)).collect();
         let able: Vec<Request> = requests.iter().flatten().cloned().collect();
-        (Rooms(Board::new(view, liveness, &able)), requests)
+        (Capacities(Board::new(view, liveness, &able)), requests)
     }
 
     /// Returns the target member for an instance: `chosen` if it still has capacity, otherwise the best one.
@@ -93,7 +93,7 @@ impl<'a> Rooms<'a> {
     /// # Errors
     /// Why no member can take it.
     pub(super) fn find(&mut self, request: &Request, chosen: Option<NodeId>) -> Result<NodeId, String> {
-        let Rooms(board) = self;
+        let Capacities(board) = self;
         let is_free = |seat: &Seat<'_>| filter::check(board.view, seat, request).is_ok();
         let kept = board.seats.iter().position(|seat| Some(seat.member.id) == chosen && is_free(seat));
         let at = match kept {

@@ -60,17 +60,17 @@ pub fn forecast_return(view: &ClusterState, node: NodeId) -> Vec<Forecast> {
 
 fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Forecast> {
     let evacuation = instance.pending.evacuation.as_ref().filter(|evacuation| evacuation.origin == node)?;
-    let (home, _) = instance.placement.home()?;
-    if home != node && view.online(home) {
-        let carried = view.volumes_to_carry(instance, (&instance.project, &instance.spec));
-        let way = view.cannot_carry(instance, &carried, Some(node)).map_or(Action::Moves(node), Action::Not);
+    let (owner, _) = instance.placement.owner()?;
+    if owner != node && view.online(owner) {
+        let carried = view.volumes_to_move(instance, (&instance.project, &instance.spec));
+        let way = view.cannot_move(instance, &carried, Some(node)).map_or(Action::Moves(node), Action::Not);
         return Some(foretell(view, instance, way));
     }
     let guest = if runs(instance) { Guest::RunsOn } else { Guest::Down };
-    let why = if home == node {
+    let why = if owner == node {
         (evacuation.starts && guest == Guest::Down).then(|| STARTS_AGAIN.to_owned())
     } else {
-        Some(absence(view, home))
+        Some(absence(view, owner))
     };
     Some(Forecast { id: instance.id, to: None, guest, why })
 }

@@ -18,7 +18,7 @@ pub(super) fn empty(view: &ClusterState, member: &Member, order: Order, instance
     if instance.placement.moving_to(member.id).is_some() {
         return Next::Wait;
     }
-    let here = instance.placement.home().is_some_and(|(node, _)| node == member.id);
+    let here = instance.placement.owner().is_some_and(|(node, _)| node == member.id);
     match &instance.pending.evacuation {
         Some(evacuation) if evacuation.under_way() && (here || evacuation.order == order.at) => return Next::Wait,
         Some(evacuation) if evacuation.order == order.at => return Next::Nothing,

@@ -29,8 +29,8 @@ fn a_forecast_comes_true() {
     world.work();
     for told in told {
         let name = world.0.instances.get(&told.id).unwrap().name.clone();
-        let (home, runs) = world.at(name.as_str());
-        assert_eq!(told.to.is_some(), home != 1, "{name}");
+        let (owner, runs) = world.at(name.as_str());
+        assert_eq!(told.to.is_some(), owner != 1, "{name}");
         let expected = match told.guest {
             Guest::RunsOn => true,
             Guest::Stops => told.to.is_some(),
@@ -58,8 +58,8 @@ fn a_restore_is_foretold() {
     assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), Guest::RunsOn));
     assert_eq!((of("rests").to, of("rests").guest), (Some(NodeId(1)), Guest::Down));
     assert_eq!((of("kept").to, of("kept").why.as_deref()), (None, Some("it starts again")));
-    let (home, _) = world.at("away");
-    world.set_health(home, Health::Offline { since: Timestamp(world.1) });
+    let (owner, _) = world.at("away");
+    world.set_health(owner, Health::Offline { since: Timestamp(world.1) });
     let told = forecast_return(&world.0, NodeId(1));
     let away = told.iter().find(|told| told.id == world.get("away").id).unwrap();
     assert!(away.to.is_none() && away.why.as_ref().is_some_and(|why| why.contains("offline")), "{away:?}");
@@ -67,7 +67,7 @@ fn a_restore_is_foretold() {
 
 #[test]
 fn an_evacuation_keeps_to_its_forecast_while_it_can() {
-    for (memory, home) in [("1GiB", 2), ("7GiB", 3)] {
+    for (memory, owner) in [("1GiB", 2), ("7GiB", 3)] {
         let mut world = World::new();
         world.add("a", 1, true, json!({"limits.memory": "2GiB"}), no());
         assert_eq!(forecast(&world.0, &Idle, NodeId(1), Mode::Own)[0].to, Some(NodeId(2)));
@@ -76,7 +76,7 @@ fn an_evacuation_keeps_to_its_forecast_while_it_can() {
         // The third member would be the better choice now.
         world.add("late", 2, true, json!({"limits.memory": memory}), no());
         world.work();
-        assert_eq!(world.at("a"), (home, true), "{memory}");
+        assert_eq!(world.at("a"), (owner, true), "{memory}");
     }
 }
 
@@ -117,8 +117,8 @@ fn a_forecast_says_that_what_is_paused_will_run() {
     }
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let (home, runs) = world.at("free");
-    assert!(home != 1 && runs, "it is on {home}, running: {runs}");
+    let (owner, runs) = world.at("free");
+    assert!(owner != 1 && runs, "it is on {owner}, running: {runs}");
     assert_eq!(world.at("bound"), (1, false));
     world.order(1, Task::Restore);
     world.work();

@@ -29,8 +29,8 @@ fn what_can_move_moves_and_comes_back() {
     world.work();
     assert_eq!(world.0.members.get(&NodeId(1)).unwrap().duty, Duty::Evacuated);
     for (name, runs) in [("runs", true), ("rests", false), ("stubborn", true), ("free", true)] {
-        let (home, running) = world.at(name);
-        assert!(home != 1 && running == runs, "{name} is on {home}, running: {running}");
+        let (owner, running) = world.at(name);
+        assert!(owner != 1 && running == runs, "{name} is on {owner}, running: {running}");
         assert_eq!(world.get(name).spec.config.get(MARK).map(String::as_str), Some("node1"));
     }
     assert_eq!((world.at("bound"), world.at("kept"), world.at("other")), ((1, false), (1, false), (2, true)));
@@ -69,8 +69,8 @@ fn volumes_leave_and_come_back_with_their_instances() {
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
     assert_eq!((world.at("runs"), world.at("shares"), world.at("alone")), ((3, true), (1, false), (1, false)));
-    let homes = |world: &World| -> Vec<u64> { world.0.volumes.values().map(|volume| volume.home.0).collect() };
-    assert_eq!(homes(&world), [3, world.at("rests").0, 1, 1, 2]);
+    let owners = |world: &World| -> Vec<u64> { world.0.volumes.values().map(|volume| volume.owner.0).collect() };
+    assert_eq!(owners(&world), [3, world.at("rests").0, 1, 1, 2]);
     assert_ne!(world.at("rests").0, 1);
     // Its name has been taken meanwhile.
     world.volume(("p", "logs"), 1);
@@ -78,7 +78,7 @@ fn volumes_leave_and_come_back_with_their_instances() {
     assert!(why(&told, world.get("rests").id).contains("node1 has another storage volume logs"), "{told:?}");
     world.order(1, Task::Restore);
     world.work();
-    assert_eq!((world.at("runs"), homes(&world)[0]), ((1, true), 1));
+    assert_eq!((world.at("runs"), owners(&world)[0]), ((1, true), 1));
     assert!(world.failed("rests").unwrap().contains("node1 has another storage volume logs"));
 }
 
@@ -128,7 +128,7 @@ fn a_move_is_repeated_if_its_target_restarts_in_the_cutover() {
         world.work();
         let (member, runs) = world.at("interrupted");
         assert_eq!((member == 1, runs, world.failed("interrupted")), (is_back, true, None), "{task:?}");
-        assert_eq!(world.get("interrupted").placement.home().unwrap().1.0, epoch, "two attempts");
+        assert_eq!(world.get("interrupted").placement.owner().unwrap().1.0, epoch, "two attempts");
     }
 }
 
@@ -162,8 +162,8 @@ fn what_ends_by_itself_before_it_is_stopped_stays_so() {
         }
         world.report(id, Phase::Stopped);
         world.work();
-        let (home, runs) = world.at("a");
-        assert!(home != 1 && !runs && world.failed("a").is_none(), "it is on {home}, running: {runs}");
+        let (owner, runs) = world.at("a");
+        assert!(owner != 1 && !runs && world.failed("a").is_none(), "it is on {owner}, running: {runs}");
         world.order(1, Task::Restore);
         world.work();
         assert_eq!((world.at("a"), &world.get("a").pending.evacuation), ((1, false), &None));
@@ -181,8 +181,8 @@ fn a_managed_bridge_is_on_every_member_however_it_is_named() {
     }
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let (home, runs) = world.at("free");
-    assert!(home != 1 && runs, "it is on {home}, running: {runs}");
+    let (owner, runs) = world.at("free");
+    assert!(owner != 1 && runs, "it is on {owner}, running: {runs}");
     assert_eq!(world.at("bound"), (1, false));
 }
 

@@ -17,7 +17,7 @@ fn orders_that_cross_end_well() {
         world.order(1, Task::Evacuate(Mode::Own));
         for _ in 0..steps {
             world.plan();
-            world.homes();
+            world.owners();
         }
         world.order(1, Task::Restore);
         world.work();
@@ -41,23 +41,23 @@ fn orders_that_cross_end_well() {
 fn what_still_runs_on_a_restored_member_stays_there() {
     let mut world = World::new();
     world.add("a", 1, true, no(), no());
-    let home = |world: &World| world.get("a").placement.home().unwrap();
-    let first = home(&world);
+    let owner = |world: &World| world.get("a").placement.owner().unwrap();
+    let first = owner(&world);
     world.copy(1, "a");
     world.order(1, Task::Restore);
     world.work();
-    assert_eq!((home(&world), world.at("a").1, &world.get("a").pending.evacuation), (first, true, &None));
+    assert_eq!((owner(&world), world.at("a").1, &world.get("a").pending.evacuation), (first, true, &None));
     // The same on a member where it is only a guest.
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let second = home(&world);
+    let second = owner(&world);
     world.copy(second.0.0, "a");
     world.order(second.0.0, Task::Restore);
     world.work();
     while world.get("a").pending.evacuation.as_ref().unwrap().under_way() {
         world.plan();
     }
-    assert_eq!((home(&world), world.at("a").1, world.failed("a")), (second, true, None));
+    assert_eq!((owner(&world), world.at("a").1, world.failed("a")), (second, true, None));
     world.order(1, Task::Restore);
     world.work();
     assert_eq!((world.at("a"), &world.get("a").pending.evacuation), ((1, true), &None));
@@ -67,14 +67,14 @@ fn what_still_runs_on_a_restored_member_stays_there() {
 fn what_is_still_copied_from_a_restored_member_stays_there() {
     let mut world = World::new();
     world.add("a", 1, false, no(), no());
-    let home = world.get("a").placement.home();
+    let owner = world.get("a").placement.owner();
     world.order(1, Task::Evacuate(Mode::Own));
     while world.get("a").placement.moving().is_none() {
         world.plan();
     }
     world.order(1, Task::Restore);
     world.work();
-    assert_eq!((world.get("a").placement.home(), &world.get("a").pending.evacuation), (home, &None));
+    assert_eq!((world.get("a").placement.owner(), &world.get("a").pending.evacuation), (owner, &None));
 }
 
 /// They are stopped and moved, or run on, and their member goes offline at different moments of that.
@@ -102,7 +102,7 @@ fn a_restore_ends_without_what_is_on_an_offline_member() {
             assert_eq!(world.failed(name), Some("it is on node2, which is offline"), "{name} after {steps} steps");
         }
         world.set_health(2, Health::Online);
-        world.homes();
+        world.owners();
         world.order(1, Task::Restore);
         world.work();
         assert_eq!(["runs", "paused", "rests"].map(|name| world.at(name)), [(1, true), (1, true), (1, false)]);
@@ -143,7 +143,7 @@ fn one_that_is_moved_by_its_user_as_soon_as_it_is_back_belongs_there() {
     while world.get("a").pending.evacuation.as_ref().is_none_or(|evacuation| evacuation.stage != Stage::Arrived) {
         world.plan();
         if world.get("a").placement.moving().is_some() {
-            world.homes();
+            world.owners();
         }
     }
     assert_eq!(world.at("a").0, 1);
@@ -151,7 +151,7 @@ fn one_that_is_moved_by_its_user_as_soon_as_it_is_back_belongs_there() {
     let plan = Box::new(MovePlan { target, project, name, spec });
     let away = InstanceCommand::Move { id, to: Some(NodeId(2)), plan, expect: None };
     world.0.apply(&Command::Instance(away)).unwrap();
-    world.homes();
+    world.owners();
     world.work();
     assert_eq!((world.at("a").0, &world.get("a").pending.evacuation), (2, &None));
 }

@@ -12,7 +12,7 @@ use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NodeId, Rejected, Timestamp,
     VolumeId, testing,
 };
-use basalt_scheduler::{Destinations, evacuations, give_up_move, next_home};
+use basalt_scheduler::{Destinations, evacuations, give_up_move, next_owner};
 use serde_json::{Value, json};
 
 pub(crate) struct Idle;
@@ -66,14 +66,14 @@ impl World {
         self.ok(Command::Instance(InstanceCommand::Create(Box::new(instance))));
         let place = InstanceCommand::Place { id, node: NodeId(node), epoch: Epoch(1) };
         self.0.apply(&Command::Instance(place)).unwrap();
-        self.homes();
+        self.owners();
         id
     }
 
     /// A storage volume on a member, and the devices of an instance that has it.
     pub(crate) fn volume(&mut self, (pool, name): (&str, &str), node: u64) -> Value {
         let id = VolumeId(uuid::Uuid::from_u128(self.0.volumes.len() as u128 + 1000));
-        let volume = Volume { id, home: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
+        let volume = Volume { id, owner: NodeId(node), origin: Origin::Recovered, ..testing::volume(pool, name) };
         self.ok(Command::Volume(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() }));
         json!({"data": {"type": "disk", "pool": pool, "source": name, "path": "/data"}})
     }
@@ -81,7 +81,7 @@ impl World {
     /// The guest of a running instance has ended by itself, or does what was asked.
     pub(crate) fn report(&mut self, id: InstanceId, phase: Phase) {
         let instance = self.0.instances.get(&id).unwrap();
-        let (epoch, request) = (instance.placement.home().unwrap().1, instance.run.request);
+        let (epoch, request) = (instance.placement.owner().unwrap().1, instance.run.request);
         let (generation, at) = (Generation(1), Timestamp(self.1));
         let report = Report { epoch, generation, phase, made: true, request, reason: None, at };
         self.ok(Command::Instance(InstanceCommand::Report { id, report }));
@@ -106,9 +106,9 @@ impl World {
     /// Each owner executes its requests; instances named `stubborn` stop only by force, `lost…` cannot be moved,
     /// `unstartable` ones start only on `node1`, and `stiff` ones stay paused elsewhere. The target of
     /// `interrupted` restarts in the cutover of every other move.
-    pub(crate) fn homes(&mut self) {
+    pub(crate) fn owners(&mut self) {
         let all: Vec<Instance> = self.0.instances.values().cloned().collect();
-        let is_up = |instance: &Instance| instance.placement.home().is_none_or(|(node, _)| self.0.online(node));
+        let is_up = |instance: &Instance| instance.placement.owner().is_none_or(|(node, _)| self.0.online(node));
         let all: Vec<Instance> = all.into_iter().filter(is_up).collect();
         for instance in all {
             let (id, name) = (instance.id, instance.name.as_str());
@@ -133,7 +133,7 @@ impl World {
                         }
                         None => InstanceCommand::CommitMove { id, target_epoch: m.target_epoch, at: Timestamp(self.1) },
                     },
-                    None => match next_home(&self.0, &Idle, &instance).unwrap() {
+                    None => match next_owner(&self.0, &Idle, &instance).unwrap() {
                         Ok(node) => InstanceCommand::AssignMove { id, target_epoch: m.target_epoch, node },
                         Err(why) => {
                             InstanceCommand::AbortMove { id, target_epoch: m.target_epoch, reason: why.to_string() }
@@ -212,7 +212,7 @@ impl World {
                     }
                 }
             }
-            self.homes();
+            self.owners();
             if self.0.members.values().all(|m| m.order.is_none()) {
                 return;
             }
@@ -222,7 +222,7 @@ impl World {
 
     pub(crate) fn at(&self, name: &str) -> (u64, bool) {
         let instance = self.get(name);
-        (instance.placement.home().unwrap().0.0, instance.phase() == Some(Phase::Running))
+        (instance.placement.owner().unwrap().0.0, instance.phase() == Some(Phase::Running))
     }
 
     pub(crate) fn failed(&self, name: &str) -> Option<&str> {

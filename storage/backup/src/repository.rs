@@ -32,14 +32,13 @@ mod parts;
 mod restore;
 mod save;
 
-use crate::store::WHAT;
 use std::sync::Arc;
 
 use basalt_model::VolumeId;
 use basalt_model::backup_target::Keep;
 use basalt_storage::{Error, ErrorKind, Guid};
 
-use crate::store::ObjectStore;
+use crate::store::{ObjectStore, WHAT};
 use chain::expired;
 pub use key::Key;
 pub use manifest::{Manifest, Saved};

@@ -73,7 +73,7 @@ impl<'a> Wanted<'a> {
     fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
         let backup = view.backups.get(&(key.0, id)).filter(|backup| backup.is_ready())?;
-        let pool = view.pool_of(key.0).filter(|_| home(view, key.0) == Some(me))?;
+        let pool = view.pool_of(key.0).filter(|_| owner(view, key.0) == Some(me))?;
         Some(Wanted { series, backup, pool })
     }
 }
@@ -253,7 +253,7 @@ impl Sender {
 /// Returns the runs that this member has to bring to their end, the oldest first, and whether their snapshots were taken.
 fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>)> {
     let current = view.series.iter().filter_map(|(key, series)| Some((key, series.current?)));
-    let ours = current.filter(|(key, _)| home(view, key.0) == Some(me));
+    let ours = current.filter(|(key, _)| owner(view, key.0) == Some(me));
     let mut due: Vec<_> = ours
         .filter_map(|(key, id)| {
             let stage = view.backups.get(&(key.0, id)).map(|backup| &backup.stage);
@@ -271,10 +271,10 @@ fn due(view: &StateView, me: NodeId) -> Vec<(Key, SnapshotId, Result<(), String>
     due
 }
 
-fn home(view: &StateView, volume: VolumeId) -> Option<NodeId> {
+fn owner(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
-        Some(instance) => instance.placement.home().map(|(node, _)| node),
-        None => view.volumes.get(&volume).map(|volume| volume.home),
+        Some(instance) => instance.placement.owner().map(|(node, _)| node),
+        None => view.volumes.get(&volume).map(|volume| volume.owner),
     }
 }
 

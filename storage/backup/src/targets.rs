@@ -65,16 +65,16 @@ impl BackupTargets {
 
     async fn store(&self, target: &Target) -> Result<Arc<dyn ObjectStore>, Error> {
         let name = &target.name;
-        match (target.kind, target.home) {
+        match (target.kind, target.owner) {
             (BackupTargetKind::S3, _) => self.stores.store(target, secret::login(&self.keys, name).await?),
-            (BackupTargetKind::Dir, _) if target.has_lost_home(&self.cluster.view()) => Err(Error::Invalid {
+            (BackupTargetKind::Dir, _) if target.has_lost_owner(&self.cluster.view()) => Err(Error::Invalid {
                 what: format!("backup target {name}"),
                 why: format!(
                     "its member was removed: run `basalt backup target create {name} dir path=... --target MEMBER`"
                 ),
             }),
-            (BackupTargetKind::Dir, Some(home)) if home != self.cluster.standing().me => {
-                Ok(self.peers.clone().directory(home, name))
+            (BackupTargetKind::Dir, Some(owner)) if owner != self.cluster.standing().me => {
+                Ok(self.peers.clone().directory(owner, name))
             }
             (BackupTargetKind::Dir, _) => {
                 Ok(Arc::new(Directory::new(keys::backup_target::PATH.of(&target.config).unwrap_or_default())))

@@ -11,10 +11,9 @@ use tar::Header;
 mod pax;
 mod sparse;
 
+use crate::confined::NodeKind;
 use pax::Records;
 use sparse::Segment;
-
-use crate::confined::NodeKind;
 
 const BLOCK: usize = 512;
 /// Extension records and sparse maps above this are refused.

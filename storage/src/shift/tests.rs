@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::*;
+use crate::transfer::tests::is_root;
 
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 32, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
@@ -45,14 +46,6 @@ fn show(root: &Path) -> Shown {
     })
     .unwrap();
     shown
-}
-
-fn is_root() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        basalt_facility::skip(module_path!(), "owners can only be set by root");
-    }
-    root
 }
 
 fn map(base: u32) -> IdMap {

@@ -159,8 +159,8 @@ impl Writer {
     /// Appends bytes.
     pub(super) fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let room = self.room()?;
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let space = self.space()?;
+            let (now, later) = bytes.split_at(space.min(bytes.len()));
             self.block.extend_from_slice(now);
             bytes = later;
         }
@@ -171,11 +171,11 @@ impl Writer {
     pub(super) fn put_file(&mut self, file: &File, mut at: u64, length: u64, whole: bool) -> io::Result<()> {
         let end = at.saturating_add(length);
         while at < end {
-            let room = self.room()?.min(usize::try_from(end - at).unwrap_or(usize::MAX));
+            let space = self.space()?.min(usize::try_from(end - at).unwrap_or(usize::MAX));
             let start = self.block.len();
-            self.block.resize(start + room, 0);
+            self.block.resize(start + space, 0);
             let mut filled = 0;
-            while filled < room {
+            while filled < space {
                 match file.read_at(&mut self.block[start + filled..], at + filled as u64) {
                     Ok(0) if whole => return Err(io::ErrorKind::UnexpectedEof.into()),
                     Ok(0) => break,
@@ -184,7 +184,7 @@ impl Writer {
                     Err(error) => return Err(error),
                 }
             }
-            at += room as u64;
+            at += space as u64;
         }
         Ok(())
     }
@@ -200,7 +200,7 @@ impl Writer {
         self.send()
     }
 
-    fn room(&mut self) -> io::Result<usize> {
+    fn space(&mut self) -> io::Result<usize> {
         if self.block.len() == HEADER + PAYLOAD {
             self.send()?;
         }

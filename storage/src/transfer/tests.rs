@@ -54,7 +54,7 @@ impl Build for NumberedDirectories {
     }
 }
 
-pub(super) fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     let root = nix::unistd::geteuid().is_root();
     if !root {
         basalt_facility::skip(module_path!(), "owners can only be set by root");

@@ -1,6 +1,5 @@
 //! Detects the ZFS of this host, and starts zfs-fuse if it is that one.
 
-use super::argv::Flavour;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,7 +10,7 @@ use basalt_model::pool::ZFS_FUSE;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 use rustix::fs::FlockOperation;
 
-use super::argv;
+use super::argv::{self, Flavour};
 use crate::Error;
 
 const DAEMON: &str = "zfs-fuse";

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
 
-use super::Flavour;
-use super::argv::Scope;
+use super::argv::{self, Scope};
 use super::names::{self, Dataset, Names};
 use super::parse::{self, Properties};
-use super::{argv, daemon};
+use super::{Flavour, daemon};
 use crate::{Error, ErrorKind, filesystem};
 
 /// How long a dataset may stay busy after it was unmounted.

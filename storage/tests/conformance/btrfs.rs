@@ -154,10 +154,10 @@ async fn directory_of_the_operator(host: &StorageHost, mount: &Path) -> Result<(
 }
 
 /// What a guest has in a subvolume of its own, and whether that is read-only.
-async fn home(root: &Path) -> (String, bool) {
-    let home = root.join("home");
-    let text = ["f", "deep/f"].map(|file| std::fs::read_to_string(home.join(file)).unwrap_or_default());
-    (text.concat(), run(&["btrfs", "property", "get", home.to_str().unwrap(), "ro"]).await.trim() == "ro=true")
+async fn owner(root: &Path) -> (String, bool) {
+    let owner = root.join("home");
+    let text = ["f", "deep/f"].map(|file| std::fs::read_to_string(owner.join(file)).unwrap_or_default());
+    (text.concat(), run(&["btrfs", "property", "get", owner.to_str().unwrap(), "ro"]).await.trim() == "ro=true")
 }
 
 /// Subvolumes that a guest has made go wherever its volume goes.
@@ -181,7 +181,7 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     let copy = new_files(id(), Epoch(1), None);
     let selection = Selection { point: Point::Snapshot(taken[0]), snapshots: Vec::new() };
     let copied = store.streams.copy(volume, &selection, &copy, &Progress::new()).await?.root().unwrap();
-    assert_eq!(home(&copied.path).await, states[0]);
+    assert_eq!(owner(&copied.path).await, states[0]);
 
     // At first everything is sent, then the changes.
     let (sent, mut base) = (new_files(id(), Epoch(1), None), None);
@@ -197,7 +197,7 @@ async fn subvolumes_of_guests(store: &Store, mount: &Path) -> Result<(), Error> 
     for volume in [volume, sent.id] {
         for (snapshot, state) in taken.iter().zip(&states) {
             let root = store.snapshots.restore(volume, *snapshot).await?.root().unwrap();
-            assert_eq!(home(&root.path).await, *state);
+            assert_eq!(owner(&root.path).await, *state);
         }
     }
     for volume in [volume, copy.id, sent.id] {

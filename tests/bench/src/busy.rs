@@ -12,12 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use basalt_tests::host;
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, wait};
 use nix::unistd::{Pid, getpid, getppid};
-
-use basalt_tests::host;
 
 /// The host is busy if other processes use more than this share of one core during one [`STRETCH`].
 const BUSY: f64 = 0.25;

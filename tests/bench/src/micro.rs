@@ -16,7 +16,7 @@ use basalt_tests::{facility, wait};
 
 const ROUNDS: usize = 15;
 /// Time between two looks at a guest that is moved.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(1);
 
 /// # Errors
 /// When a step fails.
@@ -144,7 +144,7 @@ fn blackout(bed: &Testbed, work: impl FnOnce() -> Result<()> + Send) -> Result<D
     std::thread::scope(|scope| {
         let (work, mut seen, mut longest) = (scope.spawn(work), Instant::now(), Duration::ZERO);
         while !work.is_finished() {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL);
             let is_running = directories().iter().any(|directory| runs(directory));
             longest = longest.max(seen.elapsed());
             if is_running {

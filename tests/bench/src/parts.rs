@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use basalt_tests::testbed;
 
 use super::busy::Watch;
 use super::{
     Report, backups, cluster, disk, earlier, engine, front, growth, live, machines, members, micro, moves, northbound,
     number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, streams,
 };
-use basalt_tests::testbed;
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
 

@@ -13,7 +13,7 @@ use basalt_tests::{census, image};
 
 const ROUNDS: usize = 10;
 /// How often the guest is looked at.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(1);
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// # Errors
@@ -52,7 +52,7 @@ fn plug(api: &Api, device: &Value, is_there: &(dyn Fn() -> bool + Sync)) -> Resu
         let (seen, answer) = std::thread::scope(|scope| {
             let seen = scope.spawn(|| {
                 while !is_there() && begun.elapsed() < LIMIT {
-                    std::thread::sleep(LOOK);
+                    std::thread::sleep(POLL);
                 }
                 begun.elapsed()
             });

@@ -297,6 +297,28 @@ fn sources(directory: &Path) -> Vec<PathBuf> {
     entries.flat_map(|entry| below(entry.path())).collect()
 }
 
+/// Returns a source file without its tests.
+fn code(path: &Path) -> String {
+    let text = std::fs::read_to_string(path).expect("a source file can be read");
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn no_crate_has_more_than_20000_lines() {
+    for directory in workspace_crates().keys() {
+        let lines: usize =
+            sources(&root().join(directory).join("src")).iter().map(|path| code(path).lines().count()).sum();
+        assert!(lines <= 20_000, "{directory} has {lines} lines without tests: split it");
+    }
+}
+
+#[test]
+fn the_http_layer_proposes_no_commands() {
+    for path in sources(&root().join("api/src")) {
+        assert!(!code(&path).contains(".propose("), "{}: move this to api/service", path.display());
+    }
+}
+
 #[test]
 fn configuration_keys_are_literals_only_in_their_tables() {
     let entries = OBJECTS.iter().flat_map(|object| object.keys);
@@ -310,8 +332,7 @@ fn configuration_keys_are_literals_only_in_their_tables() {
             if file.starts_with("raft/schema/src/keys") || CLIENTS.iter().any(|client| file.starts_with(client)) {
                 continue;
             }
-            let text = std::fs::read_to_string(&path).expect("a source file can be read");
-            let code = text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+            let code = code(&path);
             let lines = code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"));
             let has_key = |line: &str| {
                 // Byte strings are names of extended attributes.

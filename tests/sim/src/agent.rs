@@ -120,7 +120,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
             let steps: Vec<Step> =
                 plan::plan_orphan(&actual).into_iter().map(|leftover| HostStep::Destroy(leftover).into()).collect();
             // Only a quorum can confirm that the instance is not placed here.
-            if !steps.is_empty() && (!catch_up(world, at) || at_home(world, at, id)) {
+            if !steps.is_empty() && (!catch_up(world, at) || at_owner(world, at, id)) {
                 return;
             }
             steps
@@ -133,7 +133,7 @@ fn make_plan(world: &mut World, at: NodeId, id: InstanceId) {
     }
 }
 
-fn at_home(world: &World, at: NodeId, id: InstanceId) -> bool {
+fn at_owner(world: &World, at: NodeId, id: InstanceId) -> bool {
     world.nodes[&at].replica.state.concerning(at).any(|i| i.id == id)
 }
 
@@ -159,7 +159,7 @@ fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
     }
     match step {
         Step::Tell(message) => execute::tell(world, at, &target, message),
-        Step::Host(step) => match execute::carry_out(world, at, &target, step)? {
+        Step::Host(step) => match execute::execute(world, at, &target, step)? {
             Ok(true) => world.node(at).tasks.get_mut(&id).expect("it was there").next += 1,
             Ok(false) => {}
             Err(failure) => execute::fail(world, at, &target, (step, failure)),
@@ -208,6 +208,6 @@ pub(super) fn idle(node: &Node) -> bool {
 }
 
 /// Whether an instance is awaiting placement and has not been rejected.
-pub(super) fn waits_for_home(placement: &Placement) -> bool {
+pub(super) fn waits_for_owner(placement: &Placement) -> bool {
     matches!(placement, Placement::Unplaced { refused: None })
 }

@@ -39,7 +39,7 @@ fn moves(world: &mut World, leader: NodeId) {
     for instance in view.instances.values() {
         let Some(on_its_way) = instance.placement.moving() else { continue };
         let (id, target_epoch) = (instance.id, on_its_way.target_epoch);
-        let command = match (on_its_way.to, basalt_scheduler::next_home(&view, &NoLoad, instance)) {
+        let command = match (on_its_way.to, basalt_scheduler::next_owner(&view, &NoLoad, instance)) {
             (None, Some(Ok(node))) => InstanceCommand::AssignMove { id, target_epoch, node },
             (None, Some(Err(why))) => InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string() },
             (Some(node), _) if !view.online(node) => {

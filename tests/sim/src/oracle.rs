@@ -36,7 +36,7 @@ pub(super) fn after_step(world: &World) -> Result<(), String> {
             if let Some(other) = running.insert(guest.id, node.id) {
                 return Err(format!("instance {} runs on {other} and on {}", guest.id, node.id));
             }
-            if !world.homes.contains(&(guest.id, node.id, guest.epoch)) {
+            if !world.owners.contains(&(guest.id, node.id, guest.epoch)) {
                 return Err(format!(
                     "{} runs on {} under epoch {}, which was never its home",
                     guest.id, node.id, guest.epoch
@@ -49,6 +49,6 @@ pub(super) fn after_step(world: &World) -> Result<(), String> {
 
 /// The content of a snapshot on the instance's owner.
 fn snapshot_content(world: &World, state: &ClusterState, instance: InstanceId, id: SnapshotId) -> Option<u64> {
-    let (home, _) = state.instances.get(&instance)?.placement.home()?;
-    world.nodes.get(&home)?.host.volumes.get(&instance)?.snapshots.get(&id).copied()
+    let (owner, _) = state.instances.get(&instance)?.placement.owner()?;
+    world.nodes.get(&owner)?.host.volumes.get(&instance)?.snapshots.get(&id).copied()
 }

@@ -13,17 +13,17 @@ use super::world::World;
 use super::{consensus, oracle};
 
 /// The volume as sent by the instance's owner, if the owner is reachable and has it.
-fn sent(world: &mut World, at: NodeId, source: InstanceId, home: NodeId) -> Result<Volume, String> {
+fn sent(world: &mut World, at: NodeId, source: InstanceId, owner: NodeId) -> Result<Volume, String> {
     let reachable =
-        |world: &World| world.nodes[&home].up() && world.nodes[&home].partition == world.nodes[&at].partition;
-    if world.fault(10) || home != at && !reachable(world) {
+        |world: &World| world.nodes[&owner].up() && world.nodes[&owner].partition == world.nodes[&at].partition;
+    if world.fault(10) || owner != at && !reachable(world) {
         return Err("the connection broke".into());
     }
     // The sender asks a quorum first.
-    if home != at && !world.connected(home) {
+    if owner != at && !world.connected(owner) {
         return Err("the sender has no quorum".into());
     }
-    let volume = world.nodes[&home].host.volumes.get(&source).filter(|v| v.complete);
+    let volume = world.nodes[&owner].host.volumes.get(&source).filter(|v| v.complete);
     volume.cloned().ok_or_else(|| "the source has no volume".into())
 }
 
@@ -45,8 +45,8 @@ pub(super) fn make_volume(world: &mut World, at: NodeId, wanted: &Desired) -> Re
 
 fn copied(world: &mut World, at: NodeId, copy: &CopyOf) -> Result<Volume, String> {
     let view = &world.nodes[&at].replica.state;
-    let (home, _) = view.instances.get(&copy.source).and_then(|i| i.placement.home()).ok_or("the source is gone")?;
-    let source = sent(world, at, copy.source, home)?;
+    let (owner, _) = view.instances.get(&copy.source).and_then(|i| i.placement.owner()).ok_or("the source is gone")?;
+    let source = sent(world, at, copy.source, owner)?;
     let content = match copy.point {
         None => source.content,
         Some(point) => *source.snapshots.get(&point).ok_or("the snapshot is gone")?,

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use basalt_model::command::{ClusterCommand, Init, PoolCommand};
 use basalt_model::member::voting::Group;
 use basalt_model::port::{Liveness, Load};
-use basalt_model::testing;
-use basalt_model::{Command, Epoch, InstanceId, NodeId, PoolName, SnapshotId, Timestamp};
+use basalt_model::{Command, Epoch, InstanceId, NodeId, PoolName, SnapshotId, Timestamp, testing};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -30,7 +29,7 @@ pub(super) struct World {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) client: Client,
     /// Every owner that was ever committed.
-    pub(super) homes: BTreeSet<(InstanceId, NodeId, Epoch)>,
+    pub(super) owners: BTreeSet<(InstanceId, NodeId, Epoch)>,
     /// Guests of earlier placements that the simulation has left on hosts.
     pub(super) leftovers: BTreeSet<(InstanceId, NodeId)>,
     /// Instances whose guest has run: their volumes must never be created again.
@@ -64,7 +63,7 @@ impl World {
             removals: BTreeMap::new(),
             nodes: BTreeMap::new(),
             client: Client::default(),
-            homes: BTreeSet::new(),
+            owners: BTreeSet::new(),
             leftovers: BTreeSet::new(),
             has_run: BTreeSet::new(),
             snapshot_contents: BTreeMap::new(),

@@ -350,10 +350,4 @@ impl Node {
     pub fn api_address(&self) -> String {
         format!("{}:8443", self.address)
     }
-
-    /// Resident memory of the agent, in MiB.
-    pub fn rss_mib(&self) -> Option<f64> {
-        let kib = host::status_field(self.pid()?, "VmRSS:")?;
-        Some(f64::from(u32::try_from(kib).ok()?) / 1024.0)
-    }
 }

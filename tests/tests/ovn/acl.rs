@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use Expected::{Passes, Refused, Silent};
+use Kind::{Ping, Tcp, Udp};
 use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::endpoint::{Case, Endpoint, Expected, Kind};
 use super::world::{TIMEOUT, World};
-
-use Expected::{Passes, Refused, Silent};
-use Kind::{Ping, Tcp, Udp};
 
 /// An address of the uplink that is forwarded to `a`.
 const FORWARD: &str = "198.51.100.5";

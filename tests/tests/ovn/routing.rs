@@ -2,13 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use Expected::{Passes, Silent};
 use basalt_tests::{host, wait};
 use serde_json::json;
 
 use super::endpoint::{Case, Endpoint, Expected, Kind, expect_all};
 use super::world::{TIMEOUT, World};
-
-use Expected::{Passes, Silent};
 
 /// Addresses that are routed to `b`: from inside, and from outside.
 const BEHIND: [&str; 2] = ["10.77.0.1", "fd42:77::1"];

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use Expected::{Passes, Silent};
+use Kind::{Ping, Tcp, Udp};
 use basalt_tests::wait;
 use serde_json::{Value, json};
 
 use super::endpoint::{Case, Endpoint, Expected, Kind, Server, expect_all};
 use super::world::{TIMEOUT, World};
-
-use Expected::{Passes, Silent};
-use Kind::{Ping, Tcp, Udp};
 
 /// Listen addresses.
 const FORWARD: [&str; 2] = ["198.51.100.5", "2001:db8:51::5"];

@@ -7,11 +7,10 @@ use basalt_tests::travel::{BOOT, SMALL, home, launch_machine, relocate, wait_for
 use basalt_tests::{facility, image, machines, require, wait};
 use serde_json::json;
 
-use crate::travel::SECOND;
 use crate::travel::counter::{self, last, run};
 use crate::travel::phase::Phase;
 use crate::travel::subject::Subject;
-use crate::travel::{carried, kill};
+use crate::travel::{SECOND, carried, kill};
 
 /// What the counter writes to the console before each line that is on the disk.
 pub(super) const SAVED: &str = "saved ";

@@ -13,7 +13,7 @@ use crate::travel::subject::Subject;
 
 /// Time between two looks. The shortest phases last for some milliseconds. Each look costs about one, so there are fewer as long
 /// as the phase is far away.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL: Duration = Duration::from_millis(1);
 const GLANCE: Duration = Duration::from_millis(10);
 /// How long a move may take to get into any phase.
 const LIMIT: Duration = Duration::from_secs(180);
@@ -104,7 +104,7 @@ impl Watch<'_> {
                 }
                 Ordering::Greater => return Ok(false),
             }
-            std::thread::sleep(if self.is_far(wanted) { GLANCE } else { LOOK });
+            std::thread::sleep(if self.is_far(wanted) { GLANCE } else { POLL });
         }
     }
 

@@ -17,7 +17,7 @@ use crate::travel::{carried, live, machine};
 /// How much of a file is read to find its last line.
 const TAIL: u64 = 4096;
 /// Time between two looks at what it writes. Each copy stays for longer than that when it has ended.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 /// How long leftovers may stay: members look for them every 30 seconds.
 const CLEANED: Duration = Duration::from_secs(45);
 
@@ -85,7 +85,7 @@ impl<'a> Subject<'a> {
                     *line = Some(newer);
                 }
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL);
         }
         first.into_iter().chain(latest.into_iter().flatten()).collect()
     }

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use basalt_client::Client;
-use clap::Subcommand;
-
 use basalt_types::backup_target::{RestorePost, RunPost, VerifyPost};
+use clap::Subcommand;
 
 use self::names::Names;
 use crate::context::Context;

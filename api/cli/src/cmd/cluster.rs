@@ -8,9 +8,8 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::{Context as _, Result};
 use basalt_client::{Path, Token};
-use clap::Subcommand;
-
 use basalt_types::cluster::{Certificate, Member, MemberPut};
+use clap::Subcommand;
 
 use crate::cmd::property::{Key, Pairs};
 use crate::cmd::{init, token};

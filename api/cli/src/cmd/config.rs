@@ -1,22 +1,19 @@
 //! `basalt config`: keys and devices of an instance, or keys of the server when no instance is named.
 
-use super::put_instance::put;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path, Tagged};
+use basalt_types::instance::{Instance, Put};
+use basalt_types::{Map, server};
 use clap::Subcommand;
 
-use basalt_types::Map;
-use basalt_types::instance::{Instance, Put};
-use basalt_types::server;
-
+use super::put_instance::put;
 use crate::cmd::{device, metadata, property, state, trust};
 use crate::context::Context;
-use crate::output;
-use crate::pairs;
 use crate::reference::{self, INSTANCE};
 use crate::retry::retried;
+use crate::{output, pairs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

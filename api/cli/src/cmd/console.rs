@@ -7,10 +7,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::ScreenProtocol;
+use basalt_types::instance;
 use clap::{Args, ValueEnum};
 use tokio::sync::mpsc;
-
-use basalt_types::instance;
 
 use crate::cmd::state;
 use crate::context::Context;

@@ -5,12 +5,11 @@ mod vm;
 
 use anyhow::Result;
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::Devices;
 use basalt_types::image::{Image, PostSource};
 use basalt_types::instance::{Instance, Post, Put, Source};
 use basalt_types::operation::Operation;
+use clap::Args;
 
 use super::image::{self, remote};
 use crate::context::Context;

@@ -5,10 +5,9 @@ use std::io::{self, IsTerminal};
 
 use anyhow::Result;
 use basalt_client::Session;
+use basalt_types::instance;
 use clap::{Args, ValueEnum};
 use tokio::sync::mpsc;
-
-use basalt_types::instance;
 
 use crate::cmd::state;
 use crate::context::Context;

@@ -4,11 +4,10 @@ use std::path::{Path as FilePath, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path};
+use basalt_types::backup::Post;
 use clap::Args;
 use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
-
-use basalt_types::backup::Post;
 
 use crate::context::Context;
 use crate::{progress, terminal};

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use basalt_client::{Client, ImageSource, ImageUpload, Method, Path, Tagged};
-use clap::{Args, Subcommand};
-
 use basalt_types::Map;
 use basalt_types::image::{Alias, Image, Put};
 use basalt_types::operation::Operation;
+use clap::{Args, Subcommand};
 
 use crate::context::Context;
 use crate::output::{self, Output};

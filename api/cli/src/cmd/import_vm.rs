@@ -39,10 +39,6 @@ use clap::Args;
 use futures_util::future::try_join;
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
-use crate::cmd::device::{self, Owner};
-use crate::context::Context;
-use crate::{output, pairs, progress, reference, terminal};
-
 use self::image::Image;
 use self::manifest::Sum;
 use self::plan::{Cluster, Plan, Wanted};
@@ -50,6 +46,9 @@ use self::reader::Reader;
 use self::runs::Runs;
 use self::source::Source;
 use self::vm::{Bus, Firmware, PROTECTED, Vm};
+use crate::cmd::device::{self, Owner};
+use crate::context::Context;
+use crate::{output, pairs, progress, reference, terminal};
 
 /// Bytes between the disk and the network.
 const BUFFER: usize = 4 << 20;
@@ -238,11 +237,11 @@ async fn create(
     let root = instance.expanded_devices.values().find(|device| device.get("path").is_some_and(|path| path == "/"));
     let pool = root.and_then(|root| root.get("pool")).context("the new instance has no root disk")?;
     // With a single member, there is no name to choose one by.
-    let home = client.at(Some(instance.location.as_str()).filter(|home| *home != "none"));
+    let owner = client.at(Some(instance.location.as_str()).filter(|owner| *owner != "none"));
     let mut attached = Devices::new();
     for (volume, disk) in plan.volumes.iter().zip(disks) {
-        Box::pin(send(&home, (Path::volumes(pool), None), (volume.index(), disk), interrupt)).await?;
-        made.volumes.push((home.clone(), Path::volumes(pool).segment(&volume.volume)));
+        Box::pin(send(&owner, (Path::volumes(pool), None), (volume.index(), disk), interrupt)).await?;
+        made.volumes.push((owner.clone(), Path::volumes(pool).segment(&volume.volume)));
         go_on(interrupt)?;
         attached.insert(volume.device.clone(), volume.disk(pool));
     }
@@ -326,8 +325,8 @@ impl Made {
                 context.warn(&format!("the incomplete instance {name} is still there: {error}"));
             }
         }
-        for (home, volume) in self.volumes {
-            let deleted = home.apply(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
+        for (owner, volume) in self.volumes {
+            let deleted = owner.apply(basalt_client::Method::DELETE, volume.clone(), None::<&()>).await;
             if let Err(error) = deleted {
                 context.warn(&format!("the storage volume {volume} is still there: {error}"));
             }

@@ -3,13 +3,12 @@
 use std::fmt::Write;
 
 use anyhow::Result;
-use clap::Args;
-
 use basalt_client::Client;
 use basalt_types::cluster::Member;
 use basalt_types::instance::{Full, Instance};
 use basalt_types::state::Interface;
 use basalt_types::warning::Warning;
+use clap::Args;
 
 use crate::cmd::{state, warning};
 use crate::context::Context;
@@ -50,8 +49,8 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
     let instance = client.instance_full(name).await.map_err(state::named(name))?;
     output::print(&describe(&instance)?)?;
     if instance.instance.status_code == state::ERROR
-        && let Ok(home) = client.member(&instance.instance.location).await
-        && let Some(why) = absence(&home.value)
+        && let Ok(owner) = client.member(&instance.instance.location).await
+        && let Some(why) = absence(&owner.value)
     {
         output::print(&format!("\nWarning: {why}\n"))?;
     }
@@ -72,8 +71,8 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
 }
 
 /// Reports that the owner of an instance is offline, and since when.
-fn absence(home: &Member) -> Option<String> {
-    let Member { server_name, status, message, .. } = home;
+fn absence(owner: &Member) -> Option<String> {
+    let Member { server_name, status, message, .. } = owner;
     (status == "Offline").then(|| format!("Member {server_name} is offline, and its instances may be down: {message}"))
 }
 
@@ -185,15 +184,15 @@ mod tests {
     }
 
     #[test]
-    fn the_absence_of_a_home_is_told() {
-        let home = |status: &str| Member {
+    fn the_absence_of_an_owner_is_reported() {
+        let owner = |status: &str| Member {
             server_name: "node3".into(),
             status: status.into(),
             message: "No heartbeat since noon".into(),
             ..Member::default()
         };
-        assert_eq!(absence(&home("Online")), None);
-        let told = absence(&home("Offline")).unwrap();
+        assert_eq!(absence(&owner("Online")), None);
+        let told = absence(&owner("Offline")).unwrap();
         assert!(told.starts_with("Member node3 is offline") && told.ends_with(": No heartbeat since noon"), "{told}");
     }
 }

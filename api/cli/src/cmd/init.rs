@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Object, Path, Token};
-use clap::Args;
-
 use basalt_types::cluster::JoinToken;
 use basalt_types::network::{self, Network};
 use basalt_types::pool::{self, Pool};
 use basalt_types::profile::{self, Profile};
 use basalt_types::project::Project;
 use basalt_types::server;
+use clap::Args;
 
 use crate::context::Context;
 use crate::{edit, output};

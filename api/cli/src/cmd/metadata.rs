@@ -6,10 +6,9 @@ use std::io::{self, IsTerminal, Read};
 
 use anyhow::{Context as _, Result};
 use basalt_client::{Method, Path};
+use basalt_types::Map;
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
-
-use basalt_types::Map;
 
 use crate::context::Context;
 use crate::{edit, output};

@@ -1,10 +1,9 @@
 //! `basalt monitor`: print events until Ctrl-C.
 
 use anyhow::{Result, bail};
+use basalt_types::event::{Event, Kind};
 use clap::{Args, ValueEnum};
 use serde_json::Value;
-
-use basalt_types::event::{Event, Kind};
 
 use crate::context::Context;
 use crate::output;

@@ -13,9 +13,8 @@ mod zone;
 
 use anyhow::Result;
 use basalt_client::{Client, Object, Path};
-use clap::Subcommand;
-
 use basalt_types::network::{Allocation, Network, Post};
+use clap::Subcommand;
 
 use crate::cmd::device::{self, Owner};
 use crate::cmd::object;

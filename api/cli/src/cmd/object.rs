@@ -2,15 +2,14 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-
 use basalt_types::Map;
 use basalt_types::backup_target::BackupTarget;
 use basalt_types::network::{Network, Put};
 use basalt_types::pool::Pool;
 use basalt_types::project::Project;
 use basalt_types::volume::{Snapshot, Volume};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::cmd::property::{Key, Pairs};
 use crate::output;

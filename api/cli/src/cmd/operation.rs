@@ -1,9 +1,8 @@
 //! `basalt operation`.
 
 use anyhow::Result;
-use clap::Subcommand;
-
 use basalt_types::operation::Class;
+use clap::Subcommand;
 
 use crate::context::Context;
 use crate::output::{self, Output};

@@ -2,18 +2,16 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Method, Object, Path};
-use clap::Subcommand;
-
 use basalt_types::project::Project;
+use clap::Subcommand;
 
 use crate::cmd::object;
 use crate::cmd::property::{Key, Pairs};
 use crate::conf::Remotes;
 use crate::context::Context;
 use crate::output::{self, Output};
-use crate::pairs;
 use crate::table::Table;
-use crate::terminal;
+use crate::{pairs, terminal};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

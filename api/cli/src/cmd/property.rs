@@ -3,11 +3,10 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
+use basalt_types::Map;
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
-
-use basalt_types::Map;
 
 use crate::{output, pairs};
 

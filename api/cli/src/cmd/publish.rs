@@ -2,11 +2,10 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::image::{ImageAlias, Post, PostSource};
 use basalt_types::instance::running;
 use basalt_types::operation::Operation;
+use clap::Args;
 
 use super::image::{fingerprint_of, set_aliases};
 use super::state;

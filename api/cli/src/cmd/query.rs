@@ -4,10 +4,9 @@ use std::io::{self, Read};
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method};
+use basalt_types::operation::Operation;
 use clap::Args;
 use serde_json::Value;
-
-use basalt_types::operation::Operation;
 
 use crate::context::Context;
 use crate::output;

@@ -1,9 +1,8 @@
 //! `basalt rebuild`.
 
 use anyhow::{Context as _, Result, bail};
-use clap::Args;
-
 use basalt_types::instance::{Rebuild as Wanted, Source, running};
+use clap::Args;
 
 use super::{create, state};
 use crate::context::Context;

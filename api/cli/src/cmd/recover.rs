@@ -2,9 +2,8 @@
 //! is missing, before it changes anything.
 
 use anyhow::{Context as _, Result, bail};
-use clap::Args;
-
 use basalt_types::recover::{Findings, Pool, Post};
+use clap::Args;
 
 use super::init::ask::{ask, checked, yes};
 use crate::context::Context;

@@ -6,18 +6,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::Devices;
 use basalt_types::instance::{Instance, Post, Rename, Source};
+use clap::Args;
 
 use crate::cmd::remote_copy::Mode;
 use crate::cmd::{create, state};
 use crate::context::Context;
 use crate::number::milliseconds;
-use crate::output;
-use crate::pairs;
 use crate::target::split;
+use crate::{output, pairs};
 
 /// Changes that a copy or move can make.
 #[derive(Debug, Args)]

@@ -4,9 +4,8 @@ use std::io::{self, IsTerminal};
 
 use anyhow::{Result, bail};
 use basalt_client::Token;
-use clap::Subcommand;
-
 use basalt_types::certificate::AddToken;
+use clap::Subcommand;
 
 use crate::conf::{LOCAL, Remote, SIMPLESTREAMS};
 use crate::context::Context;

@@ -7,10 +7,9 @@
 
 use anyhow::Result;
 use basalt_client::Client;
-use clap::ValueEnum;
-
 use basalt_types::operation::Operation;
 use basalt_types::volume::Target;
+use clap::ValueEnum;
 
 use crate::context::Context;
 use crate::target::split;

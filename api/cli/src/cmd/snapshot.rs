@@ -2,10 +2,9 @@
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-use clap::Subcommand;
-
 use basalt_types::ZERO_TIME;
 use basalt_types::instance::SnapshotPost;
+use clap::Subcommand;
 
 use crate::cmd::state;
 use crate::context::Context;

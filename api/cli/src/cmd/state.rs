@@ -3,12 +3,11 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path};
-use clap::Args;
-use futures_util::future::join_all;
-
 use basalt_types::Map;
 use basalt_types::instance::{self, Instance, StatePut};
 use basalt_types::state::Action;
+use clap::Args;
+use futures_util::future::join_all;
 
 use crate::cmd::property;
 use crate::context::Context;

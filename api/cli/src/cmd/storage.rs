@@ -4,10 +4,9 @@ mod volume;
 
 use anyhow::Result;
 use basalt_client::{Client, Object};
+use basalt_types::pool::{Pool, Post, Resources};
 use clap::Subcommand;
 use serde::Serialize;
-
-use basalt_types::pool::{Pool, Post, Resources};
 
 use crate::cmd::object;
 use crate::cmd::property::{Key, Pairs};

@@ -2,9 +2,8 @@
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-use serde::{Deserialize, Serialize};
-
 use basalt_types::operation::{Class, Operation};
+use serde::{Deserialize, Serialize};
 
 use crate::output::{self, Output};
 use crate::table::Table;

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::cluster::{Member, MemberState};
 use basalt_types::instance::Full;
+use clap::Args;
 
 use crate::context::Context;
 use crate::number::number;
@@ -91,8 +90,8 @@ fn render(before: &Look, now: &Look, rows: usize) -> String {
         let cpus = info.map_or_else(String::new, |i| i.logical_cpus.to_string());
         let used = info.map_or_else(String::new, |i| output::bytes(i.total_ram.saturating_sub(i.free_ram)));
         let total = info.map_or_else(String::new, |i| output::bytes(i.total_ram));
-        let home = now.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
-        members.row([&member.server_name, &member.status.to_uppercase(), &load, &cpus, &used, &total, &home]);
+        let owner = now.instances.iter().filter(|i| i.instance.location == member.server_name).count().to_string();
+        members.row([&member.server_name, &member.status.to_uppercase(), &load, &cpus, &used, &total, &owner]);
     }
     text.push_str(&members.compact());
     text.push('\n');

@@ -4,12 +4,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path, Token};
+use basalt_types::certificate::{Certificate, Post, Put};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
-
-use basalt_types::certificate::{Certificate, Post, Put};
 
 use crate::cmd::token;
 use crate::context::Context;

@@ -2,9 +2,8 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Method, Path};
-use clap::Subcommand;
-
 use basalt_types::warning::{Put, Warning};
+use clap::Subcommand;
 
 use crate::context::Context;
 use crate::output::{self, Output};

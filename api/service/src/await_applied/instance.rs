@@ -32,7 +32,7 @@ impl Call {
             match told {
                 Outcome::AppliedVersions => Ok(None),
                 Outcome::Late(late) => Ok(Some(late)),
-                // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
+                // Not a refusal: the API would repeat a `PATCH` that got one.
                 Outcome::Refused(why) => Err(Error::Internal(if call.take_back(&before, generation, &whole).await {
                     format!("{why}; the change was not saved")
                 } else {

@@ -31,9 +31,9 @@ impl Call {
         let view = self.latest();
         let users = view.profile_users(&before.project, &before.name).filter(|user| user.runs());
         let users: BTreeMap<String, &Instance> = users.map(|user| (user.id.to_string(), user)).collect();
-        let homes: BTreeSet<NodeId> = users.values().filter_map(|user| Some(user.placement.home()?.0)).collect();
-        let is_home = |member: &Member| homes.contains(&member.id);
-        let (answers, mut late) = self.members_follow(HostPart::Guests, version, is_home).await;
+        let owners: BTreeSet<NodeId> = users.values().filter_map(|user| Some(user.placement.owner()?.0)).collect();
+        let is_owner = |member: &Member| owners.contains(&member.id);
+        let (answers, mut late) = self.members_follow(HostPart::Guests, version, is_owner).await;
         // An older problem of an instance is no failure of this change. Whoever repeats a change asks for all problems.
         let now = view.profiles.get(&(before.project.clone(), before.name.clone()));
         let is_repeated = now.is_some_and(|now| Profile { generation: before.generation, ..now.clone() } == *before);
@@ -50,7 +50,7 @@ impl Call {
             };
         }
         if !failed.is_empty() {
-            // Not a 4xx: a `PATCH` that got one would run again, see `merge`.
+            // Not a refusal: the API would repeat a `PATCH` that got one.
             let failed = self.instances(&failed);
             return Err(Error::Internal(format!("the profile is saved, but not applied on: {failed}")));
         }

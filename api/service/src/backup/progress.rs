@@ -1,9 +1,4 @@
-//! Receives a backup file in the body of a request, and hands it on as it arrives.
-//!
-//! ```text
-//!  body --pass--> channel --> open: the index --> handler: checks, makes the record --> the agent makes the volume of the rest
-//! ```
-//! The response ends the body, so it comes last: when the operation is over.
+//! Progress of a backup file that a client uploads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

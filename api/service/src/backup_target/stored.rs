@@ -24,7 +24,7 @@ use crate::{volume_resource, wait};
 fn location(view: &StateView, series: &StoredSeries) -> String {
     let mut sources = view.series.iter().filter(|(_, known)| known.id == series.id).map(|((volume, _), _)| volume);
     let volume = view.volumes.get(sources.next().unwrap_or(&series.id));
-    let now = volume.and_then(|volume| view.members.get(&volume.home)).map(|member| member.name.to_string());
+    let now = volume.and_then(|volume| view.members.get(&volume.owner)).map(|member| member.name.to_string());
     let then = || series.index.config.volume.as_ref().map(|volume| volume.location.clone());
     now.or_else(|| then().filter(|member| member != "none")).unwrap_or_default()
 }
@@ -77,7 +77,7 @@ fn source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error
 pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
     let (volume, source) = source(&call, &body)?;
-    refuse(wait::backup::lost_home(&call.view, volume))?;
+    refuse(wait::backup::lost_owner(&call.view, volume))?;
     let (id, at) = (SnapshotId(uuid::Uuid::now_v7()), clock::now());
     call.propose(Command::BackupTarget(BackupTargetCommand::Begin {
         backup_target: backup_target.clone(),
@@ -98,14 +98,13 @@ pub async fn run(call: Call, name: String, body: wire::RunPost) -> Outcome {
     })
 }
 
-/// The member that handles the request owns what is restored, so the whole request is forwarded if that should be
-/// another member.
+/// The member that handles the request owns what is restored.
 pub async fn restore(call: Call, name: String, backup: String, body: wire::RestorePost) -> Outcome {
     let backup_target = find(&call, &name)?;
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
-    let home = owner::choose(&call, &project, &target)?;
-    call.on(home)?;
+    let owner = owner::choose(&call, &project, &target)?;
+    call.on(owner)?;
     let wire::RestorePost { name, pool } = body;
     let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
     let is_instance = file.index().config.container.is_some();

@@ -1,4 +1,4 @@
-//! `POST …/verify`: restores a backup into a throw-away instance or volume, and records whether that worked.
+//! Restores a backup into a throw-away instance or volume, and records whether that worked.
 //!
 //! ```text
 //!  choose --> restore, compared with what was saved --> start: without network and profiles --> runs? --> delete --> Verified
@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use basalt_model::backup_target::{BackupTarget, Verified};
-use basalt_model::command::{BackupTargetCommand, InstanceCommand, VolumeCommand};
-use basalt_model::instance::{Instance, Intent, Phase, StopMode};
+use basalt_model::command::{BackupTargetCommand, VolumeCommand};
+use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::keys::{disk, instance, volume as volume_keys};
 use basalt_model::target::Target;
 use basalt_model::{Command, InstanceId, ProjectName};
@@ -39,8 +39,8 @@ const TRIAL: Duration = Duration::from_secs(5);
 pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
     let backup_target = find(&call, &name)?;
     let project = ProjectName::default_project();
-    let home = owner::choose(&call, &project, &new_instance::target(&call, &project)?)?;
-    call.on(home)?;
+    let owner = owner::choose(&call, &project, &new_instance::target(&call, &project)?)?;
+    call.on(owner)?;
     let new = New {
         description: "Verifying backup",
         resources: vec![("backup_targets", url(&backup_target.name))],
@@ -106,7 +106,7 @@ async fn try_instance(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle
     let id = made.id;
     Restore { record: Record::Instance(Box::new(made), snapshots), file }.run(call, handle).await?;
     let outcome = runs(call, id).await;
-    let request = ask(call, id, Intent::Deleted).await?;
+    let request = call.force_run(id, Intent::Deleted).await?;
     wait::gone(&call.tasks, id, request).await?;
     outcome
 }
@@ -137,7 +137,7 @@ fn bare(index: &Index) -> Index {
 
 /// Starts the instance, and checks that it keeps running.
 async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
-    let request = ask(call, id, Intent::Running).await?;
+    let request = call.force_run(id, Intent::Running).await?;
     wait::settled(&call.tasks, id, request, Phase::Running).await?;
     tokio::time::sleep(TRIAL).await;
     if call.latest().instances.get(&id).is_some_and(Instance::runs) {
@@ -145,14 +145,6 @@ async fn runs(call: &Call, id: InstanceId) -> Result<(), Error> {
     } else {
         Err(Error::Refused("it was restored, but stopped immediately after starting".into()))
     }
-}
-
-/// Returns the number of the request.
-async fn ask(call: &Call, id: InstanceId, intent: Intent) -> Result<u64, Error> {
-    let stop = StopMode { force: true, timeout_secs: None };
-    let set = InstanceCommand::SetRun { id, intent, restart: false, stop, at: clock::now() };
-    call.propose(Command::Instance(set)).await?;
-    Ok(call.latest().instances.get(&id).map_or(0, |instance| instance.run.request))
 }
 
 async fn try_volume(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {

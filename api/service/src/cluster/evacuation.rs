@@ -39,7 +39,7 @@ pub(crate) async fn act(call: Call, member: Member, body: &MemberStatePost) -> O
     let resources = vec![("cluster-members", format!("/1.0/cluster/members/{}", member.name))];
     let new = New { description, resources, ..New::default() };
     call.start(new, move |call, handle| async move {
-        let work = wait::carried_out(&call.tasks, member.id, order, &handle);
+        let work = wait::executed(&call.tasks, member.id, order, &handle);
         events::announcing(&call, member.id, work).await?;
         call.happened(event, format!("/1.0/cluster/members/{}", member.name), None);
         Ok(Map::new())

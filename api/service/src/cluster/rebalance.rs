@@ -40,7 +40,7 @@ pub async fn post(call: Call) -> Outcome {
         let (mut moved, mut failed) = (0, Vec::new());
         for (at, step) in steps.iter().enumerate() {
             handle.completed();
-            match carry_out(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
+            match execute(&call, *step, &format!("{} of {}", at + 1, steps.len()), &handle).await {
                 Ok(true) => moved += 1,
                 Ok(false) => {}
                 Err(why) => failed.push(why.to_string()),
@@ -78,9 +78,10 @@ fn usage(live: &LiveState) -> Usage {
 
 /// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
 /// accept it. Returns whether it was moved.
-async fn carry_out(call: &Call, step: Step, count: &str, handle: &Handle) -> Result<bool, Error> {
+async fn execute(call: &Call, step: Step, count: &str, handle: &Handle) -> Result<bool, Error> {
     let view = call.latest();
-    let is_there = |i: &&Instance| i.can_move_live() && i.placement.home().is_some_and(|(home, _)| home == step.from);
+    let is_there =
+        |i: &&Instance| i.can_move_live() && i.placement.owner().is_some_and(|(owner, _)| owner == step.from);
     let instance = view.instances.get(&step.id).filter(is_there).filter(|i| i.pending.evacuation.is_none());
     let (Some(instance), Some(to)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
     handle.progress("balance_progress", format!("Moving {} to {} ({count})", instance.name, to.name));

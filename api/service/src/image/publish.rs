@@ -1,5 +1,4 @@
-//! `POST /1.0/images` with an instance or a snapshot as `source.type`: the instance's owner, which has the root file
-//! system, creates the image.
+//! Creates an image from an instance or a snapshot. The instance's owner, which has the root file system, does the work.
 
 use basalt_model::image::Compression;
 use basalt_model::instance::{Instance, Kind};
@@ -31,8 +30,8 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
     let bad = |why| Error::invalid("compression_algorithm", format!("{compression:?} {why}"));
     let compression = compression.parse::<Compression>().map_err(bad)?;
     let requests = register::requests(&call, &post, None)?;
-    refuse(wait::lost_home(&call.view, &instance))?;
-    let Some((node, _)) = instance.placement.home() else {
+    refuse(wait::lost_owner(&call.view, &instance))?;
+    let Some((node, _)) = instance.placement.owner() else {
         return Err(Error::Refused("the instance is not on a member yet: there is nothing to export".into()));
     };
     must_be_free(&mut call, &requests).await?;

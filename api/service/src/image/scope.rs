@@ -48,9 +48,6 @@ impl Call {
     }
 
     /// Returns the images that a list covers: those of one project, or of all projects with `all-projects`.
-    ///
-    /// # Errors
-    /// As [`Call::image_scope`] and [`Call::projects`].
     pub(crate) fn listed_images(&self) -> Result<Scope, Error> {
         if !self.parameters.all_projects {
             return self.image_scope();

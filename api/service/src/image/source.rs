@@ -1,5 +1,5 @@
-//! `POST /1.0/images` as JSON: images that are not in the body itself. Parses the same fields when an instance is
-//! created from an image of another server.
+//! Adds images from another server, a URL or an instance. Parses the same fields when an instance is created from an image
+//! of another server.
 
 use basalt_model::image::{Protocol, UpdateSource};
 use basalt_model::instance::Kind;

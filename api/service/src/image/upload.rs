@@ -1,5 +1,4 @@
-//! `POST /1.0/images`: one file, or the two files of a split image as multipart. Bytes go directly to the image store;
-//! only the current chunk is held in memory.
+//! Adds an image whose files a client has uploaded.
 
 use basalt_model::ProjectName;
 use basalt_port::image::ImageUpload;

@@ -1,4 +1,4 @@
-//! `POST /1.0/instances` with `source.type=copy`: copies an instance, or one of its snapshots, within this cluster.
+//! Copies an instance, or one of its snapshots, within this cluster.
 
 use basalt_model::instance::{CopyOf, Devices, Instance, Origin, Spec};
 use basalt_model::keys::instance;
@@ -20,10 +20,7 @@ pub(crate) fn source(
     let wanted = &body.source;
     let project = match wanted.project.as_str() {
         "" => project.clone(),
-        text => {
-            let found = ProjectName::new(text).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
-            found.ok_or_else(|| Error::NotFound(format!("Project {text:?}")))?
-        }
+        text => call.project_named(text)?,
     };
     let (name, point) = match wanted.source.split_once('/') {
         Some((name, point)) => (name, Some(point)),

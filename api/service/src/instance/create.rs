@@ -1,4 +1,4 @@
-//! `POST /1.0/instances`.
+//! Creates instances.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::Image;
@@ -58,10 +58,12 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
 fn command(call: &Call, instance: Instance) -> Command {
     let (view, instance) = (&call.view, Box::new(instance));
     let may_place = view.feature_level >= LEVEL_9;
-    Command::Instance(match may_place.then(|| basalt_scheduler::only_home(view, &call.loads(), &instance)).flatten() {
-        Some(node) => InstanceCommand::CreateOn { instance, node },
-        None => InstanceCommand::Create(instance),
-    })
+    Command::Instance(
+        match may_place.then(|| basalt_scheduler::only_member(view, &call.loads(), &instance)).flatten() {
+            Some(node) => InstanceCommand::CreateOn { instance, node },
+            None => InstanceCommand::Create(instance),
+        },
+    )
 }
 
 /// Creates an instance from an image that must be downloaded first. Everything except the image is checked before the

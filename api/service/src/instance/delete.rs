@@ -38,7 +38,7 @@ pub(crate) fn may_be_replaced(call: &Call, instance: &Instance) -> Result<(), Er
 pub async fn delete(call: Call, name: String) -> Outcome {
     let instance = call.instance(&name)?;
     may_be_deleted(&call, &instance)?;
-    let lost = wait::lost_home(&call.view, &instance);
+    let lost = wait::lost_owner(&call.view, &instance);
     let delete = Command::Instance(InstanceCommand::SetRun {
         id: instance.id,
         intent: Intent::Deleted,
@@ -74,7 +74,7 @@ fn deleting(call: &Call, instance: Instance) -> Outcome {
 /// Says at once what is left to do: nobody knows when the member is back.
 fn put_off(call: &Call, instance: &Instance) -> Outcome {
     let (view, name) = (call.latest(), &instance.name);
-    let member = render::member(&view, instance.placement.home().map(|(home, _)| home));
+    let member = render::member(&view, instance.placement.owner().map(|(owner, _)| owner));
     let warning = if view.instances.contains_key(&instance.id) {
         format!("{name} is deleted when member {member} is back online, and keeps its name until then")
     } else {

@@ -1,4 +1,4 @@
-//! `POST /1.0/instances` with a backup file as its body: of Basalt, LXD or Incus.
+//! Imports an instance from a backup file of Basalt, LXD or Incus.
 //!
 //! ```text
 //!  index --translate--> what a user could ask for here ---> the same checks as for any new instance ---> record, volume

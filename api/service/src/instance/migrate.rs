@@ -1,5 +1,4 @@
-//! `POST` of an instance that does more than rename it: moves to another member, pool or project, and copies to and from
-//! other servers.
+//! Moves of an instance to another member, pool or project, and copies to and from other servers.
 
 mod downtime;
 pub mod plan;
@@ -56,13 +55,13 @@ impl Proposal {
     /// # Errors
     /// The instance cannot be changed as requested, or its owner is offline.
     fn of(call: &Call, instance: &Instance, body: &Rename, known: Downtime) -> Result<Self, Error> {
-        refuse(wait::lost_home(&call.view, instance))?;
+        refuse(wait::lost_owner(&call.view, instance))?;
         let plan = plan(call, instance, body)?;
         let to = match call.target() {
-            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == home(instance)),
-            None => home(instance),
+            Some(_) => named_member(&call.view, &plan.target).filter(|node| Some(*node) == owner(instance)),
+            None => owner(instance),
         };
-        if plan.project != instance.project && to.is_some_and(|home| !call.view.may_be_on(&plan.project, home)) {
+        if plan.project != instance.project && to.is_some_and(|owner| !call.view.may_be_on(&plan.project, owner)) {
             let why = format!(
                 "project {} may not use the instance's member ({RESTRICTED_CLUSTER_GROUPS}): choose another one \
                  with --target",
@@ -233,8 +232,8 @@ async fn delete_snapshots(call: &Call, id: InstanceId, (url, project): (&str, &P
     Ok(())
 }
 
-fn home(instance: &Instance) -> Option<NodeId> {
-    instance.placement.home().map(|(node, _)| node)
+fn owner(instance: &Instance) -> Option<NodeId> {
+    instance.placement.owner().map(|(node, _)| node)
 }
 
 fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
@@ -248,10 +247,7 @@ fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
 fn plan(call: &Call, instance: &Instance, body: &Rename) -> Result<MovePlan, Error> {
     let project = match body.project.as_str() {
         "" => instance.project.clone(),
-        text => {
-            let found = ProjectName::new(text).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
-            found.ok_or_else(|| Error::NotFound(format!("Project {text:?}")))?
-        }
+        text => call.project_named(text)?,
     };
     let name = match body.name.as_str() {
         "" => instance.name.clone(),

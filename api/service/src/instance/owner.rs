@@ -13,7 +13,7 @@ impl Call {
     /// The instance does not exist, has no owner, or is [`Error::Elsewhere`]; or a change would be lost because the root file
     /// system is being replaced.
     pub async fn local_instance(&mut self, name: &str) -> Result<Instance, Error> {
-        if !self.instance(name).is_ok_and(|instance| instance.placement.home().is_some()) {
+        if !self.instance(name).is_ok_and(|instance| instance.placement.owner().is_some()) {
             self.confirm().await?;
         }
         let instance = self.instance(name)?;
@@ -25,7 +25,7 @@ impl Call {
             return Err(Error::Conflict(format!("Instance {name:?} is being {replaces}: wait for that to finish")));
         }
         let (owner, _) =
-            instance.placement.home().ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
+            instance.placement.owner().ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
         self.on(owner).map(|()| instance)
     }
 }

@@ -1,4 +1,4 @@
-//! Rebuilds root file systems: `POST …/rebuild`.
+//! Rebuilds root file systems.
 
 use basalt_model::command::InstanceCommand;
 use basalt_model::image::Image;
@@ -16,7 +16,7 @@ use crate::operation::{Handle, New};
 use crate::outcome::{Metadata, Outcome};
 use crate::{pull, wait};
 
-/// Handles `POST …/rebuild`: replaces the root file system with an empty one or with that of an image.
+/// Replaces the root file system with an empty one or with that of an image.
 pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     let instance = call.instance(&name)?;
     delete::may_be_replaced(&call, &instance)?;
@@ -54,7 +54,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
 
 /// Checks that the instance's owner is online.
 pub(crate) fn reachable(call: &Call, instance: &Instance) -> Result<(), Error> {
-    refuse(wait::lost_home(&call.view, instance))
+    refuse(wait::lost_owner(&call.view, instance))
 }
 
 fn rebuilt(call: &Call, instance: &Instance, source: &Source) -> Result<Spec, Error> {

@@ -1,5 +1,4 @@
-//! `POST /1.0/instances` with `source.refresh`: brings a copy up to date. Configuration and placement stay the same;
-//! clients update the configuration themselves.
+//! Brings a copy up to date. Configuration and placement stay the same; clients update the configuration themselves.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +113,7 @@ fn readable(call: &Call, source: &Instance, target: &Instance, present: bool) ->
 /// only within a pool.
 fn copied_at_once(call: &Call, source: &Instance, target: &Instance) -> bool {
     let place = |instance: &Instance| {
-        let (node, _) = instance.placement.home()?;
+        let (node, _) = instance.placement.owner()?;
         Some((node, call.view.root_pool(&instance.project, &instance.spec)?))
     };
     let at_once = |pool: &PoolName| call.view.pools.get(pool).is_some_and(|pool| pool.kind.copies_at_once());

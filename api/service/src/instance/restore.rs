@@ -20,12 +20,12 @@ use crate::wait;
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const KILL: StopMode = StopMode { force: true, timeout_secs: None };
 
-/// Handles `PUT` with `restore`: the name of a snapshot, with or without the instance name in front.
+/// `given` is the name of a snapshot, with or without the instance name in front.
 pub(crate) async fn restore(call: &Call, instance: &Instance, given: &str, stateful: bool) -> Outcome {
     let short = given.strip_prefix(&format!("{}/", instance.name)).unwrap_or(given);
     let wanted = find_snapshot::find(call, instance, short)?;
     delete::may_be_replaced(call, instance)?;
-    refuse(wait::lost_home(&call.view, instance))?;
+    refuse(wait::lost_owner(&call.view, instance))?;
     let memory = wanted.spec.saved_memory().filter(|_| stateful);
     if stateful && memory.is_none() {
         return Err(Error::invalid("stateful", format!("snapshot {} has no memory", wanted.name)));

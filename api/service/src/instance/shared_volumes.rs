@@ -60,11 +60,11 @@ pub(crate) fn warnings(view: &StateView, instance: &Instance) -> Vec<String> {
 
 /// Returns the volumes that the devices of an instance mean on its member, or on any if it has none yet.
 fn volumes<'a>(view: &'a StateView, instance: &Instance) -> Vec<(String, &'a Volume)> {
-    let home = instance.placement.home().map(|(node, _)| node);
+    let owner = instance.placement.owner().map(|(node, _)| node);
     let mut all = Vec::new();
     for (device, disk) in view.volume_disks(&instance.project, &instance.spec) {
         let named = view.volumes_named(&disk.pool, &instance.project, &disk.volume);
-        let meant = named.filter(|found| home.is_none_or(|home| found.home == home));
+        let meant = named.filter(|found| owner.is_none_or(|owner| found.owner == owner));
         all.extend(meant.map(|found| (device.clone(), found)));
     }
     all

@@ -53,7 +53,7 @@ pub async fn create(call: Call, name: String, body: SnapshotPost) -> Outcome {
         let project = instance.project.as_str();
         return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow snapshots")));
     }
-    refuse(wait::lost_home(&call.view, &instance))?;
+    refuse(wait::lost_owner(&call.view, &instance))?;
     let at = clock::now();
     let expires_at = expiry(&call, &instance, &body, at)?;
     let id = SnapshotId(uuid::Uuid::now_v7());
@@ -160,7 +160,7 @@ pub async fn rename(call: Call, name: String, snapshot: String, body: Rename) ->
 pub async fn delete(call: Call, name: String, snapshot: String) -> Outcome {
     let instance = call.instance(&name)?;
     let found = find(&call, &instance, &snapshot)?;
-    refuse(wait::lost_home(&call.view, &instance))?;
+    refuse(wait::lost_owner(&call.view, &instance))?;
     let delete = SnapshotCommand::Delete { instance: instance.id, id: found.id };
     call.propose(Command::Snapshot(delete)).await?;
     let new = operation_of(&call, "Deleting snapshot", &instance, &found.name);

@@ -77,7 +77,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
     if body.action == Some(Action::Stop) && !body.stateful && call.view.is_off(&instance) {
         return stay_stopped(&call, &instance).await;
     }
-    let requested = match (requested(&call.view, &instance, &body), wait::lost_home(&call.view, &instance)) {
+    let requested = match (requested(&call.view, &instance, &body), wait::lost_owner(&call.view, &instance)) {
         // What its member last said about it does not count any more.
         (Err(Error::Refused(_)), Some(lost)) => return Err(lost),
         (requested, _) => requested?,
@@ -93,9 +93,7 @@ pub async fn put(call: Call, name: String, body: StatePut) -> Outcome {
 /// Stops an instance whose host is off, so that it does not start with the host. LXD and Incus clients stop an instance
 /// before deleting it.
 async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
-    let (id, intent, at) = (instance.id, Intent::Stopped, clock::now());
-    let stop = StopMode { force: true, timeout_secs: None };
-    call.propose(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop, at })).await?;
+    call.force_run(instance.id, Intent::Stopped).await?;
     call.happened_to("instance-stopped", instance);
     let new = call.instance_operation("Stopping instance", instance);
     call.finished(new)
@@ -103,7 +101,7 @@ async fn stay_stopped(call: &Call, instance: &Instance) -> Outcome {
 
 /// Stores the requested change in the replicated state and returns the number of the request.
 async fn ask(call: &Call, instance: &Instance, requested: StateChange) -> Result<u64, Error> {
-    refuse(wait::lost_home(&call.view, instance))?;
+    refuse(wait::lost_owner(&call.view, instance))?;
     let (id, StateChange { intent, restart, stop, .. }, at) = (instance.id, requested, clock::now());
     let set = match requested.memory {
         Memory::Usual => InstanceCommand::SetRun { id, intent, restart, stop, at },

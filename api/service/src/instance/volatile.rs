@@ -107,7 +107,7 @@ pub(crate) fn without_present(present: &Spec, mut changed: Spec) -> Spec {
 /// keys that an update leaves out.
 pub(crate) fn taken_back(present: &Instance, changed: &Spec) -> Option<Command> {
     let had = present.spec.config.contains_key(TEMPLATES) && !changed.config.contains_key(TEMPLATES);
-    let (_, epoch) = present.placement.home().filter(|_| had)?;
+    let (_, epoch) = present.placement.owner().filter(|_| had)?;
     let set = [(TEMPLATES.to_owned(), None)].into();
     Some(Command::Instance(InstanceCommand::SetVolatile { id: present.id, epoch, set }))
 }

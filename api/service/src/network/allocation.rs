@@ -1,4 +1,4 @@
-//! `GET /1.0/network-allocations`: every address in use on the managed networks, and the object that uses it.
+//! Every address in use on the managed networks, and the object that uses it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use basalt_model::network::{Network, NetworkKind};
 use basalt_types::network::{Allocation, Lease};
 use ipnet::IpNet;
 
-use super::state;
+use super::lease;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, Shown};
@@ -22,7 +22,7 @@ pub async fn list(call: Call) -> Shown<Vec<Allocation>> {
             continue;
         }
         all.extend(of_network(network));
-        let leases = state::all(&call, network).await;
+        let leases = lease::all(&call, network).await;
         all.extend(leases.iter().filter_map(|lease| of_lease(network, lease, owners.get(&lease.hwaddr)?).ok()));
     }
     outcome::shown(all)

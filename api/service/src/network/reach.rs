@@ -9,7 +9,7 @@ use basalt_model::network::NetworkKind;
 use basalt_model::network::balance::Forward;
 use basalt_model::{NetworkKey, StateView};
 
-use super::state;
+use super::lease;
 use crate::call::Call;
 
 /// Returns a warning for each target of `forward` on a member that is not known to have the listen address, except for
@@ -27,15 +27,15 @@ pub(crate) async fn warnings(
     if network.kind != NetworkKind::Bridge || view.members.len() < 2 || new.is_empty() {
         return Vec::new();
     }
-    let leases = state::all(call, network).await;
+    let leases = lease::all(call, network).await;
     let listen = forward.listen;
     let warning = |target: IpAddr| {
         let of_target = leases.iter().filter(|lease| lease.address.parse::<IpAddr>() == Ok(target));
-        let homes = of_target.map(|lease| lease.location.as_str()).filter(|member| !member.is_empty());
-        let homes: BTreeSet<&str> = homes.collect();
-        let is_reached = homes.is_empty() || homes.iter().any(|member| has_address(&view, member, listen));
-        let homes = homes.into_iter().collect::<Vec<_>>().join(" or ");
-        (!is_reached).then(|| format!("traffic to {listen} reaches {target} only if member {homes} has {listen}"))
+        let owners = of_target.map(|lease| lease.location.as_str()).filter(|member| !member.is_empty());
+        let owners: BTreeSet<&str> = owners.collect();
+        let is_reached = owners.is_empty() || owners.iter().any(|member| has_address(&view, member, listen));
+        let owners = owners.into_iter().collect::<Vec<_>>().join(" or ");
+        (!is_reached).then(|| format!("traffic to {listen} reaches {target} only if member {owners} has {listen}"))
     };
     new.into_iter().filter_map(warning).collect()
 }

@@ -52,10 +52,6 @@ fn url(zone: &Zone) -> String {
     format!("/1.0/network-zones/{}{}", zone.name, zone.project.suffix())
 }
 
-fn happened(call: &Call, action: &str, project: &ProjectName, path: String) {
-    call.happened(action, path, Some(project));
-}
-
 pub async fn list(call: Call, filter: Filter) -> Listed<wire::Zone> {
     let projects: BTreeSet<ProjectName> = call.projects()?.iter().map(|p| call.view.zone_project(p)).collect();
     let zones = call.view.zones.values().filter(|zone| projects.contains(&zone.project));
@@ -75,7 +71,7 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let (name, project) = (zone.name.clone(), zone.project.clone());
     let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let added = call.propose(Command::Zone(put)).await?;
-    happened(&call, "network-zone-created", &project, format!("/1.0/network-zones/{name}"));
+    call.happened("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
     call.zones_changed(added.version).await.tell(outcome::created(&location))
 }
 
@@ -98,13 +94,13 @@ async fn update(call: &Call, present: &Zone, zone: Zone) -> Outcome {
     let expect = Expect::Present(call.bound_to(present.generation));
     let updated = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
     let path = format!("/1.0/network-zones/{}", present.name);
-    happened(call, "network-zone-updated", &present.project, path);
+    call.happened("network-zone-updated", path, Some(&present.project));
     call.zones_changed(updated.version).await.tell(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
     let deleted = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
-    happened(&call, "network-zone-deleted", &zone.project, format!("/1.0/network-zones/{name}"));
+    call.happened("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
     call.zones_changed(deleted.version).await.tell(outcome::done())
 }

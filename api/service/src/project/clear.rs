@@ -2,10 +2,9 @@
 
 use basalt_model::acl::Acl;
 use basalt_model::change::Section;
-use basalt_model::command::{AclCommand, Expect, InstanceCommand, NetworkCommand, ProfileCommand};
-use basalt_model::instance::{Devices, Instance, Intent, StopMode};
+use basalt_model::command::{AclCommand, Expect, NetworkCommand, ProfileCommand};
+use basalt_model::instance::{Devices, Instance, Intent};
 use basalt_model::{Command, ProjectName};
-use basalt_port::clock;
 
 use crate::call::Call;
 use crate::error::Error;
@@ -18,21 +17,14 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
     let held = call.view.instances.values().filter(|i| i.project == *project);
     let held: Vec<Instance> = held.cloned().collect();
     let mut waiting = held.iter().filter(|instance| !call.view.is_off(instance));
-    if let Some(lost) = waiting.find_map(|instance| wait::lost_home(&call.view, instance)) {
+    if let Some(lost) = waiting.find_map(|instance| wait::lost_owner(&call.view, instance)) {
         return Err(lost);
     }
     for instance in &held {
         may_be_deleted(call, instance)?;
     }
     for instance in &held {
-        let delete = InstanceCommand::SetRun {
-            id: instance.id,
-            intent: Intent::Deleted,
-            restart: false,
-            stop: StopMode { force: true, timeout_secs: None },
-            at: clock::now(),
-        };
-        call.propose(Command::Instance(delete)).await?;
+        call.force_run(instance.id, Intent::Deleted).await?;
     }
     for instance in held {
         let request = call.latest().instances.get(&instance.id).map_or(0, |i| i.run.request);
@@ -40,7 +32,7 @@ pub(crate) async fn all(call: &Call, project: &ProjectName) -> Result<(), Error>
             // The instance is deleted when its owner is back online; the rest of the project is not, unless the request
             // is repeated.
             let view = call.latest();
-            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_home(&view, instance));
+            let lost = view.instances.get(&instance.id).and_then(|instance| wait::lost_owner(&view, instance));
             return Err(lost.unwrap_or(error));
         }
         call.happened("instance-deleted", format!("/1.0/instances/{}", instance.name), Some(project));

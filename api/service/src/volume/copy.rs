@@ -1,5 +1,4 @@
-//! `POST …/volumes` with `source.type=copy`: copies a volume, or one of its snapshots, within this cluster, or brings an
-//! earlier copy up to date.
+//! Copies a volume, or one of its snapshots, within this cluster, or brings an earlier copy up to date.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +6,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::{CopyOf, Origin, Volume, VolumeSnapshot, Work};
-use basalt_model::{ClusterState, Command, ProjectName, SnapshotId, SnapshotName, Timestamp, VolumeId};
+use basalt_model::{ClusterState, Command, SnapshotId, SnapshotName, Timestamp, VolumeId};
 use basalt_types::volume::{Post, Source};
 use serde_json::Map;
 
@@ -21,7 +20,7 @@ use crate::wait;
 
 pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (source, point) = source(&call, pool, &body.source)?;
-    refuse(wait::volume::lost_home(&call.view, &source))?;
+    refuse(wait::volume::lost_owner(&call.view, &source))?;
     let content = source.content.as_str();
     if !matches!(body.content_type.as_str(), "" | "filesystem") && body.content_type != content {
         return Err(Error::invalid("content_type", format!("must be {content}, as for the source")));
@@ -43,8 +42,8 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (copy, snapshots) = plan(source.id, point, snapshots);
     let description = if body.description.is_empty() { source.description } else { body.description };
     // Where nothing else is asked for, the copy is beside its source.
-    let home = if call.target().is_some() { volume.home } else { source.home };
-    let volume = Volume { origin: Origin::Copy(Box::new(copy)), description, home, ..volume };
+    let owner = if call.target().is_some() { volume.owner } else { source.owner };
+    let volume = Volume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
     let warning = edit::unlimited(&call, &volume);
     let (id, url, project) = (volume.id, url(&volume), volume.project.clone());
     let create = VolumeCommand::Create { volume: Box::new(volume), snapshots };
@@ -66,7 +65,7 @@ fn copying(call: &Call) -> New {
 /// Returns the volume to copy, as it was when the snapshot was taken if one is named.
 fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<SnapshotId>), Error> {
     let pool = if wanted.pool.is_empty() { pool.name.clone() } else { call.pool(&wanted.pool)?.name };
-    let project = if wanted.project.is_empty() { call.project()? } else { visible(call, &wanted.project)? };
+    let project = if wanted.project.is_empty() { call.project()? } else { call.project_named(&wanted.project)? };
     let (name, point) = match wanted.name.split_once('/') {
         Some((name, point)) => (name, Some(point)),
         None => (wanted.name.as_str(), None),
@@ -86,15 +85,6 @@ fn source(call: &Call, pool: &Pool, wanted: &Source) -> Result<(Volume, Option<S
             Ok((Volume { config: point.config, ..volume.clone() }, Some(point.id)))
         }
     }
-}
-
-/// Returns the project of that name.
-///
-/// # Errors
-/// It does not exist, or the caller may not see it.
-pub(crate) fn visible(call: &Call, name: &str) -> Result<ProjectName, Error> {
-    let found = ProjectName::new(name).ok().filter(|p| call.view.projects.contains_key(p) && call.who.sees(p));
-    found.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))
 }
 
 /// Returns the snapshots that a copy called `to` gets, oldest first, each with the id that it has in the source.
@@ -126,7 +116,7 @@ async fn refresh(
     if source.id == target.id {
         return Err(Error::invalid("source.name", "a storage volume cannot be refreshed from itself"));
     }
-    refuse(wait::volume::lost_home(&call.view, &target))?;
+    refuse(wait::volume::lost_owner(&call.view, &target))?;
     let mut snapshots =
         if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
     let renamed = {

@@ -1,4 +1,4 @@
-//! `POST …/volumes`: an empty volume at once; a copy or an upload as an operation.
+//! Creates volumes: an empty one at once, a copy in an operation.
 
 use basalt_model::Command;
 use basalt_model::command::VolumeCommand;

@@ -48,7 +48,7 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
     let is_resized = changed.size() != volume.size();
     let counts_more = ZFS_USE_REFQUOTA.of(&volume.config) && !ZFS_USE_REFQUOTA.of(&changed.config);
     if is_resized || counts_more {
-        has_room(&call, &changed).await?;
+        has_space(&call, &changed).await?;
     }
     can_reserve(&call, &volume, &changed).await?;
     let warning = unlimited(&call, &changed).filter(|_| is_resized);
@@ -66,7 +66,7 @@ async fn change(mut call: Call, place: &Place, body: Put, replaces: bool) -> Out
 /// Returns a warning if nothing keeps the files of a volume within its size.
 pub(crate) fn unlimited(call: &Call, volume: &Volume) -> Option<String> {
     let has_limit = volume.content == Content::Files && volume.size().is_some();
-    let is_ignored = has_limit && volume.home == call.me() && !call.ports.volumes.limits_files(&volume.pool);
+    let is_ignored = has_limit && volume.owner == call.me() && !call.ports.volumes.limits_files(&volume.pool);
     is_ignored.then(|| {
         let (name, pool) = (&volume.name, &volume.pool);
         format!("the size of storage volume {name} is not enforced: pool {pool} cannot limit files on this member")
@@ -74,9 +74,9 @@ pub(crate) fn unlimited(call: &Call, volume: &Volume) -> Option<String> {
 }
 
 /// Refuses a limit that the files of a volume exceed already.
-async fn has_room(call: &Call, wanted: &Volume) -> Result<(), Error> {
+async fn has_space(call: &Call, wanted: &Volume) -> Result<(), Error> {
     let volumes = &call.ports.volumes;
-    let Some(size) = wanted.size().filter(|_| wanted.content == Content::Files && wanted.home == call.me()) else {
+    let Some(size) = wanted.size().filter(|_| wanted.content == Content::Files && wanted.owner == call.me()) else {
         return Ok(());
     };
     if !volumes.limits_files(&wanted.pool) {
@@ -95,7 +95,7 @@ async fn has_room(call: &Call, wanted: &Volume) -> Result<(), Error> {
 async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(), Error> {
     let reserved = |volume: &Volume| volume.size().filter(|_| ZFS_RESERVE_SPACE.of(&volume.config)).unwrap_or(0);
     let on_zfs = call.view.pools.get(&wanted.pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
-    if !on_zfs || wanted.home != call.me() || reserved(wanted) <= reserved(present) {
+    if !on_zfs || wanted.owner != call.me() || reserved(wanted) <= reserved(present) {
         return Ok(());
     }
     let used = call.ports.volumes.usage(wanted.id).await?.map_or(0, |usage| usage.used);
@@ -113,7 +113,7 @@ async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(
 async fn restore(call: &Call, volume: &Volume, name: &str) -> Outcome {
     let short = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
     let wanted = find::existing(call, volume, short)?;
-    refuse(wait::volume::lost_home(&call.view, volume))?;
+    refuse(wait::volume::lost_owner(&call.view, volume))?;
     let begin = VolumeCommand::Begin { id: volume.id, work: Work::Restore(wanted.id), snapshots: Vec::new() };
     let job = begin_work(call, volume, begin).await?;
     wait::volume::ended(&call.tasks, volume.id, job).await?;
@@ -133,7 +133,7 @@ pub async fn delete(call: Call, place: Place) -> Outcome {
         return delete_image(call, &place).await;
     }
     let volume = find::custom(&call, &place)?;
-    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    refuse(wait::volume::lost_owner(&call.view, &volume))?;
     call.propose(Command::Volume(VolumeCommand::Delete { id: volume.id })).await?;
     // Its owner removes it in any case.
     let _ = timeout(REMOVAL, wait::volume::gone(&call.tasks, volume.id)).await;

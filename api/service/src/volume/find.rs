@@ -7,7 +7,7 @@ use basalt_model::{InstanceName, PoolName, ProjectName, StateView, VolumeName};
 use super::{Kind, Place};
 use crate::call::Call;
 use crate::error::Error;
-use crate::wait::volume::lost_home;
+use crate::wait::volume::lost_owner;
 
 /// Returns the volume that the path names, which a user has made.
 ///
@@ -19,9 +19,6 @@ pub fn custom(call: &Call, place: &Place) -> Result<Volume, Error> {
 }
 
 /// Like [`custom`], for the volume that `member` has.
-///
-/// # Errors
-/// Same as [`custom`].
 pub(crate) fn custom_on(call: &Call, place: &Place, member: Option<&str>) -> Result<Volume, Error> {
     match place.kind()? {
         Kind::Custom => {}
@@ -48,9 +45,9 @@ pub(crate) fn named<'a>(
 ) -> Result<&'a Volume, Error> {
     let missing = || Error::NotFound(format!("Storage volume {name:?}"));
     let valid = VolumeName::new(name).map_err(|_| missing())?;
-    let home = |volume: &Volume| view.members.get(&volume.home).map_or("", |member| member.name.as_str());
+    let owner = |volume: &Volume| view.members.get(&volume.owner).map_or("", |member| member.name.as_str());
     let all = view.volumes_named(pool, project, &valid);
-    let mut found: Vec<&Volume> = all.filter(|volume| member.is_none_or(|member| home(volume) == member)).collect();
+    let mut found: Vec<&Volume> = all.filter(|volume| member.is_none_or(|member| owner(volume) == member)).collect();
     if found.iter().any(|volume| !volume.is_successor()) {
         found.retain(|volume| !volume.is_successor());
     }
@@ -58,7 +55,7 @@ pub(crate) fn named<'a>(
         0 => Err(missing()),
         1 => Ok(found[0]),
         _ => {
-            let members: Vec<&str> = found.iter().map(|volume| home(volume)).collect();
+            let members: Vec<&str> = found.iter().map(|volume| owner(volume)).collect();
             let why = format!("is missing: members {} each have a storage volume {name:?}", members.join(", "));
             Err(Error::invalid("target", why))
         }
@@ -75,7 +72,7 @@ pub async fn local(call: &mut Call, place: &Place) -> Result<Volume, Error> {
         call.confirm().await?;
     }
     let volume = custom(call, place)?;
-    if call.view.online(volume.home) { call.on(volume.home).map(|()| volume) } else { Ok(volume) }
+    if call.view.online(volume.owner) { call.on(volume.owner).map(|()| volume) } else { Ok(volume) }
 }
 
 /// Returns the volume if this member has it, and the request may access its files.
@@ -98,7 +95,7 @@ pub async fn with_files(call: &mut Call, place: &Place) -> Result<Volume, Error>
 /// Its owner is offline.
 pub fn here(call: &Call, volume: &Volume) -> Result<(), Error> {
     let away = || Error::Unavailable(format!("storage volume {} is on another member", volume.name));
-    if volume.home == call.me() { Ok(()) } else { Err(lost_home(&call.view, volume).map_or_else(away, Error::from)) }
+    if volume.owner == call.me() { Ok(()) } else { Err(lost_owner(&call.view, volume).map_or_else(away, Error::from)) }
 }
 
 /// Returns the instance whose root volume the path names.
@@ -140,15 +137,15 @@ mod tests {
         let copy = CopyOf { source: source.id, point: None, snapshots: Vec::new(), moves: true };
         let coming = Volume {
             id: VolumeId(uuid::Uuid::from_u128(2)),
-            home: NodeId(2),
+            owner: NodeId(2),
             origin: Origin::Copy(Box::new(copy)),
             stage: Stage::Pending,
             ..source.clone()
         };
         let mut state = ClusterState::default();
         for volume in [&source, &coming] {
-            let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
-            state.members.insert(volume.home, testing::member(volume.home, &format!("node{}", volume.home.0)));
+            let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
+            state.members.insert(volume.owner, testing::member(volume.owner, &format!("node{}", volume.owner.0)));
             state.volume_names.insert(key, volume.id);
             state.volumes.insert(volume.id, volume.clone());
         }

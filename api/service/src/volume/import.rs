@@ -1,5 +1,5 @@
-//! `POST …/volumes/custom` with a backup file as its body: of Basalt, LXD or Incus. As for instances, nothing in it is
-//! trusted, and what this cluster does not know is left out.
+//! Imports a volume from a backup file of Basalt, LXD or Incus. As for instances, nothing in it is trusted, and what this
+//! cluster does not know is left out.
 
 use basalt_model::keys::{self, volume};
 use basalt_model::pool::Pool;
@@ -43,7 +43,7 @@ pub(crate) fn checked(
 /// Refuses a name that a volume has on any member. Devices could mean either of the two.
 fn free_name(view: &StateView, volume: &Volume) -> Result<(), Error> {
     let Some(other) = view.volumes_named(&volume.pool, &volume.project, &volume.name).next() else { return Ok(()) };
-    let member = view.members.get(&other.home).map_or("another member", |member| member.name.as_str());
+    let member = view.members.get(&other.owner).map_or("another member", |member| member.name.as_str());
     Err(Error::Conflict(format!(
         "Storage volume {:?} already exists on {member}: specify a new name, or rename or delete that volume \
          first",

@@ -58,8 +58,8 @@ fn payload_kind(content: Content) -> PayloadKind {
 /// Makes a volume of one that another server sends, or brings an earlier copy up to date.
 pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome {
     let old = if body.source.refresh { old(&call, pool, &body.name)? } else { None };
-    if let Some(old) = old.as_ref().filter(|old| old.home != call.me()) {
-        return Err(Error::Elsewhere(old.home));
+    if let Some(old) = old.as_ref().filter(|old| old.owner != call.me()) {
+        return Err(Error::Elsewhere(old.owner));
     }
     let source = &mut body.source;
     let other = Target {

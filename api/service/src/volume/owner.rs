@@ -34,8 +34,8 @@ pub fn elsewhere(call: &Call) -> Result<Option<NodeId>, Error> {
 ///
 /// # Errors
 /// The project may not use it.
-pub(crate) fn permitted(call: &Call, home: NodeId) -> Result<(), Error> {
-    if call.who.full() || is_open(call, home) {
+pub(crate) fn permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
+    if call.who.full() || is_open(call, owner) {
         Ok(())
     } else {
         Err(Error::Forbidden(format!("{RESTRICTED_CLUSTER_GROUPS}: the project may not use this member")))

@@ -24,7 +24,7 @@ pub(crate) fn record(
         pool: pool.clone(),
         project: call.volume_project()?,
         name: VolumeName::new(name).map_err(|e| Error::invalid("name", e))?,
-        home: call.me(),
+        owner: call.me(),
         epoch: Epoch(1),
         content,
         origin,

@@ -1,5 +1,4 @@
-//! `POST` of a volume: renames it, moves it to another pool, project or member, or sends it to another server. Devices that
-//! have the volume follow a move.
+//! Renames a volume, moves it to another pool, project or member, or sends it to another server. Devices follow a move.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{CopyOf, Job, Origin, Stage, Volume};
@@ -24,19 +23,19 @@ pub async fn post(call: Call, place: Place, body: Change) -> Outcome {
         Some(_) => find::custom_on(&call, &place, location(&body).filter(|member| *member != "none"))?,
         None => find::custom(&call, &place)?,
     };
-    let home = to.unwrap_or(volume.home);
+    let owner = to.unwrap_or(volume.owner);
     let pool = if body.pool.is_empty() { volume.pool.clone() } else { call.pool(&body.pool)?.name };
-    let project = if body.project.is_empty() { call.project()? } else { copy::visible(&call, &body.project)? };
+    let project = if body.project.is_empty() { call.project()? } else { call.project_named(&body.project)? };
     // The request's own project may share the volumes of the default project.
     let project = if project == call.project()? { volume.project.clone() } else { project };
     let name = match body.name.as_str() {
         "" => volume.name.clone(),
         text => VolumeName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
-    if (&pool, &project, home) == (&volume.pool, &volume.project, volume.home) {
+    if (&pool, &project, owner) == (&volume.pool, &volume.project, volume.owner) {
         return rename(&call, volume, name).await;
     }
-    let moved = Volume { home, pool, project, name, ..volume.clone() };
+    let moved = Volume { owner, pool, project, name, ..volume.clone() };
     relocate(call, volume, moved).await
 }
 
@@ -51,10 +50,10 @@ fn destination(call: &Call, body: &Change) -> Result<Option<NodeId>, Error> {
     if !body.migration || body.target.is_some() || location(body).is_none() || call.target().is_none() {
         return Ok(None);
     }
-    let home = call.other_target()?.unwrap_or_else(|| call.me());
-    owner::permitted(call, home)?;
-    if call.view.online(home) {
-        Ok(Some(home))
+    let owner = call.other_target()?.unwrap_or_else(|| call.me());
+    owner::permitted(call, owner)?;
+    if call.view.online(owner) {
+        Ok(Some(owner))
     } else {
         Err(Error::Unavailable("the member in target= is offline".into()))
     }
@@ -70,7 +69,7 @@ async fn rename(call: &Call, volume: Volume, name: VolumeName) -> Outcome {
 /// Makes a copy that takes the place of the volume once it is complete. All snapshots come along, as with stock servers.
 /// Nobody can write to the volume meanwhile.
 async fn relocate(call: Call, volume: Volume, moved: Volume) -> Outcome {
-    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    refuse(wait::volume::lost_owner(&call.view, &volume))?;
     let id = VolumeId(uuid::Uuid::now_v7());
     let (copy, snapshots) = copy::plan(volume.id, None, copy::copied(&call.view, &volume, id));
     let moved = Volume {

@@ -82,7 +82,7 @@ pub async fn create(call: Call, place: Place, body: wire::SnapshotPost) -> Outco
         let project = volume.project.as_str();
         return Err(Error::Forbidden(format!("{key}: project {project:?} does not allow snapshots")));
     }
-    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    refuse(wait::volume::lost_owner(&call.view, &volume))?;
     let at = clock::now();
     let expires_at = match &body.expires_at {
         Some(text) => clock::parse(text).map_err(|e| Error::invalid("expires_at", e))?,
@@ -194,7 +194,7 @@ pub async fn rename(call: Call, place: Place, body: wire::SnapshotChange) -> Out
 pub async fn delete(call: Call, place: Place) -> Outcome {
     let volume = find::custom(&call, &place)?;
     let found = existing(&call, &volume, &place.snapshot)?;
-    refuse(wait::volume::lost_home(&call.view, &volume))?;
+    refuse(wait::volume::lost_owner(&call.view, &volume))?;
     let delete = VolumeCommand::DeleteSnapshot { volume: volume.id, id: found.id };
     call.propose(Command::Volume(delete)).await?;
     let new = operation_of(&call, "Deleting storage volume snapshot", &volume, &found.name);

@@ -1,4 +1,4 @@
-//! `GET …/state`: the space that a volume takes.
+//! The space that a volume takes.
 
 use basalt_model::volume::Content;
 use basalt_model::{NodeId, PoolName, VolumeId};
@@ -12,7 +12,7 @@ use crate::outcome::{self, Shown};
 /// What a request measures.
 struct Measured {
     id: VolumeId,
-    home: Option<NodeId>,
+    owner: Option<NodeId>,
     pool: PoolName,
     /// Size that the user has chosen.
     size: Option<u64>,
@@ -26,10 +26,10 @@ pub async fn get(mut call: Call, place: Place) -> Shown<wire::State> {
         call.confirm().await?;
     }
     let Some(volume) = measured(&call, &place)? else { return outcome::shown(wire::State::default()) };
-    if let Some(home) = volume.home.filter(|home| *home != call.me() && call.view.online(*home)) {
-        return Err(Error::Elsewhere(home));
+    if let Some(owner) = volume.owner.filter(|owner| *owner != call.me() && call.view.online(*owner)) {
+        return Err(Error::Elsewhere(owner));
     }
-    if volume.home != Some(call.me()) {
+    if volume.owner != Some(call.me()) {
         // Clients show everything else that they know.
         return outcome::shown(wire::State::default());
     }
@@ -46,15 +46,15 @@ fn measured(call: &Call, place: &Place) -> Result<Option<Measured>, Error> {
         Kind::Custom => {
             let volume = find::custom(call, place)?;
             let (size, files) = (volume.size(), volume.content == Content::Files);
-            Some(Measured { id: volume.id, home: Some(volume.home), pool: volume.pool, size, files })
+            Some(Measured { id: volume.id, owner: Some(volume.owner), pool: volume.pool, size, files })
         }
         Kind::Root(kind) => {
             let instance = find::owner(call, place, kind)?;
             let root = call.view.root_disk(&instance.project, &instance.spec);
             let root = root.ok_or_else(|| Error::NotFound("Storage volume".into()))?;
-            let home = instance.placement.home().map(|(node, _)| node);
+            let owner = instance.placement.owner().map(|(node, _)| node);
             let files = kind == basalt_model::instance::Kind::Container;
-            Some(Measured { id: instance.id.into(), home, pool: root.pool, size: root.size, files })
+            Some(Measured { id: instance.id.into(), owner, pool: root.pool, size: root.size, files })
         }
         Kind::Image => None,
     })

@@ -11,10 +11,10 @@ use crate::error::Error;
 use crate::operation::Handle;
 
 /// Returns an error if the volume's owner is offline. The root volume of an instance has the instance's id.
-pub fn lost_home(view: &StateView, id: VolumeId) -> Option<Error> {
+pub fn lost_owner(view: &StateView, id: VolumeId) -> Option<Error> {
     match view.instances.get(&InstanceId(id.0)) {
-        Some(instance) => super::lost_home(view, instance),
-        None => volume::lost_home(view, view.volumes.get(&id)?),
+        Some(instance) => super::lost_owner(view, instance),
+        None => volume::lost_owner(view, view.volumes.get(&id)?),
     }
 }
 
@@ -29,7 +29,7 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
         match &backup.stage {
             Stage::Ready => Some(Ok(())),
             Stage::Failed { reason } => Some(Err(Error::Refused(format!("Failed creating backup: {reason}")))),
-            Stage::Pending => lost_home(view, of).map(Err),
+            Stage::Pending => lost_owner(view, of).map(Err),
             Stage::Deleting | Stage::Receiving | Stage::Former => gone(),
         }
     })
@@ -49,7 +49,7 @@ pub async fn made(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(
 /// # Errors
 /// The owner is offline.
 pub async fn gone(tasks: &TaskContext, of: VolumeId, id: SnapshotId) -> Result<(), Error> {
-    until(tasks, |view| if view.backups.contains_key(&(of, id)) { lost_home(view, of).map(Err) } else { Some(Ok(())) })
+    until(tasks, |view| if view.backups.contains_key(&(of, id)) { lost_owner(view, of).map(Err) } else { Some(Ok(())) })
         .await
 }
 

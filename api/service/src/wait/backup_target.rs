@@ -2,7 +2,7 @@
 
 use basalt_model::{BackupTargetName, SnapshotId, VolumeId};
 
-use super::backup::lost_home;
+use super::backup::lost_owner;
 use super::until;
 use crate::context::TaskContext;
 use crate::error::Error;
@@ -26,7 +26,7 @@ pub async fn saved(
             );
         };
         if series.current == Some(id) {
-            return lost_home(view, of).map(Err);
+            return lost_owner(view, of).map(Err);
         }
         match series.last.as_ref().filter(|last| last.id == id).map(|last| &last.failed) {
             Some(None) => Some(Ok(())),

@@ -34,12 +34,12 @@ pub enum Outcome {
 /// # Errors
 /// There is no quorum.
 pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generation) -> Result<Outcome, Error> {
-    let late = |home: &Member, when: &str| {
-        let name = &home.name;
+    let late = |owner: &Member, when: &str| {
+        let name = &owner.name;
         Outcome::Late(format!("saved, but not yet applied on {name}: it applies when the member {when}"))
     };
     let followed = until(tasks, |view| {
-        let Some((instance, home)) = reporting(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
+        let Some((instance, owner)) = reporting(view, id) else { return Some(Ok(Outcome::AppliedVersions)) };
         let Some(report) = instance.current_report() else { return Some(Ok(Outcome::AppliedVersions)) };
         match report.phase {
             Phase::Stopped | Phase::Failed => Some(Ok(Outcome::AppliedVersions)),
@@ -48,14 +48,14 @@ pub async fn configured(tasks: &TaskContext, id: InstanceId, generation: Generat
                 Some(why) if waits_for_start(why) => Outcome::Late(format!("{WAITS}{why}")),
                 Some(why) => Outcome::Refused(why.clone()),
             })),
-            Phase::Running | Phase::Frozen if !view.online(home.id) => Some(Ok(late(home, "is back online"))),
+            Phase::Running | Phase::Frozen if !view.online(owner.id) => Some(Ok(late(owner, "is back online"))),
             Phase::Running | Phase::Frozen => None,
         }
     });
     match tokio::time::timeout(LIMIT, followed).await {
         Ok(outcome) => outcome,
         Err(_) => Ok(match reporting(&tasks.view(), id) {
-            Some((_, home)) => late(home, "has finished its other work"),
+            Some((_, owner)) => late(owner, "has finished its other work"),
             None => Outcome::AppliedVersions,
         }),
     }
@@ -125,8 +125,8 @@ fn parts(reason: &str) -> impl Iterator<Item = &str> {
 /// Returns the instance and its owner, if the owner reports on the guest.
 fn reporting(view: &StateView, id: InstanceId) -> Option<(&Instance, &Member)> {
     let instance = view.instances.get(&id)?;
-    let home = view.members.get(&instance.placement.home()?.0)?;
-    (home.announced.feature_level >= LEVEL_9).then_some((instance, home))
+    let owner = view.members.get(&instance.placement.owner()?.0)?;
+    (owner.announced.feature_level >= LEVEL_9).then_some((instance, owner))
 }
 
 #[cfg(test)]

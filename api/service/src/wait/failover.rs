@@ -54,7 +54,7 @@ pub async fn taken_over(
 fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bool) -> Result<Fate, String> {
     let (instance, highest_epoch) = lost;
     let name = &instance.name;
-    if let Some((to, _)) = instance.placement.home().filter(|(home, _)| *home != node) {
+    if let Some((to, _)) = instance.placement.owner().filter(|(owner, _)| *owner != node) {
         if !instance.settled() && view.online(to) {
             return Err(format!("Starting {name}"));
         }

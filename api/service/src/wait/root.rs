@@ -5,7 +5,7 @@ use basalt_model::{Epoch, InstanceId};
 use basalt_port::PortError;
 use tokio::time::{Duration, Instant};
 
-use super::{following, lost_home, progress, put_off, settled, until};
+use super::{following, lost_owner, progress, put_off, settled, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::Handle;
@@ -37,11 +37,11 @@ pub async fn moved(
             // An unreachable owner is not a failure: it comes back, or the other end aborts the move.
             return None;
         }
-        let (_, epoch) = instance.placement.home()?;
+        let (_, epoch) = instance.placement.owner()?;
         Some(match (epoch >= landing, &instance.pending.move_failed) {
             (true, _) if live && !instance.settled() => {
                 handle.progress(PROGRESS, "Starting the instance");
-                return lost_home(view, instance).map(Err);
+                return lost_owner(view, instance).map(Err);
             }
             (true, _)
                 if live
@@ -70,10 +70,10 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
         // A later request replaced the rebuild, which is possible only after it has succeeded or failed.
-        if instance.placement.home().is_none_or(|(_, now)| now != epoch) {
+        if instance.placement.owner().is_none_or(|(_, now)| now != epoch) {
             return Some(Ok(()));
         }
-        if let Some(lost) = lost_home(view, instance) {
+        if let Some(lost) = lost_owner(view, instance) {
             return Some(Err(lost));
         }
         let Some(report) = instance.current_report() else {

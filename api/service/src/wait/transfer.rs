@@ -74,8 +74,8 @@ fn text(what: &str, transfer: Option<Transfer>, rounds: Option<Rounds>) -> Optio
 /// Returns the number of rounds in which the volume was copied, for an instance that has just been moved while running.
 /// `None` if its owner does not report it.
 pub async fn rounds(tasks: &TaskContext, id: InstanceId) -> Option<u64> {
-    let (home, _) = tasks.view().instances.get(&id)?.placement.home()?;
-    let rounds = tasks.transfers.rounds(home, id.into()).await?;
+    let (owner, _) = tasks.view().instances.get(&id)?.placement.owner()?;
+    let rounds = tasks.transfers.rounds(owner, id.into()).await?;
     Some(rounds.count).filter(|count| *count > 0)
 }
 
@@ -84,9 +84,9 @@ fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
         Some(instance) => match instance.placement.moving() {
             Some(moving) => moving.to,
-            None => instance.placement.home().filter(|_| is_coming(instance)).map(|(node, _)| node),
+            None => instance.placement.owner().filter(|_| is_coming(instance)).map(|(node, _)| node),
         },
-        None => view.volumes.get(&volume).map(|volume| volume.home),
+        None => view.volumes.get(&volume).map(|volume| volume.owner),
     }
 }
 

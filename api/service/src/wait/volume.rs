@@ -19,16 +19,16 @@ fn deleted() -> Error {
 }
 
 /// Returns an error if the owner of a storage volume is offline.
-pub fn lost_home(view: &StateView, volume: &Volume) -> Option<Error> {
-    let member = view.members.get(&volume.home)?;
+pub fn lost_owner(view: &StateView, volume: &Volume) -> Option<Error> {
+    let member = view.members.get(&volume.owner)?;
     matches!(member.health, Health::Offline { .. }).then(|| {
         Error::Unavailable(format!("member {}, which has storage volume {}, is offline", member.name, volume.name))
     })
 }
 
-/// Like [`lost_home`], for a request that is stored and will therefore be executed later.
+/// Like [`lost_owner`], for a request that is stored and will therefore be executed later.
 fn put_off(view: &StateView, volume: &Volume) -> Option<Error> {
-    lost_home(view, volume)
+    lost_owner(view, volume)
         .map(|lost| Error::Unavailable(format!("{lost}; the request will run when the member is back online")))
 }
 
@@ -47,11 +47,11 @@ pub async fn made<'a>(tasks: &TaskContext, id: VolumeId, handle: impl Into<Optio
             Stage::Deleting => Some(Err(deleted())),
             Stage::Pending => {
                 if let Some(handle) = handle {
-                    let home = view.members.get(&volume.home).map(|member| member.name.to_string());
-                    let home = home.unwrap_or_default();
-                    handle.progress(PROGRESS, format!("Creating the storage volume on {home}"));
+                    let owner = view.members.get(&volume.owner).map(|member| member.name.to_string());
+                    let owner = owner.unwrap_or_default();
+                    handle.progress(PROGRESS, format!("Creating the storage volume on {owner}"));
                 }
-                lost_home(view, volume).map(Err)
+                lost_owner(view, volume).map(Err)
             }
         }
     });
@@ -151,7 +151,7 @@ pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
 pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     let outcome = until(tasks, |view| {
         let gone = || Some(Err(Error::Refused("the snapshot was deleted meanwhile".into())));
-        let (Some(home), Some(found)) = (view.volumes.get(&volume), view.volume_snapshots.get(&(volume, id))) else {
+        let (Some(owner), Some(found)) = (view.volumes.get(&volume), view.volume_snapshots.get(&(volume, id))) else {
             return gone();
         };
         match &found.stage {
@@ -160,7 +160,7 @@ pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> 
             snapshot::Stage::Failed { reason } => {
                 Some(Err(Error::Refused(format!("Failed creating snapshot: {reason}"))))
             }
-            snapshot::Stage::Pending | snapshot::Stage::Receiving => lost_home(view, home).map(Err),
+            snapshot::Stage::Pending | snapshot::Stage::Receiving => lost_owner(view, owner).map(Err),
         }
     })
     .await;
@@ -184,10 +184,10 @@ pub async fn snapshot(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> 
 /// The owner is offline.
 pub async fn snapshot_gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| {
-        let home = view.volumes.get(&volume).filter(|_| view.volume_snapshots.contains_key(&(volume, id)));
-        match home {
+        let owner = view.volumes.get(&volume).filter(|_| view.volume_snapshots.contains_key(&(volume, id)));
+        match owner {
             None => Some(Ok(())),
-            Some(home) => put_off(view, home).map(Err),
+            Some(owner) => put_off(view, owner).map(Err),
         }
     })
     .await

@@ -1,4 +1,8 @@
 //! Receives a backup file in the body of a request, and hands it on as it arrives.
+//!
+//! ```text
+//!  body --pass--> channel --> open: the index --> service: checks, makes the record --> the agent makes the volume of the rest
+//! ```
 
 use std::io;
 use std::pin::Pin;

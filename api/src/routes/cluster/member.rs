@@ -7,6 +7,7 @@ use crate::merge::MEMBERS;
 use crate::route::{Access, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    const ONE: &str = "/1.0/cluster/members/{name}";
     vec![
         Route::get("/1.0/cluster/members", Access::Admin, list, "Members.")
             .with(&[Parameter::Filter])
@@ -14,19 +15,17 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/cluster/members", Access::Admin, invite, "Creates a join token for a host.")
             .takes::<wire::MemberName>()
             .starts_operation(),
-        Route::get("/1.0/cluster/members/{name}", Access::Admin, get, "A member.").returns_editable::<wire::Member>(),
-        Route::put("/1.0/cluster/members/{name}", Access::Admin, put, "Replaces the editable fields of a member.")
+        Route::get(ONE, Access::Admin, get, "A member.").returns_editable::<wire::Member>(),
+        Route::put(ONE, Access::Admin, put, "Replaces the editable fields of a member.")
             .in_turn(MEMBERS)
             .takes::<wire::MemberPut>()
             .edits(),
-        Route::patch("/1.0/cluster/members/{name}", Access::Admin, patch, "Changes a member.")
+        Route::patch(ONE, Access::Admin, patch, "Changes a member.")
             .in_turn(MEMBERS)
             .takes::<wire::MemberPut>()
             .edits(),
-        Route::post("/1.0/cluster/members/{name}", Access::Admin, rename, "Renames a member.")
-            .takes::<wire::MemberName>()
-            .creates(),
-        Route::delete("/1.0/cluster/members/{name}", Access::Admin, delete, "Removes a member from the cluster.")
+        Route::post(ONE, Access::Admin, rename, "Renames a member.").takes::<wire::MemberName>().creates(),
+        Route::delete(ONE, Access::Admin, delete, "Removes a member from the cluster.")
             .with(&[Parameter::Force])
             .returns_nothing(),
         Route::get("/1.0/cluster/members/{name}/state", Access::Admin, state, "Load and free space of a member.")

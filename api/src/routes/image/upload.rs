@@ -1,4 +1,4 @@
-//! `POST /1.0/images`.
+//! `POST /1.0/images`: one file, or the two files of a split image as multipart. Bytes go directly to the image store.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,8 +11,7 @@ use crate::call::HttpCall;
 use crate::dialect::name_header;
 use crate::routes::backup::receive::receive;
 
-/// The member that handles the request owns the instance, so the whole request is forwarded if that should be another
-/// member.
+/// The member that handles the request owns the instance.
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     let target = new_instance::target(&call, &project)?;
@@ -20,8 +19,8 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
         Target::Any => volumes::member(&call, &project).await?,
         Target::Member(_) | Target::Group(_) => None,
     };
-    let home = owner::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
-    call.on(home)?;
+    let owner = owner::choose(&call, &project, &with_volumes.map_or_else(|| target.clone(), Target::Member))?;
+    call.on(owner)?;
     let wanted = {
         let text = |name: &str| name_header(&call.headers, name).map(str::to_owned);
         Wanted { project, target, name: text("name")?, pool: text("pool")? }

@@ -28,13 +28,13 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.instance(&name)?;
-    let home = instance.placement.home().map(|(node, _)| node);
+    let owner = instance.placement.owner().map(|(node, _)| node);
     let telemetry = &call.ports.telemetry;
-    let live = if home == Some(call.me()) {
+    let live = if owner == Some(call.me()) {
         telemetry.measure(instance.id).await
     } else {
         // The owner has the best data. If it is unreachable, its last report is the fallback.
-        if let Some(node) = home.filter(|node| call.view.online(*node) && !call.who.from_member)
+        if let Some(node) = owner.filter(|node| call.view.online(*node) && !call.who.from_member)
             && let Ok(response) = call.forward(node).await
         {
             return Ok(response);

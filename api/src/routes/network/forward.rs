@@ -6,36 +6,17 @@ use basalt_types::balance as wire;
 use crate::route::{Access, Feature, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
+    const OWNER: Access = Access::Owner(Feature::Networks);
+    const ONE: &str = "/1.0/networks/{name}/forwards/{listen}";
     vec![
         Route::get("/1.0/networks/{name}/forwards", Access::Projects, list, "Forwards of a network.")
             .lists::<wire::Forward>(),
-        Route::post("/1.0/networks/{name}/forwards", Access::Owner(Feature::Networks), create, "Creates a forward.")
+        Route::post("/1.0/networks/{name}/forwards", OWNER, create, "Creates a forward.")
             .takes::<wire::Forward>()
             .creates(),
-        Route::get("/1.0/networks/{name}/forwards/{listen}", Access::Projects, get, "A forward.")
-            .returns_editable::<wire::Forward>(),
-        Route::put(
-            "/1.0/networks/{name}/forwards/{listen}",
-            Access::Owner(Feature::Networks),
-            put,
-            "Replaces a forward.",
-        )
-        .takes::<wire::ForwardPut>()
-        .edits(),
-        Route::patch(
-            "/1.0/networks/{name}/forwards/{listen}",
-            Access::Owner(Feature::Networks),
-            patch,
-            "Changes a forward.",
-        )
-        .takes::<wire::ForwardPut>()
-        .edits(),
-        Route::delete(
-            "/1.0/networks/{name}/forwards/{listen}",
-            Access::Owner(Feature::Networks),
-            delete,
-            "Removes a forward.",
-        )
-        .returns_nothing(),
+        Route::get(ONE, Access::Projects, get, "A forward.").returns_editable::<wire::Forward>(),
+        Route::put(ONE, OWNER, put, "Replaces a forward.").takes::<wire::ForwardPut>().edits(),
+        Route::patch(ONE, OWNER, patch, "Changes a forward.").takes::<wire::ForwardPut>().edits(),
+        Route::delete(ONE, OWNER, delete, "Removes a forward.").returns_nothing(),
     ]
 }

@@ -8,7 +8,7 @@ use basalt_model::{NetworkKey, Version, keys};
 use basalt_port::HostPart;
 use basalt_service::await_applied::LIMIT;
 use basalt_service::network::host::{self, SYS, host_interfaces};
-use basalt_service::network::state::leases;
+use basalt_service::network::lease::leases;
 use basalt_service::render;
 use basalt_types::network::{Bridge, Lease, State};
 use basalt_types::state::Counters;
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Returns the route with which members ask each other, see [`crate::await_applied`].
+/// Returns the route with which members ask each other what they have applied.
 pub(super) fn applied_routes() -> Vec<Route> {
     let summary = "For members only: waits until this member has applied a state version to a part of its host.";
     let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, applied, summary);

@@ -45,8 +45,8 @@ async fn get(call: HttpCall) -> Reply {
         }
         None => Error::invalid("instance", format!("{name} has no interface on a network of type ovn")),
     })?;
-    let home = instance.placement.home().map(|(node, _)| node).filter(|node| *node != call.me());
-    if let Some(node) = home.filter(|_| !call.who.from_member)
+    let owner = instance.placement.owner().map(|(node, _)| node).filter(|node| *node != call.me());
+    if let Some(node) = owner.filter(|_| !call.who.from_member)
         && !call.ports.diagnostics.traces().await
     {
         return Err(Error::Elsewhere(node));

@@ -100,8 +100,8 @@ async fn read_bounded(mut output: Output) -> Bytes {
         if count == 0 {
             break;
         }
-        let room = MAX_BYTES.saturating_sub(all.len()).min(count);
-        all.extend_from_slice(&buffer[..room]);
+        let space = MAX_BYTES.saturating_sub(all.len()).min(count);
+        all.extend_from_slice(&buffer[..space]);
     }
     all.into()
 }

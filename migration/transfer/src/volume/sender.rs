@@ -24,7 +24,7 @@ use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
 /// Bytes buffered between sender and receiver.
 const BUFFER: usize = 1 << 20;
 /// How often the progress of a stream is checked. A stream without progress since the last check is aborted.
-const LOOK: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_secs(60);
 /// How long the pools of this host may take to open.
 const OPENING: Duration = Duration::from_secs(60);
 /// Time between two looks at that.
@@ -52,10 +52,10 @@ impl<'a> Record<'a> {
         found.ok_or_else(|| "the volume to be copied no longer exists".into())
     }
 
-    fn home(&self) -> Option<(NodeId, Epoch)> {
+    fn owner(&self) -> Option<(NodeId, Epoch)> {
         match self {
-            Record::Root(instance) => instance.placement.home(),
-            Record::Custom(volume) => Some((volume.home, volume.epoch)),
+            Record::Root(instance) => instance.placement.owner(),
+            Record::Custom(volume) => Some((volume.owner, volume.epoch)),
         }
     }
 
@@ -187,8 +187,8 @@ impl VolumeSender {
         id: VolumeId,
         point: Option<SnapshotId>,
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
-        let home = Record::find(&self.cluster.view(), id)?.home();
-        let (_, epoch) = home.ok_or("the volume to be copied is not on a member yet")?;
+        let owner = Record::find(&self.cluster.view(), id)?.owner();
+        let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
         let ask = VolumeRequest { source: id, epoch, point, snapshots: Vec::new(), target_epoch: None };
         let (_, store) = self.find(&ask).await?;
         let held = self.hold(&ask, false).await?;
@@ -206,7 +206,7 @@ impl VolumeSender {
         // A VM with a file system volume is stopped for the final changes.
         let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
         for (device, wanted, _) in
-            attached_volumes(&view, volume.home, instance).into_iter().filter(|(.., found)| found.id == id)
+            attached_volumes(&view, volume.owner, instance).into_iter().filter(|(.., found)| found.id == id)
         {
             let readonly = wanted.readonly || volume.content == Content::Iso;
             let disk = Disk { device, source: source.clone(), readonly, ..Disk::default() };
@@ -233,7 +233,7 @@ impl VolumeSender {
         let view = self.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
         let me = self.cluster.standing().me;
         let source = Record::find(&view, ask.source)?;
-        if source.home() != Some((me, ask.epoch)) {
+        if source.owner() != Some((me, ask.epoch)) {
             let why = format!("{} is not placed on this member with epoch {}", source.name(), ask.epoch);
             return Err(StepError::Refused(why));
         }
@@ -296,7 +296,7 @@ impl VolumeSender {
     /// Checks that the guest is down and that this host will not start it: the view must show the move.
     async fn down_for_good(&self, id: VolumeId, target: Epoch) -> Result<(), StepError> {
         let view = self.cluster.view();
-        let source = view.carrier(id).or_else(|| view.instances.get(&InstanceId(id.0)));
+        let source = view.moving_with(id).or_else(|| view.instances.get(&InstanceId(id.0)));
         let source = source.ok_or("the instance no longer exists, or is not being moved")?;
         if source.placement.moving().is_none_or(|m| m.target_epoch != target) {
             return Err(StepError::Refused(format!("instance {} is not moving to epoch {target}", source.name)));
@@ -321,7 +321,7 @@ impl VolumeSender {
 /// Returns the instance that is being moved with this volume, as its root volume or another one.
 fn mover(view: &ClusterState, id: VolumeId) -> Option<&Instance> {
     let root = view.instances.get(&InstanceId(id.0)).filter(|instance| instance.placement.moving().is_some());
-    root.or_else(|| view.carrier(id))
+    root.or_else(|| view.moving_with(id))
 }
 
 /// Whether the volume of a running guest is copied for a move.
@@ -337,7 +337,7 @@ async fn send(store: &Store, ask: &VolumeRequest, mut out: DuplexStream, _held: 
     loop {
         tokio::select! {
             done = &mut sending => return done.map_err(|e| chain(&e)),
-            () = tokio::time::sleep(LOOK) => {
+            () = tokio::time::sleep(POLL) => {
                 let now = progress.get().0;
                 if before == Some(now) {
                     return Err("the transfer stalled".into());

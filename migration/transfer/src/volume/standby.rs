@@ -2,7 +2,6 @@
 //! and its receiver retries. Snapshots are taken and removed meanwhile: an initial copy may take longer than the
 //! snapshot interval.
 
-use crate::Sessions;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +19,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Context;
 use crate::volume::{VolumeRequest, VolumeSender};
-use crate::{Freeze, Library, Refusal, Request, Scratch, VolumeExport};
+use crate::{Freeze, Library, Refusal, Request, Scratch, Sessions, VolumeExport};
 
 /// Volumes that are sent for copies at once.
 const AT_ONCE: usize = 3;
 /// How often to look whether somebody waits for the volume.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 /// Seconds for which a state is kept for a member that is offline. It takes the space of all that is deleted meanwhile, and
 /// would fill the pool in the end.
 const AWAY: u64 = 24 * 3600;
@@ -66,7 +65,7 @@ impl Library for Exporter {
         // Until then, whoever changes the volume keeps this request waiting.
         drop(pools.lock(request.source).read().await);
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
             let is_wanted = original(&cluster.view(), keeper, InstanceId(request.source.0)).is_some();
             if !is_wanted || pools.lock(request.source).is_recalled() {
                 return;
@@ -196,8 +195,8 @@ pub async fn sweep(ctx: &Context) {
         let states = states(pools, keeper);
         for (volume, state) in noted(&states).await.unwrap_or_default() {
             let id = InstanceId(volume.0);
-            let home = view.instances.get(&id).and_then(|instance| instance.placement.home());
-            let is_kept = home.is_some_and(|(home, _)| home == ctx.me)
+            let owner = view.instances.get(&id).and_then(|instance| instance.placement.owner());
+            let is_kept = owner.is_some_and(|(owner, _)| owner == ctx.me)
                 && view.standbys_of(id).any(|node| node == keeper)
                 && may_return(&view, keeper, ctx.clock.now());
             // A guest must be able to start meanwhile. Another member may get its first copy, which can take days.
@@ -222,10 +221,10 @@ fn may_return(view: &ClusterState, node: NodeId, now: Timestamp) -> bool {
 /// The same, even if the owner is offline.
 pub fn original(view: &ClusterState, node: NodeId, id: InstanceId) -> Option<(&Instance, (NodeId, Epoch))> {
     let instance = view.instances.get(&id).filter(|_| view.standbys_of(id).any(|keeper| keeper == node))?;
-    let Placement::On { node: home, epoch } = instance.placement else { return None };
+    let Placement::On { node: owner, epoch } = instance.placement else { return None };
     let is_replaced = instance.pending_restore().is_some() || instance.pending.refresh.is_some();
     let is_there = instance.made() && !is_replaced && instance.run.intent != Intent::Deleted;
-    is_there.then_some((instance, (home, epoch)))
+    is_there.then_some((instance, (owner, epoch)))
 }
 
 #[cfg(test)]

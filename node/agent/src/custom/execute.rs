@@ -90,7 +90,7 @@ fn source(state: &ClusterState, copy: &CopyOf) -> Result<Source, StepError> {
     let source = state.volumes.get(&copy.source).ok_or("the source of the copy no longer exists")?;
     let point = copy.point.map_or(Point::Now, Point::Snapshot);
     Ok(Source {
-        node: source.home,
+        node: source.owner,
         pool: source.pool.clone(),
         volume: source.id,
         epoch: source.epoch,

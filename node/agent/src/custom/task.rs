@@ -29,7 +29,7 @@ pub(super) async fn run(agent: Arc<Agent>, id: VolumeId, notify: Arc<Notify>) {
 async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     let ctx = &agent.ctx;
     let view = ctx.cluster.view();
-    let Some(volume) = view.volumes.get(&id).filter(|volume| volume.home == ctx.me) else {
+    let Some(volume) = view.volumes.get(&id).filter(|volume| volume.owner == ctx.me) else {
         return leftover(agent, id).await;
     };
     if !agent.has_work(&view, volume) {
@@ -52,7 +52,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     for step in steps {
         let report = match step {
             Step::Tell(report) => Some(report),
-            Step::Host(step) => match carry_out(agent, &view, volume, step, patient).await {
+            Step::Host(step) => match run_steps(agent, &view, volume, step, patient).await {
                 Ok(report) => report,
                 Err(StepError::Overtaken) => return Pass::Again,
                 // A snapshot that cannot be removed now does not keep the others.
@@ -113,7 +113,7 @@ async fn without_pool(
 }
 
 /// Executes a step. Returns the report on it.
-async fn carry_out(
+async fn run_steps(
     agent: &Arc<Agent>,
     view: &StateView,
     volume: &Volume,

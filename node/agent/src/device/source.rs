@@ -39,8 +39,8 @@ fn check_links(view: &StateView, instance: &Instance, guest: &GuestSpec, runs: b
         let nic = device.nic().filter(|nic| is_used && !is_made(nic));
         let link = nic.and_then(|nic| needed(&nic.parent, runs));
         if let Some((what, link)) = link.filter(|(_, link)| !interface_exists(link)) {
-            let home = instance.placement.home().and_then(|(home, _)| view.members.get(&home));
-            let member = home.map_or_else(|| "this member".to_owned(), |home| format!("member {}", home.name));
+            let owner = instance.placement.owner().and_then(|(owner, _)| view.members.get(&owner));
+            let member = owner.map_or_else(|| "this member".to_owned(), |owner| format!("member {}", owner.name));
             return Err(StepError::Host(format!("device {name}: {member} has no {what} {link}")));
         }
     }

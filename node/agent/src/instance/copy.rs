@@ -23,7 +23,7 @@ pub(crate) async fn make(
     let root = layout::root(view, instance)?;
     let store = ctx.pools.get(&root.pool)?;
     let source = source(view, copy)?;
-    tracing::info!(source = %source.volume, copy = %instance.name, home = %source.node, "copying");
+    tracing::info!(source = %source.volume, copy = %instance.name, owner = %source.node, "copying");
     let _held = ctx.pools.lock(wanted.id).write().await;
     let to = new_volume(&store, view, instance, wanted, &root).await?;
     fill(ctx, &source, (&store, &root.pool), (instance.id, &to), false).await
@@ -42,7 +42,7 @@ pub(super) async fn refresh(ctx: &Context, view: &ClusterState, instance: &Insta
     let found = found.ok_or("its volume is missing from the storage pool")?;
     let to = layout::root_volume(view, instance, found.epoch, &root);
     let Some(source) = source else { return ctx.incoming_volumes.refresh(&store, &to, refresh.request).await };
-    tracing::info!(source = %source.volume, copy = %instance.name, home = %source.node, "refreshing");
+    tracing::info!(source = %source.volume, copy = %instance.name, owner = %source.node, "refreshing");
     fill(ctx, &source, (&store, &root.pool), (instance.id, &to), true).await
 }
 
@@ -73,7 +73,7 @@ async fn deleted(ctx: &Context, id: InstanceId) {
 fn source(view: &ClusterState, copy: &CopyOf) -> Result<Source, StepError> {
     let gone = "the source instance of the copy no longer exists";
     let found = view.instances.get(&copy.source).ok_or(gone)?;
-    let (node, epoch) = found.placement.home().ok_or(gone)?;
+    let (node, epoch) = found.placement.owner().ok_or(gone)?;
     let pool = view.root_pool(&found.project, &found.spec).ok_or("the source instance has no root disk")?;
     let selection =
         Selection { point: copy.point.map_or(Point::Now, Point::Snapshot), snapshots: copy.snapshots.clone() };

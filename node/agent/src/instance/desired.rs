@@ -11,8 +11,8 @@ use super::plan::{Desired, SnapshotRequest};
 /// Returns the desired state of `instance` if its owner is `me` and no move keeps its guest down. `restart_budget`
 /// indicates whether `boot.autorestart` may act now.
 pub fn desired(state: &ClusterState, instance: &Instance, me: NodeId, restart_budget: bool) -> Option<Desired> {
-    let (home, epoch) = instance.placement.home()?;
-    if home != me || !instance.placement.is_tended() {
+    let (owner, epoch) = instance.placement.owner()?;
+    if owner != me || !instance.placement.is_tended() {
         return None;
     }
     let config = state.expanded_config(&instance.project, &instance.spec);
@@ -70,8 +70,8 @@ pub fn snapshots(state: &ClusterState, id: InstanceId) -> Vec<SnapshotRequest> {
 pub fn configuration(state: &ClusterState, instance: &Instance) -> Generation {
     let profiles = instance.spec.profiles.iter().filter_map(|name| state.profile_of(&instance.project, name));
     let edits: u64 = profiles.map(|profile| profile.generation.0).sum();
-    let home = instance.placement.home();
-    let volumes = home.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
+    let owner = instance.placement.owner();
+    let volumes = owner.map(|(node, _)| layout::attached_volumes(state, node, instance)).unwrap_or_default();
     let volumes: u64 = volumes.iter().map(|(_, _, volume)| volume.generation.0).sum();
     Generation((volumes << 48) ^ (instance.generation.0 << 24) ^ (edits & 0xff_ffff))
 }
@@ -166,7 +166,7 @@ mod tests {
     fn each_edit_of_a_profile_or_volume_is_another_configuration() {
         let mut state = ClusterState::default();
         let mut volume = testing::volume("default", "data");
-        let name = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+        let name = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(name, volume.id);
         let disk = map(&[("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/srv")]);
         let (mut profile, mut user) = (testing::profile("shared"), instance());

@@ -125,7 +125,7 @@ impl IdMaps {
         options: &IdMapOptions,
     ) -> Result<IdMap, StepError> {
         let mut chosen = self.lock();
-        let is_here = |other: &Instance| other.placement.home().is_some_and(|(home, _)| home == me);
+        let is_here = |other: &Instance| other.placement.owner().is_some_and(|(owner, _)| owner == me);
         chosen.retain(|id, _| *id == instance.id || view.instances.get(id).is_some_and(is_here));
         let held = chosen.get(&instance.id).copied().or_else(|| recorded(instance));
         let others: Vec<&Instance> = view.assigned_to(me).filter(|other| other.id != instance.id).collect();

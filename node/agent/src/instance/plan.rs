@@ -231,7 +231,7 @@ fn with_volume(desired: &Desired, actual: &Actual) -> Vec<Step> {
             while_down(desired, actual, [HostStep::Refresh(request).into(), Message::Refreshed(request).into()])
         }
         (None, None) if settled(desired) => keep(desired, actual),
-        (None, None) => carry_out(desired, actual),
+        (None, None) => execute(desired, actual),
     };
     match (steps.is_empty(), actual.strays) {
         (true, true) => vec![HostStep::Destroy(Leftover::Strays).into()],
@@ -312,7 +312,7 @@ fn volume(desired: &Desired, actual: &Actual) -> Option<Vec<Step>> {
         Some(_) | None if settled(desired) => Some(Vec::new()),
         Some(_) | None => {
             let mut steps = vec![HostStep::EnsureVolume.into()];
-            steps.extend(carry_out(desired, actual));
+            steps.extend(execute(desired, actual));
             Some(steps)
         }
     }
@@ -327,7 +327,7 @@ fn start() -> Vec<Step> {
 }
 
 /// Plans a request that is not settled yet.
-fn carry_out(desired: &Desired, actual: &Actual) -> Vec<Step> {
+fn execute(desired: &Desired, actual: &Actual) -> Vec<Step> {
     let same_start = actual.guest.as_ref().is_some_and(|g| g.start == desired.run.start);
     let stop = Step::from(HostStep::Stop(desired.run.stop));
     match (desired.run.intent, actual.state()) {

@@ -31,7 +31,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     if let Some((field, why)) = microvm::faults(&instance.spec, &config, &devices).into_iter().next() {
         return Err(StepError::Refused(format!("{field}: {why}")));
     }
-    let announced = instance.placement.home().and_then(|(home, _)| Some(&view.members.get(&home)?.announced));
+    let announced = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = Host {
         old_groups: Path::new(SYSTEMD_GROUPS).exists(),
         offer: announced.and_then(|announced| announced.offer),

@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use super::memory;
 
 /// How long the service manager may take to answer.
-const ANSWER: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a guest that did not shut down in time may take to end.
 const END: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
@@ -33,7 +33,7 @@ pub const TELLS: &str = "guests under a lease";
 /// reboot counts, too: systemd would kill the guests without waiting for them.
 pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
     // Unlike `is-system-running`, this succeeds in every state.
-    let ask = Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(ANSWER);
+    let ask = Invocation::new("systemctl").args(["show", "--property=SystemState", "--value"]).deadline(TIMEOUT);
     match runner.run(ask).await {
         Ok(output) => output.text().trim() == "stopping",
         Err(error) => {
@@ -46,13 +46,13 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// Keeps instances on this member while the host reboots: no other member takes over, and their guests have unlimited
 /// time to shut down. Call this once the agent's tasks have been signalled to stop. Without a majority, nothing
 /// changes.
-pub async fn keep_at_home(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
+pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
         // What the agent says last would otherwise count after the guard has ended.
         shutdown.gate().without(TELLS).await;
         release(cluster).await
     };
-    match tokio::time::timeout(ANSWER, released).await {
+    match tokio::time::timeout(TIMEOUT, released).await {
         Ok(true) => guard::end(state_dir),
         Ok(false) | Err(_) => {
             tracing::warn!("cannot notify the cluster of this host's shutdown: other members may take over")
@@ -67,10 +67,10 @@ async fn release(cluster: &dyn Cluster) -> bool {
         // If the agent got no answer, its last proposal may still be in flight. So this revokes what it may have
         // proposed, and then checks again.
         let is_guarded = |instance: &&Instance| instance.is_guarded() || is_first && view.wants_failover(instance);
-        let homes = view.assigned_to(me).filter(is_guarded);
-        let homes = homes.filter_map(|instance| Some((instance.id, instance.placement.home()?.1)));
+        let owners = view.assigned_to(me).filter(is_guarded);
+        let owners = owners.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
         let release = |(id, epoch)| cluster.propose(Command::Failover(FailoverCommand::Guard { id, epoch, on: false }));
-        let released = join_all(homes.map(release)).await;
+        let released = join_all(owners.map(release)).await;
         if released.is_empty() {
             return true;
         }

@@ -47,7 +47,7 @@ pub(super) async fn quiesced(
     let stayed = frozen.end().await;
     // Not that of a backup.
     let is_recorded = view.snapshots.contains_key(&(instance.id, snapshot));
-    if let Some((_, epoch)) = instance.placement.home().filter(|_| stayed && is_recorded && taken.is_ok()) {
+    if let Some((_, epoch)) = instance.placement.owner().filter(|_| stayed && is_recorded && taken.is_ok()) {
         let command = SnapshotCommand::Quiesced { instance: instance.id, id: snapshot, epoch };
         if let Err(error) = ctx.cluster.propose(Command::Snapshot(command)).await {
             tracing::debug!(instance = %instance.name, %error, "cannot record that the file systems were frozen");
@@ -118,7 +118,7 @@ pub(super) async fn check(
 pub(super) async fn confirm(ctx: &Context, instance: &Instance) -> Result<(), StepError> {
     let fresh = ctx.cluster.linearizable().await.map_err(|error| StepError::NoQuorum(error.to_string()))?;
     let refresh = |instance: &Instance| instance.pending.refresh.as_ref().map(|refresh| refresh.request);
-    let work = |instance: &Instance| (instance.placement.home(), instance.pending_restore(), refresh(instance));
+    let work = |instance: &Instance| (instance.placement.owner(), instance.pending_restore(), refresh(instance));
     if fresh.instances.get(&instance.id).map(work) == Some(work(instance)) { Ok(()) } else { Err(StepError::Overtaken) }
 }
 

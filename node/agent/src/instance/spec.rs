@@ -130,8 +130,8 @@ pub(crate) async fn build(
 
 /// Whether a VM has yet to be received from another member. Nothing can be recorded for it yet.
 fn arrives(view: &StateView, wanted: &Desired) -> bool {
-    let home = view.instances.get(&wanted.id).and_then(|present| present.placement.home());
-    home.is_none_or(|(_, epoch)| epoch != wanted.epoch)
+    let owner = view.instances.get(&wanted.id).and_then(|present| present.placement.owner());
+    owner.is_none_or(|(_, epoch)| epoch != wanted.epoch)
 }
 
 /// Whether a guest that starts here resumes with its memory state instead of booting.

@@ -127,7 +127,7 @@ pub(super) async fn delivered(ctx: &Context, instance: &Instance) -> Result<(), 
 async fn forget_request(ctx: &Context, instance: &Instance) {
     let key = keys::instance::VOLATILE_APPLY_TEMPLATE.name();
     let asked = instance.spec.config.contains_key(key);
-    let Some((_, epoch)) = instance.placement.home().filter(|_| asked) else { return };
+    let Some((_, epoch)) = instance.placement.owner().filter(|_| asked) else { return };
     let set = BTreeMap::from([(key.to_owned(), None)]);
     let command = InstanceCommand::SetVolatile { id: instance.id, epoch, set };
     if let Err(error) = ctx.cluster.propose(Command::Instance(command)).await {

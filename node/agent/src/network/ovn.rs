@@ -52,7 +52,7 @@ const CHOSEN: Duration = Duration::from_secs(10);
 const UP: Duration = Duration::from_secs(10);
 /// How long a pass waits for the switch's first answer if there are networks that need it. Responses to changes of
 /// bridges wait for the end of the pass.
-const ANSWER: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Key from which ovn-controller reads the datapath type.
 const DATAPATH: &str = "ovn-bridge-datapath-type";
 /// Overhead of Geneve per packet, in bytes, over IPv4 and over IPv6.
@@ -120,7 +120,7 @@ impl Overlay {
             None => BTreeMap::new(),
         };
         // A switch that has never answered must not hold up the instances of bridges. Later answers come from memory.
-        if wanted.is_empty() && timeout_at(self.created + ANSWER, self.switch.facts()).await.is_err() {
+        if wanted.is_empty() && timeout_at(self.created + TIMEOUT, self.switch.facts()).await.is_err() {
             return Ok(());
         }
         let bound: BTreeMap<String, BoundPort> = match self.bound().await {
@@ -222,7 +222,7 @@ impl Overlay {
     pub(crate) async fn pass(&self, ctx: &Context, view: &StateView) {
         let needed = view.networks.values().any(|network| network.kind != NetworkKind::Bridge);
         // Later answers come from memory, even while the switch is down.
-        let time_limit = if needed { ANSWER } else { Duration::ZERO };
+        let time_limit = if needed { TIMEOUT } else { Duration::ZERO };
         if timeout(time_limit, self.switch.facts()).await.is_err() {
             if needed {
                 tracing::warn!("the host's switch is not responding: logical networks are not available here yet");

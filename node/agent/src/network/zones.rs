@@ -24,7 +24,7 @@ use tokio::sync::watch;
 const PORT: u16 = 53;
 /// Minimum interval between updates of the zones for other reasons than a change of a zone, and their maximum age.
 const PAUSE: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_secs(10);
 /// Delay before an address that was not available is tried again.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -85,7 +85,7 @@ async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView
     // Guests can get addresses without a change of the replicated state.
     tokio::select! {
         changed = cluster.changed_since(view.version) => changed,
-        () = tokio::time::sleep(LOOK), if served => cluster.view(),
+        () = tokio::time::sleep(POLL), if served => cluster.view(),
     }
 }
 

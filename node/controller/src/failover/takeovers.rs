@@ -40,7 +40,7 @@ impl Takeovers {
 
     /// Another member was instructed to take the instance over from its owner.
     pub(super) fn begin(&mut self, instance: &Instance, heartbeats: &Heartbeats) {
-        let Some((from, epoch)) = instance.placement.home() else { return };
+        let Some((from, epoch)) = instance.placement.owner() else { return };
         let (begun, has_arrived) = (Instant::now(), false);
         let new = || Takeover { from, epoch, begun, silence: heartbeats.silence(from), has_arrived };
         self.under_way.entry(instance.id).or_insert_with(new);
@@ -53,14 +53,14 @@ impl Takeovers {
         let Takeovers { events, metrics, under_way } = self;
         under_way.retain(|id, takeover| {
             let Some(instance) = view.instances.get(id) else { return false };
-            let Some((home, epoch)) = instance.placement.home() else { return false };
+            let Some((owner, epoch)) = instance.placement.owner() else { return false };
             if epoch == takeover.epoch {
                 // Otherwise its copy could not be used.
                 return is_lost(instance);
             }
             if !std::mem::replace(&mut takeover.has_arrived, true) {
                 metrics.takeovers.inc();
-                events.lifecycle(happening(view, instance, [takeover.from, home]));
+                events.lifecycle(happening(view, instance, [takeover.from, owner]));
             }
             if instance.settled() && instance.runs() {
                 metrics.downtime.observe((takeover.silence + takeover.begun.elapsed()).as_secs_f64());
@@ -102,14 +102,14 @@ mod tests {
 
     use super::*;
 
-    const HOMES: [NodeId; 2] = [NodeId(1), NodeId(2)];
+    const OWNERS: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
     fn on_its_way(web: &Instance) -> Placement {
         let Instance { target, project, name, spec, .. } = web.clone();
         Placement::Moving(Box::new(Move {
-            from: HOMES[0],
+            from: OWNERS[0],
             epoch: Epoch(1),
-            to: Some(HOMES[1]),
+            to: Some(OWNERS[1]),
             target_epoch: Epoch(2),
             plan: MovePlan { target, project, name, spec },
             live: Some(Live { stage: LiveStage::Lost, ..Live::begun(None, false) }),
@@ -123,15 +123,15 @@ mod tests {
         let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
         let mut takeovers = Takeovers::new(events, metrics.clone());
         let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
-        for node in HOMES {
+        for node in OWNERS {
             state.members.insert(node, testing::member(node, &format!("node{node}")));
         }
         (web.run.intent, web.run.request) = (Intent::Running, 1);
-        let [home, new_home] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
-        web.placement = home.clone();
+        let [owner, new_owner] = [1, 2].map(|id| Placement::On { node: NodeId(id), epoch: Epoch(id) });
+        web.placement = owner.clone();
         takeovers.begin(&web, &heartbeats);
         // The first copy was unusable. Then another leader continues.
-        for placement in [on_its_way(&web), home, on_its_way(&web), new_home] {
+        for placement in [on_its_way(&web), owner, on_its_way(&web), new_owner] {
             assert!(told.try_recv().is_err());
             web.placement = placement;
             state.instances.insert(web.id, web.clone());

@@ -1,5 +1,6 @@
 //! Expected config files.
 
+use basalt_driver::host::cgroup::samples::{hybrid, unified};
 use basalt_driver::testing::{container, disk_that_needs, nic_that_needs};
 use basalt_driver::{
     Attachment, DeviceFile, Disk, Guest, IdMap, Limits, MountOptions, Nic, RootFs, Routed, SwitchPort,
@@ -12,7 +13,6 @@ use basalt_model::{Epoch, Generation};
 use super::*;
 use crate::device::{Device, of_config};
 use crate::proxy::settings_of;
-use basalt_driver::host::cgroup::samples::{hybrid, unified};
 
 fn guest() -> GuestSpec {
     GuestSpec {

@@ -19,7 +19,7 @@ use crate::hardware::Hardware;
 /// How long a guest may take to give these bytes back, and how often it is asked.
 const BALLOON_TIMEOUT: Duration = Duration::from_secs(8);
 const PROGRESS: u64 = 8 << 20;
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Limits of the monitor's process, as opposed to those of the VM.
 pub(super) fn processor_limits(guest: &GuestSpec) -> Limits {
@@ -92,7 +92,7 @@ impl MicroDriver {
                     format!("limits.memory: the guest still has {} MiB: {why}", status.memory >> 20),
                 ));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 

@@ -3,7 +3,6 @@
 //! **Failure.** The guest is paused while its file is written. If the agent is killed meanwhile, the next one resumes it, and the
 //! file never counts. A VM that cannot use its file has not run, and keeps it.
 
-use super::start::REMEDY;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use basalt_vmm::protocol::Request;
 use uuid::Uuid;
 
 use super::host::blocking;
-use super::start::{Plan, Source};
+use super::start::{Plan, REMEDY, Source};
 use super::{MicroDriver, identity};
 use crate::hardware::Hardware;
 use crate::saved::{self, Description, Head};

@@ -1,11 +1,9 @@
 //! The argument list and environment tag of dnsmasq: pure functions.
 
-use std::{
-    fmt::Write,
-    hash::{DefaultHasher, Hash, Hasher},
-    net::{Ipv4Addr, Ipv6Addr},
-    path::PathBuf,
-};
+use std::fmt::Write;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
 

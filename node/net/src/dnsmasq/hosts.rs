@@ -1,9 +1,7 @@
 //! The files that dnsmasq reads again on SIGHUP: fixed addresses and names by hardware address, and names by address.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use super::lease::Lease;
 use crate::{BridgeSpec, DnsName, HwAddr, StaticLease};

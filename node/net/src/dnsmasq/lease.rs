@@ -7,11 +7,9 @@
 //! ```
 //! dnsmasq rewrites the file in place, so a malformed line is one that is only half written, and is skipped.
 
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::HwAddr;
 

@@ -1,19 +1,16 @@
 //! Ends leases of clients that no longer exist, on their behalf.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::{IpAddr, Ipv4Addr},
-    time::Duration,
-};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
-use tokio::{
-    net::UdpSocket,
-    time::{Instant, sleep},
-};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep};
 
 use super::lease::{self, Lease};
-use crate::{Error, HwAddr, state::State};
+use crate::state::State;
+use crate::{Error, HwAddr};
 
 const SERVER_PORT: u16 = 67;
 /// dnsmasq writes its lease file at once.

@@ -5,11 +5,9 @@
 //! created.
 
 use super::{failed, find};
-use crate::{
-    BridgeSpec, Error, ExternalPort, IfName, Link, Scope,
-    netlink::{self, Change},
-    state::State,
-};
+use crate::netlink::{self, Change};
+use crate::state::State;
+use crate::{BridgeSpec, Error, ExternalPort, IfName, Link, Scope};
 
 const ATTACHED: &str = "external";
 

@@ -1,24 +1,17 @@
 //! Test environment: a network namespace, a state directory, guests.
 
-use std::{
-    fs,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    process::{Child, Command},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    thread,
-    time::{Duration, Instant},
-};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use basalt_net::{Host, HwAddr};
 use basalt_runtime::{Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming};
-use nix::{
-    mount::{MsFlags, mount},
-    sched::{CloneFlags, setns, unshare},
-};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
 
 /// Runs a test in a network namespace of its own, or skips it with the reason.
 pub(crate) fn in_namespace<F>(test: impl FnOnce() -> F + Send + 'static)

@@ -1,10 +1,8 @@
 //! Leases and names belong to the static leases: they come and go with them, whatever a guest says.
 
-use std::{
-    fs,
-    net::{Ipv6Addr, SocketAddrV6, UdpSocket},
-    time::{Duration, Instant},
-};
+use std::fs;
+use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
+use std::time::{Duration, Instant};
 
 use basalt_net::{BridgeSpec, DnsName, HwAddr, StaticLease, netns_addresses};
 

@@ -49,7 +49,7 @@ use obstacles::{Growth, unfit};
 const CHANGES: &str = "changes";
 /// How often QEMU is asked how far it is while the VM is paused, and while it runs.
 const SOON: Duration = Duration::from_millis(2);
-const LOOK: Duration = Duration::from_millis(10);
+const POLL: Duration = Duration::from_millis(10);
 /// Sent on the disk's connection once the source uses it.
 const READY: u8 = 1;
 /// Socket for what has changed on a disk.

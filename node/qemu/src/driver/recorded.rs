@@ -16,12 +16,11 @@ use basalt_runtime::{ExecError, chain, spawn_blocking};
 
 use super::{QemuDriver, qmp_error};
 use crate::accelerator::Accelerator;
-use crate::firmware;
 use crate::hardware::{
     self, Device, Devices, Headroom, NEWEST, Processor, Recorded, processor_slots, processor_slots_here,
 };
-use crate::probe;
 use crate::qmp::{Qmp, QomGet};
+use crate::{firmware, probe};
 
 pub(super) const READ: &str = "read the record of its hardware";
 const WRITE: &str = "record its hardware";

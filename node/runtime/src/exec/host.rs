@@ -1,23 +1,17 @@
 //! Runs real processes.
 
-use std::{
-    io,
-    os::fd::{AsFd, OwnedFd},
-    process::{ExitStatus, Stdio},
-    time::Duration,
-};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
 
 use async_trait::async_trait;
-use nix::{
-    fcntl::{FcntlArg, fcntl},
-    sys::signal::{SigSet, SigmaskHow, Signal, killpg},
-    unistd::Pid,
-};
-use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
-    process::{Child, ChildStdin, Command},
-    time::timeout,
-};
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, killpg};
+use nix::unistd::Pid;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::time::timeout;
 use tracing::debug;
 
 use super::{Attached, CommandOutput, CommandRunner, ExecError, Invocation, Streaming};

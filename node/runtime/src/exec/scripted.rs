@@ -3,13 +3,12 @@
 //! Commands are matched by their argument vector. Several answers for one vector are used in order; the last one is
 //! repeated. A command that is not in the script fails with a text that says so.
 
-use std::{
-    collections::VecDeque,
-    io::{self, Write},
-    os::{fd::OwnedFd, unix::process::ExitStatusExt},
-    process::ExitStatus,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use tokio::process::{ChildStdin, ChildStdout};

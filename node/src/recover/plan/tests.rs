@@ -99,7 +99,7 @@ fn record(find: &mut Find) -> &mut Record {
 }
 
 /// Executes a plan, and returns the instance if it was recovered.
-fn carry_out(state: &mut ClusterState, plan: &Plan) -> Option<Instance> {
+fn execute(state: &mut ClusterState, plan: &Plan) -> Option<Instance> {
     for step in &plan.steps {
         if let Step::Propose(command) = step {
             apply(state, command);
@@ -115,7 +115,7 @@ fn everything_comes_back_with_what_it_needs() {
     assert_eq!((&plan.missing, &plan.notes), (&BTreeSet::new(), &Vec::new()));
     let shown: Vec<_> = plan.volumes.iter().map(|v| (v.kind.as_str(), v.name.as_str(), v.snapshots)).collect();
     assert_eq!(shown, [("container", "mail", 1), ("volume", "data", 0)]);
-    let back = carry_out(&mut state, &plan).unwrap();
+    let back = execute(&mut state, &plan).unwrap();
     let was = before.instances.get(&instance()).unwrap();
     assert_eq!((&back.spec, back.run.intent), (&was.spec, Intent::Stopped));
     assert_eq!(state.expanded_devices(&back.project, &back.spec), before.expanded_devices(&was.project, &was.spec));
@@ -132,7 +132,7 @@ fn guests_run_if_they_still_do_or_the_operator_wants_it() {
         let (mut state, mut finds) = (fresh(), finds());
         finds.volumes[0].running = running;
         let plan = plan(&state, &[(A, finds)].into(), start);
-        let run = carry_out(&mut state, &plan).unwrap().run;
+        let run = execute(&mut state, &plan).unwrap().run;
         assert_eq!(run.intent, intent);
         assert!(running.is_none_or(|count| run.start == count), "it goes on, and is not started again");
     }
@@ -145,7 +145,7 @@ fn of_two_copies_the_newer_one_comes_back() {
     let plan = plan(&state, &[(A, finds()), (B, newer)].into(), false);
     assert!(plan.volumes.iter().all(|volume| volume.location == "node2"), "{plan:?}");
     assert_eq!(plan.notes.len(), 2);
-    assert_eq!(carry_out(&mut state, &plan).unwrap().placement, Placement::On { node: B, epoch: Epoch(2) });
+    assert_eq!(execute(&mut state, &plan).unwrap().placement, Placement::On { node: B, epoch: Epoch(2) });
 }
 
 /// Its member was away when the other copy came back.
@@ -153,7 +153,7 @@ fn of_two_copies_the_newer_one_comes_back() {
 fn a_newer_copy_than_the_cluster_has_is_told() {
     let (mut state, mut newer) = (fresh(), finds());
     let first = plan(&state, &[(A, finds())].into(), false);
-    carry_out(&mut state, &first).unwrap();
+    execute(&mut state, &first).unwrap();
     newer.volumes.iter_mut().for_each(|find| find.epoch = Epoch(2));
     let plan = plan(&state, &[(A, finds()), (B, newer)].into(), false);
     assert!(plan.volumes.is_empty(), "{plan:?}");
@@ -173,7 +173,7 @@ fn what_is_missing_is_named_and_holds_up_nothing_else() {
     let missing = ["dmz", "lan"].map(|name| format!("Network \"{name}\" in project \"default\""));
     assert_eq!(plan.missing, BTreeSet::from(missing));
     assert_eq!(plan.volumes.len(), 2, "both are shown");
-    assert_eq!(carry_out(&mut state, &plan), None);
+    assert_eq!(execute(&mut state, &plan), None);
     assert!(state.volumes.contains_key(&data()));
 }
 
@@ -184,7 +184,7 @@ fn the_root_disk_stays_where_it_was_found() {
     apply(&mut state, &testing::set_default_profile(testing::root_disk("q")));
     let plan = plan(&state, &[(A, finds())].into(), false);
     assert!(plan.notes.iter().any(|note| note.contains("profile default")), "{:?}", plan.notes);
-    let back = carry_out(&mut state, &plan).unwrap();
+    let back = execute(&mut state, &plan).unwrap();
     assert_eq!(state.root_pool(&back.project, &back.spec), Some(PoolName::new("p").unwrap()));
 }
 
@@ -201,5 +201,5 @@ fn records_are_checked_like_requests() {
     assert!(plan.notes.iter().any(|note| note.contains("limits.cpu")), "{:?}", plan.notes);
     let missing: Vec<&str> = plan.missing.iter().map(String::as_str).collect();
     assert_eq!(missing, ["Project \"gone\"", "Storage volume \"data\" in project \"default\""]);
-    assert_eq!((carry_out(&mut state, &plan), state.volumes.len()), (None, 0));
+    assert_eq!((execute(&mut state, &plan), state.volumes.len()), (None, 0));
 }

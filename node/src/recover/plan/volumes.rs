@@ -12,14 +12,14 @@ use serde::Serialize;
 use super::{Chosen, Planner, Step, what};
 
 /// Snapshots that come with a command may take this many bytes as JSON. The log accepts commands of 1 MiB.
-const ROOM: usize = 600 << 10;
+const MAX_JSON: usize = 600 << 10;
 
 impl Planner {
     pub(super) fn volume(&mut self, chosen: Chosen<'_>, volume: &Volume, snapshots: &[VolumeSnapshot]) {
         let what = what(&chosen.record.of);
         let fresh = Volume {
             pool: chosen.find.pool.clone(),
-            home: chosen.node,
+            owner: chosen.node,
             epoch: chosen.find.epoch,
             origin: volume::Origin::Recovered,
             config: self.valid(&what, keys::volume::TABLE, &volume.config),
@@ -95,11 +95,11 @@ impl Planner {
 
 /// Splits snapshots, ordered by age, into the oldest, which do not fit in a command, and the rest.
 fn fitting<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
-    let mut room = ROOM;
+    let mut space = MAX_JSON;
     let fits = |snapshot: &&T| {
-        let size = serde_json::to_vec(snapshot).map_or(ROOM, |text| text.len());
-        room = room.saturating_sub(size);
-        room > 0
+        let size = serde_json::to_vec(snapshot).map_or(MAX_JSON, |text| text.len());
+        space = space.saturating_sub(size);
+        space > 0
     };
     let count = snapshots.iter().rev().take_while(fits).count();
     let coming = snapshots.split_off(snapshots.len() - count);

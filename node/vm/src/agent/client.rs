@@ -7,12 +7,12 @@
 //! ```
 //! Each call opens its own connection. TLS sessions are resumed, so keeping connections open would save little.
 
-use super::keys::NAME;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use basalt_runtime::{BoxError, spawn, spawn_blocking};
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::{Method, Request, StatusCode};
@@ -33,10 +33,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 
-use basalt_runtime::{BoxError, spawn, spawn_blocking};
-
 use super::error::Error;
-use super::keys::{Identity, Keys};
+use super::keys::{Identity, Keys, NAME};
 use super::port::{PORT, connect_through_program, connect_through_socket};
 
 /// Time limit for connecting, including the TLS handshake. After that the agent counts as absent.

@@ -188,7 +188,7 @@ impl Device for Vsock {
         }
         self.send_waiting(queues)?;
         // No data before the answer that opens its connection.
-        let has_room = self.waiting.is_empty() && self.send_data(queues)?;
+        let has_space = self.waiting.is_empty() && self.send_data(queues)?;
         let waiting = &mut self.waiting;
         self.connections.retain(|ports, connection| {
             connection.advance(|operation, flags| waiting.push_back((*ports, operation, flags)))
@@ -196,7 +196,7 @@ impl Device for Vsock {
         self.send_waiting(queues)?;
 
         let clients = self.clients.iter().map(|(client, _)| client.as_raw_fd()).chain([self.listener.as_raw_fd()]);
-        let connections = self.connections.values().filter_map(|connection| connection.waits_for(has_room));
+        let connections = self.connections.values().filter_map(|connection| connection.waits_for(has_space));
         Ok(Wait { files: clients.map(|file| (file, POLLIN)).chain(connections).collect(), ..Wait::default() })
     }
 

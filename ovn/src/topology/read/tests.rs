@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use basalt_model::acl::{Acl, Action, Rule, RuleState};
 use basalt_model::instance::{Instance, Live, LiveStage, Move, MovePlan, Placement};
-use basalt_model::network::{NicAddress, peer::Peer};
+use basalt_model::network::NicAddress;
+use basalt_model::network::peer::Peer;
 use basalt_model::project::Project;
 use basalt_model::testing::{self, map};
 use basalt_model::{

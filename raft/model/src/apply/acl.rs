@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 
 use super::{Outcome, exists, expect_generation, invalid, not_found};
 use crate::acl::{Acl, Direction, Rule, Subject, terms};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, Held, Section};
 use crate::command::{AclCommand, Expect};
-use crate::keys;
 use crate::level::LEVEL_9;
 use crate::network::check::BEYOND;
-use crate::{AclKey, ClusterState, Generation, ProjectName, Rejected};
+use crate::{AclKey, ClusterState, Generation, ProjectName, Rejected, keys};
 
 impl Change for AclCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -42,10 +41,6 @@ impl Change for AclCommand {
 
     fn feature_level(&self) -> u32 {
         2
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {

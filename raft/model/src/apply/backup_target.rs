@@ -3,7 +3,7 @@
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
 use crate::backup_target::{self, BackupTarget, Run, Series, WHAT};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
 use crate::level::LEVEL_9;
@@ -41,10 +41,6 @@ impl Change for BackupTargetCommand {
         LEVEL_9
     }
 
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
-    }
-
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
         Vec::new()
     }
@@ -70,15 +66,15 @@ impl Change for BackupTargetCommand {
 fn put(state: &mut ClusterState, backup_target: &BackupTarget, expect: Expect) -> Outcome {
     let found = state.backup_targets.get(&backup_target.name);
     let generation = next_generation(WHAT, &backup_target.name, found.map(|found| found.generation), expect)?;
-    let may_move = |found: &BackupTarget| state.feature_level >= LEVEL_9 && found.has_lost_home(state);
-    let is_new_home = found.is_none_or(|found| found.home != backup_target.home);
+    let may_move = |found: &BackupTarget| state.feature_level >= LEVEL_9 && found.has_lost_owner(state);
+    let is_target = found.is_none_or(|found| found.owner != backup_target.owner);
     if let Some(found) = found
-        && (found.kind != backup_target.kind || (is_new_home && !may_move(found)))
+        && (found.kind != backup_target.kind || (is_target && !may_move(found)))
     {
         return Err(invalid("driver", "a backup target stays where it is: create another one"));
     }
-    if let Some(home) = backup_target.home.filter(|home| is_new_home && !state.members.contains_key(home)) {
-        return Err(not_found("member", home));
+    if let Some(owner) = backup_target.owner.filter(|owner| is_target && !state.members.contains_key(owner)) {
+        return Err(not_found("member", owner));
     }
     backup_target::check(backup_target, state.feature_level)
         .map_err(|wrong| invalid(&format!("config.{}", wrong.key), wrong.why))?;

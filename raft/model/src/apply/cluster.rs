@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Outcome, expect_generation, invalid, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::{ClusterCommand, Init};
 use crate::network::NetworkKind;
 use crate::network::check::NORTHBOUND;
@@ -53,10 +53,6 @@ impl Change for ClusterCommand {
             ClusterCommand::SetApiCertificate { .. } => 2,
             ClusterCommand::Init(_) | ClusterCommand::SetConfig { .. } | ClusterCommand::RaiseFeatureLevel { .. } => 1,
         }
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {

@@ -6,7 +6,7 @@ use super::evacuation_mark::remark;
 use super::lookup::{add_tombstone, alive, find, open_member, owned};
 use super::relocate::{arrive, under_way, volumes_are_there};
 use super::{Outcome, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
 use crate::failover::Round;
@@ -39,10 +39,6 @@ impl Change for FailoverCommand {
 
     fn feature_level(&self) -> u32 {
         LEVEL_9
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
@@ -86,8 +82,8 @@ fn take_over(state: &mut ClusterState, (id, epoch): (InstanceId, Epoch), to: Nod
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
     let found = alive(state, id)?;
-    let home = found.placement.home().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
-    let from = home.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
+    let owner = found.placement.owner().filter(|(_, present)| *present == epoch).map(|(node, _)| node);
+    let from = owner.ok_or_else(|| Rejected::Stale(format!("instance {} has another home", found.name)))?;
     if !(found.is_guarded() || state.is_fenced(from)) {
         return Err(Rejected::Busy(format!("instance {} may still run", found.name)));
     }

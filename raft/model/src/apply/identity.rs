@@ -1,7 +1,7 @@
 //! Certificates and tokens.
 
 use super::{Outcome, exists, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::IdentityCommand;
 use crate::identity::{Certificate, Grant, Token};
 use crate::level::LEVEL_9;
@@ -83,10 +83,6 @@ impl Change for IdentityCommand {
         }
     }
 
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
-    }
-
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
         Vec::new()
     }
@@ -130,10 +126,9 @@ pub(super) fn redeemable<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Command;
     use crate::command::ClusterCommand;
     use crate::identity::CertificateKind;
-    use crate::testing;
+    use crate::{Command, testing};
 
     #[test]
     fn a_replaced_certificate_keeps_its_rights() {

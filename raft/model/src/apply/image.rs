@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Outcome, exists, invalid, not_found};
-use crate::change::{Change, Held, Scope, Section};
+use crate::change::{Change, Held, Section};
 use crate::command::ImageCommand;
 use crate::image::{Alias, Edit, Image, own};
 use crate::instance::{Instance, Origin};
@@ -83,10 +83,6 @@ impl Change for ImageCommand {
             ImageCommand::AddHolder { .. } | ImageCommand::DropHolder { .. } => 1,
             ImageCommand::Edit { .. } | ImageCommand::Expire { .. } => 2,
         }
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(state: &ClusterState, project: &ProjectName) -> Vec<Held<Self>> {

@@ -9,8 +9,8 @@ use crate::{ClusterState, InstanceId, NodeId};
 /// terminated it.
 pub(super) fn leave(state: &mut ClusterState, id: InstanceId) {
     let deleted = state.instances.get(&id).filter(|instance| instance.run.intent == Intent::Deleted);
-    let home = deleted.and_then(|instance| Some((instance, instance.placement.home()?.0)));
-    let Some((instance, node)) = home.filter(|(_, node)| state.is_fenced(*node)) else { return };
+    let owner = deleted.and_then(|instance| Some((instance, instance.placement.owner()?.0)));
+    let Some((instance, node)) = owner.filter(|(_, node)| state.is_fenced(*node)) else { return };
     let pool = state.root_pool(&instance.project, &instance.spec);
     remove(state, id);
     if let Some(pool) = pool {

@@ -1,13 +1,10 @@
 //! Finds the records that commands refer to, and remembers those that were removed.
 
-use super::Outcome;
-use super::not_found;
-use crate::NodeId;
-use crate::VolumeId;
+use super::{Outcome, not_found};
 use crate::instance::{Instance, InstanceMut, Intent, Placement};
 use crate::member::Duty;
 use crate::volume::{Stage, Volume};
-use crate::{ClusterState, Epoch, InstanceId, Rejected, Table};
+use crate::{ClusterState, Epoch, InstanceId, NodeId, Rejected, Table, VolumeId};
 
 /// How many deleted instances are remembered. A creation in progress takes seconds; this many deletions take far
 /// longer.
@@ -20,7 +17,7 @@ pub(super) fn find(state: &mut ClusterState, id: InstanceId) -> Result<InstanceM
 /// Returns the instance, if `epoch` is still its current one.
 pub(super) fn owned(state: &mut ClusterState, id: InstanceId, epoch: Epoch) -> Result<InstanceMut<'_>, Rejected> {
     let instance = find(state, id)?;
-    match instance.placement.home() {
+    match instance.placement.owner() {
         Some((_, present)) if present == epoch => Ok(instance),
         Some((_, present)) => Err(Rejected::Stale(format!("instance {id} is at epoch {present}, not {epoch}"))),
         None => Err(Rejected::Stale(format!("instance {id} has no home"))),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Outcome, exists, not_found, removal};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::MemberCommand;
 use crate::identity::Grant;
 use crate::instance::Intent;
@@ -84,10 +84,6 @@ impl Change for MemberCommand {
             | MemberCommand::RenameGroup { .. }
             | MemberCommand::RemoveGroup(_) => 1,
         }
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {
@@ -183,7 +179,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
             first.name
         )));
     }
-    let volumes: Vec<_> = state.volumes.values().filter(|volume| volume.home == id).cloned().collect();
+    let volumes: Vec<_> = state.volumes.values().filter(|volume| volume.owner == id).cloned().collect();
     if let (false, Some(first)) = (force, volumes.first()) {
         return Err(Rejected::Busy(format!(
             "the member still holds {} storage volume(s), among them {}: move or delete them, or use force to forget them",

@@ -1,7 +1,7 @@
 //! Storage pools.
 
 use super::{Outcome, exists, expect_generation, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::PoolCommand;
 use crate::pool::Pool;
 use crate::{ClusterState, Generation, PoolName, ProjectName, Rejected};
@@ -69,10 +69,6 @@ impl Change for PoolCommand {
             | PoolCommand::Status { .. }
             | PoolCommand::Remove(_) => 1,
         }
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {

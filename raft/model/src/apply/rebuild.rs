@@ -1,9 +1,9 @@
 //! Rebuilds of a root file system in place: from an image, empty, or as a copy of another instance.
 //!
 //! ```text
-//!   epoch 3, made --Rebuild--> epoch 4 on the same member, not made --home: make it beside epoch 3's, exchange--> made
+//!   epoch 3, made --Rebuild--> epoch 4 on the same member, not made -owner: make it beside epoch 3's, exchange--> made
 //!                                        |
-//!                                        +--home: AbortRebuild--> made, with the volume and the snapshots of epoch 3
+//!                                        +-owner: AbortRebuild--> made, with the volume and the snapshots of epoch 3
 //! ```
 //! The new epoch makes a rebuild safe to retry: a complete volume under the new epoch is the requested one, and a
 //! volume of an earlier epoch is the one to replace. If the owner cannot determine which of them it has, the instance

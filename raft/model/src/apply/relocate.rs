@@ -41,7 +41,7 @@ pub(super) fn begin(
     }
     fits(state, &found, plan)?;
     let carried =
-        if to == Some(node) { Vec::new() } else { state.volumes_to_carry(&found, (&plan.project, &plan.spec)) };
+        if to == Some(node) { Vec::new() } else { state.volumes_to_move(&found, (&plan.project, &plan.spec)) };
     match to {
         Some(to) => volumes_are_there(state, &found, (plan, &carried), to)?,
         None => attached_move::check(state, &found, &carried, None)?,
@@ -175,7 +175,7 @@ pub(super) fn assign(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if on_its_way.live.is_some() && node == on_its_way.from {
         return abort(state, id, target_epoch, "it is on that member already");
     }
-    let carried = if node == on_its_way.from { Vec::new() } else { state.carried_by(id) };
+    let carried = if node == on_its_way.from { Vec::new() } else { state.volumes_moving_with(id) };
     volumes_are_there(state, &found, (&on_its_way.plan, &carried), node)?;
     on_its_way.to = Some(node);
     find(state, id)?.placement = Placement::Moving(Box::new(on_its_way));
@@ -235,7 +235,7 @@ pub(super) fn arrive(state: &mut ClusterState, id: InstanceId, target_epoch: Epo
     if on_its_way.stage().is_some_and(|stage| !stage.is_last()) {
         return Err(Rejected::Stale(format!("instance {} still runs at its source", found.name)));
     }
-    let carried: Vec<Volume> = state.carried_by(id).into_iter().cloned().collect();
+    let carried: Vec<Volume> = state.volumes_moving_with(id).into_iter().cloned().collect();
     let carried: Vec<&Volume> = carried.iter().collect();
     let verdict = volumes_are_there(state, &found, (&on_its_way.plan, &carried), node);
     if let Err(why) = verdict.and_then(|()| become_planned(state, &found, &on_its_way.plan)) {

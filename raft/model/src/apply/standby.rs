@@ -12,8 +12,8 @@ pub(super) fn set(state: &mut ClusterState, id: InstanceId, nodes: &BTreeSet<Nod
     if let Some(stranger) = nodes.iter().find(|node| !state.members.contains_key(*node)) {
         return Err(not_found("member", stranger));
     }
-    match found.placement.home() {
-        Some((home, _)) if !nodes.contains(&home) => {}
+    match found.placement.owner() {
+        Some((owner, _)) if !nodes.contains(&owner) => {}
         Some(_) | None => return Err(Rejected::Stale(format!("instance {} has another home", found.name))),
     }
     if nodes.is_empty() {
@@ -42,8 +42,8 @@ pub(super) fn end_all(state: &mut ClusterState, node: NodeId) {
 
 pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
     for (id, nodes) in state.standbys.iter() {
-        let home = state.instances.get(id).and_then(|instance| instance.placement.home());
-        let is_apart = home.is_some_and(|(home, _)| !nodes.contains(&home));
+        let owner = state.instances.get(id).and_then(|instance| instance.placement.owner());
+        let is_apart = owner.is_some_and(|(owner, _)| !nodes.contains(&owner));
         if !is_apart || nodes.is_empty() || !nodes.iter().all(|node| state.members.contains_key(node)) {
             broken.push(format!("members {nodes:?} keep copies of instance {id}, and cannot"));
         }

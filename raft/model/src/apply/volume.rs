@@ -93,7 +93,7 @@ impl Change for VolumeCommand {
             if state.volume_tombstones.contains_key(id) {
                 broken.push(format!("storage volume {name} is said to be gone"));
             }
-            if !state.pools.contains_key(&volume.pool) || !state.members.contains_key(&volume.home) {
+            if !state.pools.contains_key(&volume.pool) || !state.members.contains_key(&volume.owner) {
                 broken.push(format!("storage volume {name} is in a pool or on a member that does not exist"));
             }
             let has_project = state.projects.contains_key(&volume.project);
@@ -109,7 +109,7 @@ impl Change for VolumeCommand {
 
 /// Key of a volume in the index of names.
 fn key(volume: &Volume) -> (PoolName, ProjectName, VolumeName, NodeId) {
-    (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home)
+    (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner)
 }
 
 fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut Volume, Rejected> {
@@ -119,7 +119,7 @@ fn find(state: &mut ClusterState, id: VolumeId) -> Result<&mut Volume, Rejected>
 fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot]) -> Outcome {
     if let Some(same) = state.volumes.get(&volume.id) {
         // The proposer retries because the first reply was lost. Only what never changes shows that it is the same.
-        return if (same.home, same.created_at) == (volume.home, volume.created_at) {
+        return if (same.owner, same.created_at) == (volume.owner, volume.created_at) {
             Ok(())
         } else {
             Err(exists("storage volume id", volume.id))
@@ -139,8 +139,8 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
     if !state.pools.contains_key(&volume.pool) {
         return Err(not_found("storage pool", &volume.pool));
     }
-    if !state.members.contains_key(&volume.home) {
-        return Err(not_found("member", volume.home));
+    if !state.members.contains_key(&volume.owner) {
+        return Err(not_found("member", volume.owner));
     }
     free_name(state, volume)?;
     check_config(state, &volume.config)?;
@@ -167,7 +167,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
 }
 
 fn free_name(state: &ClusterState, volume: &Volume) -> Outcome {
-    if state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.home, volume) {
+    if state.volume_names.contains_key(&key(volume)) || state.has_namesake(volume.owner, volume) {
         Err(exists("storage volume", &volume.name))
     } else {
         Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Outcome, exists, invalid, not_found};
-use crate::change::{Change, Held, Scope};
+use crate::change::{Change, Held};
 use crate::command::WarningCommand;
 use crate::warning::{Cause, Status, Warning};
 use crate::{ClusterState, ProjectName, Rejected, Timestamp, WarningId};
@@ -40,10 +40,6 @@ impl Change for WarningCommand {
             WarningCommand::Raise { cause, .. } => cause.kind.since(),
             WarningCommand::Resolve { .. } | WarningCommand::SetStatus { .. } | WarningCommand::Remove(_) => 2,
         }
-    }
-
-    fn scope(&self, _: &ClusterState) -> Scope {
-        Scope::Nothing
     }
 
     fn held(_: &ClusterState, _: &ProjectName) -> Vec<Held<Self>> {

@@ -15,7 +15,7 @@ use crate::{ClusterState, InstanceId, NetworkKey};
 /// Maximum number of addresses that one command assigns.
 const BATCH: usize = 256;
 /// Maximum number of addresses to try on an uplink.
-const LOOK: usize = 1 << 16;
+const MAX_TRIES: usize = 1 << 16;
 
 /// Returns the commands that give every router and every interface its missing addresses; empty if no missing address
 /// is available.
@@ -126,7 +126,7 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
                 .ranges(&bridge::IPV4_OVN_RANGES)
                 .into_iter()
                 .flat_map(|(a, b)| u32::from(a)..=u32::from(b))
-                .take(LOOK);
+                .take(MAX_TRIES);
             let fits = |ip: &Ipv4Addr| subnet::router4(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv4 = all.map(Ipv4Addr::from).find(fits);
         }
@@ -135,7 +135,7 @@ fn routers(state: &ClusterState) -> Vec<NetworkCommand> {
             let own = uplink.subnet6().and_then(|net| eui64(net, router_mac(state.cluster_id, network.number)));
             let own = own.filter(|_| ranges.is_empty());
             let all =
-                ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(LOOK).map(Ipv6Addr::from);
+                ranges.into_iter().flat_map(|(a, b)| u128::from(a)..=u128::from(b)).take(MAX_TRIES).map(Ipv6Addr::from);
             let fits = |ip: &Ipv6Addr| subnet::router6(uplink, *ip).is_ok() && free((*ip).into(), &given);
             chosen.ipv6 = own.into_iter().chain(all).find(fits);
         }

@@ -38,7 +38,7 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
             continue;
         }
         let entity = format!("/1.0/instances/{}", instance.name);
-        let node = instance.placement.home().map(|(node, _)| node);
+        let node = instance.placement.owner().map(|(node, _)| node);
         let project = Some(instance.project.clone());
         found.insert(Cause { kind: Kind::InstanceFailure, project, entity, node }, why.join("; "));
     }
@@ -57,9 +57,9 @@ pub fn causes(state: &ClusterState, voters: &[NodeId], at: Timestamp) -> BTreeMa
 fn lost_disks(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
     let kept = state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.holds_name());
     for volume in kept {
-        let Some(member) = state.members.get(&volume.home) else { continue };
+        let Some(member) = state.members.get(&volume.owner) else { continue };
         let (project, entity) = (Some(volume.project.clone()), format!("/1.0/{COLLECTION}/{}", volume.path()));
-        let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.home) };
+        let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
         let (name, pool, member) = (&volume.name, &volume.pool, &member.name);
         let message = format!(
             "Storage volume {name} has the disk that an instance had on {member} before another member took over: look for \

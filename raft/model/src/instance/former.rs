@@ -21,7 +21,7 @@ pub struct FormerRoot {
 impl Instance {
     /// Whether a new root file system replaces the one left by an earlier epoch.
     pub fn replaces_root(&self) -> bool {
-        self.pending.rebuild.is_some() && self.pending.rebuild == self.placement.home().map(|(_, epoch)| epoch)
+        self.pending.rebuild.is_some() && self.pending.rebuild == self.placement.owner().map(|(_, epoch)| epoch)
     }
 
     /// Whether the new root file system is being made. What is written to the old one now gets lost.

@@ -36,7 +36,7 @@ struct Index {
 /// Index entries of one instance.
 #[derive(Debug, PartialEq, Eq)]
 struct Entries {
-    home: Option<NodeId>,
+    owner: Option<NodeId>,
     target: Option<NodeId>,
     unsettled: bool,
     addresses: Vec<Address>,
@@ -44,15 +44,15 @@ struct Entries {
 
 impl Entries {
     fn of(instance: &Instance) -> Self {
-        let home = instance.placement.home().map(|(node, _)| node);
-        let target = instance.placement.moving().and_then(|m| m.to).filter(|to| Some(*to) != home);
-        let at_home = matches!(instance.placement, Placement::On { .. });
-        let unsettled = !at_home || instance.pending.evacuation.is_some();
-        Entries { home, target, unsettled, addresses: in_spec(&instance.spec) }
+        let owner = instance.placement.owner().map(|(node, _)| node);
+        let target = instance.placement.moving().and_then(|m| m.to).filter(|to| Some(*to) != owner);
+        let at_owner = matches!(instance.placement, Placement::On { .. });
+        let unsettled = !at_owner || instance.pending.evacuation.is_some();
+        Entries { owner, target, unsettled, addresses: in_spec(&instance.spec) }
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> + use<> {
-        self.home.into_iter().chain(self.target)
+        self.owner.into_iter().chain(self.target)
     }
 }
 

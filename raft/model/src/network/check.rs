@@ -196,7 +196,7 @@ fn check_logical(state: &ClusterState, network: &Network) -> Outcome {
         };
     };
     let Some(uplink) = state.networks.get(&id) else { return Err(not_found("uplink network", id.name)) };
-    has_room(state, network, uplink)
+    has_space(state, network, uplink)
 }
 
 /// Checks that the zones named by the network exist, and that no two forward zones belong to the same project. Networks
@@ -267,7 +267,7 @@ fn peering(state: &ClusterState, network: &Network, peer: &Peer) -> Outcome {
 }
 
 /// Checks whether the uplink has an address left for the network's router.
-fn has_room(state: &ClusterState, network: &Network, uplink: &Network) -> Outcome {
+fn has_space(state: &ClusterState, network: &Network, uplink: &Network) -> Outcome {
     let name = &uplink.name;
     if uplink.kind == NetworkKind::Ovn {
         return Err(invalid("network", format!("{name} is of type ovn: an uplink is of type physical or bridge")));
@@ -280,10 +280,10 @@ fn has_room(state: &ClusterState, network: &Network, uplink: &Network) -> Outcom
         if ranges.is_empty() {
             return Err(invalid("network", format!("{name} has no ipv4.ovn.ranges to take the router's address from")));
         }
-        let room: u64 = ranges.iter().map(|(a, b)| u64::from(u32::from(*b) - u32::from(*a)) + 1).sum();
+        let space: u64 = ranges.iter().map(|(a, b)| u64::from(u32::from(*b) - u32::from(*a)) + 1).sum();
         let id = uplink.id();
         let others = state.networks.values().filter(|n| !n.is(network) && n.uplink().as_ref() == Some(&id));
-        if others.count() as u64 >= room {
+        if others.count() as u64 >= space {
             return Err(invalid("network", format!("all addresses in ipv4.ovn.ranges of {name} are taken")));
         }
     }

@@ -61,10 +61,9 @@ fn reached(state: &ClusterState, project: &ProjectName, nic: &Nic, ipv4: bool) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::NetworkName;
-    use crate::device;
     use crate::network::Network;
     use crate::testing::map;
+    use crate::{NetworkName, device};
 
     #[test]
     fn proxies_lead_to_fixed_addresses_that_the_member_reaches() {

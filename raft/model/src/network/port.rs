@@ -46,7 +46,7 @@ pub fn all(state: &ClusterState) -> Vec<Port<'_>> {
     if !state.networks.values().any(|n| n.kind == NetworkKind::Ovn) {
         return ports;
     }
-    let placed = |i: &&Instance| i.placement.home().is_some() && i.run.intent != Intent::Deleted;
+    let placed = |i: &&Instance| i.placement.owner().is_some() && i.run.intent != Intent::Deleted;
     for instance in state.instances.values().filter(placed) {
         let shared = known.entry((&instance.project, &instance.spec.profiles)).or_insert_with(|| {
             let spec = crate::instance::Spec { devices: Devices::new(), ..instance.spec.clone() };

@@ -12,11 +12,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use entry::{Data, Entry};
-
 use super::Network;
 use crate::keys::{self, InvalidKey, Key, bridge};
 use crate::{ClusterState, Generation, ProjectName, RecordName, ZoneName};
+use entry::{Data, Entry};
 
 /// Project key that enables a project's own zones.
 pub const FEATURE: Key<bool> = keys::project::FEATURES_NETWORKS_ZONES;

@@ -11,15 +11,15 @@ use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProjectName, Volu
 impl ClusterState {
     /// Returns the volumes that would move along with an instance to another member, given its project and spec there:
     /// those that are attached now and stay attached.
-    pub fn volumes_to_carry(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
-        let Some((home, _)) = instance.placement.home() else { return Vec::new() };
+    pub fn volumes_to_move(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Vec<&Volume> {
+        let Some((owner, _)) = instance.placement.owner() else { return Vec::new() };
         // Most clusters have none, and the scheduler asks for every instance.
         if self.volumes.is_empty() {
             return Vec::new();
         }
         let volumes = |project: &ProjectName, spec: &Spec| -> Vec<&Volume> {
             let disks = self.volume_disks(project, spec);
-            disks.iter().filter_map(|(_, disk)| self.volume_on(home, project, disk)).collect()
+            disks.iter().filter_map(|(_, disk)| self.volume_on(owner, project, disk)).collect()
         };
         let (mut kept, had) = (volumes(project, spec), volumes(&instance.project, &instance.spec));
         kept.retain(|volume| had.iter().any(|held| held.id == volume.id));
@@ -30,7 +30,7 @@ impl ClusterState {
     }
 
     /// Says why an instance cannot take these volumes to the member `to`, or to any if that is `None`.
-    pub fn cannot_carry(&self, instance: &Instance, volumes: &[&Volume], to: Option<NodeId>) -> Option<String> {
+    pub fn cannot_move(&self, instance: &Instance, volumes: &[&Volume], to: Option<NodeId>) -> Option<String> {
         volumes.iter().find_map(|volume| {
             let name = &volume.name;
             if let Some(other) = self.instances_with(volume).find(|user| user.id != instance.id) {
@@ -53,7 +53,7 @@ impl ClusterState {
     }
 
     /// Returns the instance that is taking a volume to another member.
-    pub fn carrier(&self, id: VolumeId) -> Option<&Instance> {
+    pub fn moving_with(&self, id: VolumeId) -> Option<&Instance> {
         let (instance, epoch) = self.volume_moves.get(&id)?;
         let instance = self.instances.get(instance)?;
         let moving = instance.placement.moving()?;
@@ -61,14 +61,14 @@ impl ClusterState {
     }
 
     /// Returns the volumes that an instance is taking to another member.
-    pub fn carried_by(&self, id: InstanceId) -> Vec<&Volume> {
-        let is_carried = |volume: &&VolumeId| self.carrier(**volume).is_some_and(|carrier| carrier.id == id);
+    pub fn volumes_moving_with(&self, id: InstanceId) -> Vec<&Volume> {
+        let is_carried = |volume: &&VolumeId| self.moving_with(**volume).is_some_and(|mover| mover.id == id);
         self.volume_moves.keys().filter(is_carried).filter_map(|volume| self.volumes.get(volume)).collect()
     }
 
     /// Whether a volume is placed on a member, or in transit to it.
     pub fn volume_concerns(&self, node: NodeId, id: VolumeId) -> bool {
-        self.volumes.get(&id).is_some_and(|volume| volume.home == node) || self.is_arriving(node, id)
+        self.volumes.get(&id).is_some_and(|volume| volume.owner == node) || self.is_arriving(node, id)
     }
 
     /// Like [`ClusterState::volume_on`], but also finds a volume in transit to the member.
@@ -79,15 +79,15 @@ impl ClusterState {
 
     /// Says why nobody but a guest may change a volume now.
     pub fn volume_fixed(&self, volume: &Volume) -> Option<&'static str> {
-        self.volume_busy(volume).or_else(|| self.carrier(volume.id).map(|_| "is being moved with its instance"))
+        self.volume_busy(volume).or_else(|| self.moving_with(volume.id).map(|_| "is being moved with its instance"))
     }
 
     /// Says why a running virtual machine cannot keep its memory in a move that gives it this project and spec.
     pub fn volume_that_stops(&self, instance: &Instance, (project, spec): (&ProjectName, &Spec)) -> Option<String> {
-        let (home, _) = instance.placement.home().filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
-        let (carried, planned) = (self.volumes_to_carry(instance, (project, spec)), self.volume_disks(project, spec));
+        let (owner, _) = instance.placement.owner().filter(|_| instance.spec.kind == Kind::VirtualMachine)?;
+        let (carried, planned) = (self.volumes_to_move(instance, (project, spec)), self.volume_disks(project, spec));
         self.volume_disks(&instance.project, &instance.spec).iter().find_map(|device| {
-            let volume = self.volume_on(home, &instance.project, &device.1)?;
+            let volume = self.volume_on(owner, &instance.project, &device.1)?;
             let name = &volume.name;
             if volume.content == Content::Files {
                 return Some(format!("storage volume {name} holds files, which a running machine cannot take along"));
@@ -103,7 +103,7 @@ impl ClusterState {
     }
 
     fn is_arriving(&self, node: NodeId, id: VolumeId) -> bool {
-        self.carrier(id).is_some_and(|carrier| carrier.placement.moving_to(node).is_some())
+        self.moving_with(id).is_some_and(|mover| mover.placement.moving_to(node).is_some())
     }
 
     fn arriving(&self, node: NodeId, named: (&PoolName, &ProjectName, &VolumeName)) -> Option<&Volume> {

@@ -29,7 +29,7 @@ fn has_volume(devices: &Devices, volume: &Volume) -> bool {
 
 /// Whether the instance is on the member of the volume, or may get there.
 fn reaches(instance: &Instance, volume: &Volume) -> bool {
-    matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.home)
+    matches!(instance.placement, Placement::Unplaced { .. }) || instance.placement.concerns(volume.owner)
 }
 
 impl ClusterState {

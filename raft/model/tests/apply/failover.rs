@@ -25,8 +25,8 @@ pub(crate) fn any_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, now: 
         }
         kind if kind % KINDS == 11 => {
             let made = state.instances.values().filter(|i| i.made()).nth(usize::from(a % 2));
-            let home = made.and_then(|i| i.placement.home()).map(|(home, _)| home);
-            let others = state.members.keys().copied().filter(|member| Some(*member) != home);
+            let owner = made.and_then(|i| i.placement.owner()).map(|(owner, _)| owner);
+            let others = state.members.keys().copied().filter(|member| Some(*member) != owner);
             let nodes: BTreeSet<NodeId> = others.skip(usize::from(b % 2)).take(usize::from(c % 3)).collect();
             Command::Instance(InstanceCommand::SetStandbys { id: made.map_or(instance_id(state, a), |i| i.id), nodes })
         }
@@ -38,8 +38,8 @@ pub(crate) fn any_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, now: 
 fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) -> FailoverCommand {
     let kept = state.instances.values().filter(|i| state.standbys.contains_key(&i.id)).nth(usize::from(a % 2));
     let id = kept.map_or(instance_id(state, a), |i| i.id);
-    let home = kept.and_then(|i| i.placement.home());
-    let epoch = if e % 8 == 0 { Epoch(u64::from(d % 4)) } else { home.map_or(Epoch(0), |(_, epoch)| epoch) };
+    let owner = kept.and_then(|i| i.placement.owner());
+    let epoch = if e % 8 == 0 { Epoch(u64::from(d % 4)) } else { owner.map_or(Epoch(0), |(_, epoch)| epoch) };
     let any_round = Round { term: u64::from(c % 3), number: u64::from(d % 3) };
     let round = if e % 16 == 1 { any_round } else { state.failover.round };
     match kind % KINDS {
@@ -48,7 +48,7 @@ fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timesta
             lease_ms: u64::from(c) * 100,
         },
         1 | 2 => FailoverCommand::Guard { id, epoch, on: b % 4 != 0 },
-        3 => FailoverCommand::Fence { node: home.map_or(node(b), |(home, _)| home), at },
+        3 => FailoverCommand::Fence { node: owner.map_or(node(b), |(owner, _)| owner), at },
         4..=6 => {
             let keeper = state.standbys_of(id).nth(usize::from(b % 2));
             FailoverCommand::TakeOver { id, epoch, to: keeper.unwrap_or(node(c)), round }

@@ -36,8 +36,8 @@ impl History {
             };
             prop_assert!(new.generation >= old.generation && new.run.request >= old.run.request);
             prop_assert!(new.run.start >= old.run.start);
-            if let Some((node, epoch)) = old.placement.home() {
-                let (new_node, new_epoch) = new.placement.home().expect("a home is never lost");
+            if let Some((node, epoch)) = old.placement.owner() {
+                let (new_node, new_epoch) = new.placement.owner().expect("a home is never lost");
                 prop_assert!(new_epoch > epoch || (new_epoch, new_node) == (epoch, node), "moved under one epoch");
             }
             if old.run.intent == Intent::Deleted {
@@ -58,7 +58,7 @@ impl History {
                 prop_assert!(self.gone_volumes.insert(*id), "storage volume {id} was gone before");
                 continue;
             };
-            prop_assert_eq!((new.home, &new.pool, &new.project), (old.home, &old.pool, &old.project));
+            prop_assert_eq!((new.owner, &new.pool, &new.project), (old.owner, &old.pool, &old.project));
             prop_assert!(new.generation >= old.generation && new.job.number >= old.job.number);
             prop_assert!(old.holds_name() || !new.holds_name(), "storage volume {id} was to be deleted");
         }

@@ -1,7 +1,6 @@
 //! Commands about instances and their snapshots.
 
-use basalt_model::command::EvacuationStep;
-use basalt_model::command::{InstanceCommand, SnapshotCommand};
+use basalt_model::command::{EvacuationStep, InstanceCommand, SnapshotCommand};
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{CopyOf, Instance, Intent, LiveStage, MovePlan, Origin, Phase, Report, StopMode};
 use basalt_model::target::Target;
@@ -17,7 +16,7 @@ pub(crate) fn instance_command(state: &ClusterState, kind: u8, fields: [u8; 5], 
     let [a, b, c, d, e] = fields;
     let id = instance_id(state, a);
     let held = state.instances.get(&id);
-    let present = held.and_then(|i| i.placement.home()).map_or(Epoch(0), |(_, epoch)| epoch);
+    let present = held.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let epoch = if e % 5 == 0 { Epoch(u64::from(d % 3)) } else { present };
     let request = held.map_or(0, |i| i.run.request);
     match kind {
@@ -68,7 +67,7 @@ pub(crate) fn snapshot_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: 
     let made = state.instances.values().filter(|i| i.made() && a % 10 != 0).nth(usize::from(a % 2));
     let instance = made.map_or(instance_id(state, a), |i| i.id);
     let held = state.instances.get(&instance);
-    let present = held.and_then(|i| i.placement.home()).map_or(Epoch(0), |(_, epoch)| epoch);
+    let present = held.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let epoch = if e % 5 == 0 { Epoch(u64::from(d % 3)) } else { present };
     let name = SnapshotName::new(*pick(&["s0", "s1", "s2"], c)).unwrap();
     let there = state.snapshots_of(instance).nth(usize::from(b % 3)).map(|s| s.id);
@@ -147,7 +146,7 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
 fn abort_rebuild(state: &ClusterState, id: InstanceId, [c, e]: [u8; 2], at: Timestamp) -> InstanceCommand {
     let found = state.instances.values().find(|i| i.pending.former_root.is_some()).or(state.instances.get(&id));
     let (id, request) = found.map_or((id, 0), |i| (i.id, i.run.request));
-    let epoch = found.and_then(|i| i.placement.home()).map_or(Epoch(0), |(_, epoch)| epoch);
+    let epoch = found.and_then(|i| i.placement.owner()).map_or(Epoch(0), |(_, epoch)| epoch);
     let report = Report {
         epoch: if e % 8 == 0 { Epoch(1) } else { epoch },
         generation: Generation(1),

@@ -7,7 +7,8 @@ use basalt_model::address_set::AddressSet;
 use basalt_model::command::{AclCommand, AddressSetCommand, Allocation, Expect, NetworkCommand, ZoneCommand};
 use basalt_model::network::balance::{Backend, Balancer, BalancerPort, Forward, ForwardPort, Transport};
 use basalt_model::network::peer::Peer;
-use basalt_model::network::zone::{self, Zone, entry::Entry};
+use basalt_model::network::zone::entry::Entry;
+use basalt_model::network::zone::{self, Zone};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::{
     AclName, ClusterState, Command, Generation, InProject, NetworkKey, NetworkName, PeerName, ProjectName, RecordName,

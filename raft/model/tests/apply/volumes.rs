@@ -67,7 +67,7 @@ fn volume(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Volume {
         pool: pool(b),
         project: if e % 4 == 0 { project(e / 4) } else { ProjectName::default_project() },
         name: name(c),
-        home: NodeId(*pick(&[1, 1, 1, 2, 2, 9], b / 4)),
+        owner: NodeId(*pick(&[1, 1, 1, 2, 2, 9], b / 4)),
         epoch: Epoch(1),
         content: *pick(&[Content::Files, Content::Files, Content::Block, Content::Iso], d),
         origin: match d % 8 {
@@ -121,10 +121,10 @@ fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp
             let Some((source, copy, snapshots)) = copy(state, to, [b, c, d], at) else {
                 return VolumeCommand::Create { volume: Box::new(new), snapshots: Vec::new() };
             };
-            let (content, project, home) =
-                (source.content, source.project, if e % 4 == 0 { new.home } else { source.home });
+            let (content, project, owner) =
+                (source.content, source.project, if e % 4 == 0 { new.owner } else { source.owner });
             let origin = Origin::Copy(Box::new(copy));
-            VolumeCommand::Create { volume: Box::new(Volume { content, project, home, origin, ..new }), snapshots }
+            VolumeCommand::Create { volume: Box::new(Volume { content, project, owner, origin, ..new }), snapshots }
         }
         3 => VolumeCommand::Rename { id, name: name(c) },
         4 => VolumeCommand::Update { id, expect: expect(b), description: c.to_string(), config: config(d) },

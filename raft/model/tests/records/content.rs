@@ -121,7 +121,7 @@ fn a_root_whose_rebuild_fails_comes_back_with_its_snapshots() {
     world.ok(Command::Instance(InstanceCommand::UpdateSpec { id: id("a"), expect: None, spec: Box::new(spec) }));
     world.ok(abort(2));
     let kept = world.get("a").clone();
-    assert_eq!(kept.placement.home(), Some((A, Epoch(2))), "no epoch comes twice");
+    assert_eq!(kept.placement.owner(), Some((A, Epoch(2))), "no epoch comes twice");
     assert_eq!((kept.pending.kept_root, kept.phase(), kept.made()), (Some(Epoch(1)), Some(Phase::Stopped), true));
     assert_eq!((&kept.spec.origin, kept.spec.description.as_str()), (&before.spec.origin, "changed"));
     assert_eq!(stages(&world), had);

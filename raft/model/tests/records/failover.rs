@@ -75,7 +75,7 @@ fn a_guarded_instance_goes_on_with_its_copy() {
     world.ok(take_over("a", 1, B, ROUND));
     let lost = world.get("a");
     assert_eq!(lost.placement.moving().unwrap().stage(), Some(LiveStage::Lost));
-    assert!(lost.placement.home() == Some((A, Epoch(1))) && !lost.placement.is_tended(), "until the copy is complete");
+    assert!(lost.placement.owner() == Some((A, Epoch(1))) && !lost.placement.is_tended(), "until the copy is complete");
     for command in [run(Intent::Stopped), take_over("a", 1, B, ROUND), take(1)] {
         world.busy(command, "being moved");
     }
@@ -84,7 +84,7 @@ fn a_guarded_instance_goes_on_with_its_copy() {
         world.ok(complete(2, &[]));
     }
     let moved = world.get("a");
-    assert_eq!((moved.placement.home(), &moved.target), (Some((B, Epoch(2))), &only(&world, B)));
+    assert_eq!((moved.placement.owner(), &moved.target), (Some((B, Epoch(2))), &only(&world, B)));
     assert_eq!((moved.run.intent, moved.run.start, moved.settled()), (Intent::Running, 2, false), "it has to start");
     assert!(!moved.is_guarded(), "its target has not said so");
     assert!(moved.pending.abandoned.contains(&Epoch(1)), "the first member may still have its disk");
@@ -273,11 +273,11 @@ fn a_copy_that_cannot_be_used_leaves_the_instance_where_it_was() {
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(abort(2));
     let back = world.get("a");
-    assert_eq!((back.placement.home(), back.is_guarded()), (Some((A, Epoch(1))), true));
+    assert_eq!((back.placement.owner(), back.is_guarded()), (Some((A, Epoch(1))), true));
     assert!(matches!(world.refused(complete(2, &[])), Rejected::Stale(_)));
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(3, &[]));
-    assert_eq!(world.get("a").placement.home(), Some((B, Epoch(3))));
+    assert_eq!(world.get("a").placement.owner(), Some((B, Epoch(3))));
 }
 
 #[test]
@@ -306,7 +306,7 @@ fn everything_is_taken_over_from_a_member_that_is_off() {
     world.ok(take_over("a", 1, B, ROUND));
     world.ok(complete(2, &[]));
     let moved = world.get("a");
-    assert_eq!((moved.placement.home(), moved.run.intent), (Some((B, Epoch(2))), Intent::Stopped));
+    assert_eq!((moved.placement.owner(), moved.run.intent), (Some((B, Epoch(2))), Intent::Stopped));
 }
 
 #[test]

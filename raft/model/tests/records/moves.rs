@@ -18,7 +18,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     world.snapshot(1);
     let away = world.relocate(B, world.plan());
     world.ok(away.clone());
-    assert_eq!(world.get("a").placement.home(), Some((A, Epoch(1))), "until the commit");
+    assert_eq!(world.get("a").placement.owner(), Some((A, Epoch(1))), "until the commit");
     for command in [run(Intent::Running), run(Intent::Deleted), take(2), away.clone()] {
         world.busy(command, "being moved");
     }
@@ -33,7 +33,7 @@ fn a_move_has_one_commit_and_its_aborts_leave_all_as_it_was() {
     world.ok(landed(3));
     assert!(matches!(world.refused(abort(3)), Rejected::Stale(_)));
     let moved = world.get("a");
-    assert_eq!((moved.placement.home(), moved.made(), moved.settled()), (Some((B, Epoch(3))), true, true));
+    assert_eq!((moved.placement.owner(), moved.made(), moved.settled()), (Some((B, Epoch(3))), true, true));
     assert_eq!(world.0.snapshots_of(id("a")).count(), 1);
     // Further reports from the source are stale.
     assert!(matches!(world.refused(taken(1)), Rejected::Stale(_)));
@@ -50,7 +50,7 @@ fn a_move_whose_plan_no_longer_holds_is_aborted_at_its_commit() {
     world.ok(world.relocate(B, plan));
     world.create("z", Origin::Empty);
     world.ok(landed(2));
-    assert_eq!(world.get("a").placement.home(), Some((A, Epoch(1))));
+    assert_eq!(world.get("a").placement.owner(), Some((A, Epoch(1))));
     assert!(world.get("a").pending.move_failed.as_ref().unwrap().contains("already exists"));
 }
 
@@ -73,7 +73,7 @@ fn without_bytes_to_carry_a_move_is_done_at_once() {
     let mut plan = world.plan();
     plan.name = InstanceName::new("z").unwrap();
     world.ok(world.relocate(A, plan));
-    assert_eq!((world.get("a").name.as_str(), world.get("a").placement.home()), ("z", Some((A, Epoch(1)))));
+    assert_eq!((world.get("a").name.as_str(), world.get("a").placement.owner()), ("z", Some((A, Epoch(1)))));
     // Another pool of the same member means bytes.
     let mut plan = world.plan();
     plan.spec.devices = testing::root_disk("q");
@@ -86,7 +86,7 @@ fn a_member_that_goes_takes_no_instance_with_it_that_was_on_its_way_there() {
     let mut world = World::new();
     world.ok(world.relocate(B, world.plan()));
     world.ok(Command::Member(MemberCommand::Remove { id: B, force: false }));
-    assert_eq!(world.get("a").placement.home(), Some((A, Epoch(1))));
+    assert_eq!(world.get("a").placement.owner(), Some((A, Epoch(1))));
     let mut world = World::new();
     world.ok(world.relocate(B, world.plan()));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: true }));
@@ -209,7 +209,7 @@ fn a_running_container_is_stopped_late_and_started_at_its_new_home() {
     assert!(matches!(world.refused(advance(2, LiveStage::Copying)), Rejected::Stale(_)));
     world.ok(landed(2));
     let moved = world.get("a");
-    assert_eq!((moved.placement.home(), moved.run.intent), (Some((B, Epoch(2))), Intent::Running));
+    assert_eq!((moved.placement.owner(), moved.run.intent), (Some((B, Epoch(2))), Intent::Running));
     assert_eq!((moved.settled(), moved.run.start), (false, 2), "it has to start there");
 }
 
@@ -224,7 +224,7 @@ fn a_vm_goes_on_at_its_new_home() {
     world.ok(advance(2, LiveStage::Sent));
     world.ok(landed(2));
     let moved = world.get("a");
-    assert_eq!((moved.placement.home(), moved.phase()), (Some((B, Epoch(2))), Some(Phase::Frozen)));
+    assert_eq!((moved.placement.owner(), moved.phase()), (Some((B, Epoch(2))), Some(Phase::Frozen)));
     assert_eq!((moved.settled(), moved.run.start), (false, 1), "it has to be resumed, and not to start");
 }
 
@@ -237,7 +237,7 @@ fn after_an_abort_the_same_guest_has_to_run() {
         stages.iter().for_each(|stage| world.ok(advance(2, *stage)));
         world.ok(abort(2));
         let back = world.get("a");
-        assert_eq!((back.placement.home(), back.run.start), (Some((A, Epoch(1))), 1), "{stages:?}");
+        assert_eq!((back.placement.owner(), back.run.start), (Some((A, Epoch(1))), 1), "{stages:?}");
         assert_eq!(back.settled(), stages.is_empty(), "{stages:?}");
     }
 }
@@ -251,7 +251,7 @@ fn a_guest_that_ends_during_its_move_stays_down() {
     world.ok(landed(2));
     let moved = world.get("a");
     assert_eq!(
-        (moved.placement.home(), moved.phase(), moved.settled()),
+        (moved.placement.owner(), moved.phase(), moved.settled()),
         (Some((B, Epoch(2))), Some(Phase::Stopped), true)
     );
 }

@@ -102,7 +102,7 @@ fn a_target_stays_where_it_is() {
             expect: Expect::Present(Some(generation)),
         })
     };
-    let other = BackupTarget { home: Some(B), ..testing::backup_target("nas") };
+    let other = BackupTarget { owner: Some(B), ..testing::backup_target("nas") };
     let first = Generation(1);
     assert!(matches!(world.refused(put(other, first)), Rejected::Invalid { .. }));
     let config = map(&[("path", "/srv/backups"), ("keep.daily", "3")]);

@@ -22,7 +22,7 @@ fn remove(volume: VolumeId, number: u128) -> Command {
 
 /// What the owner of instance `a` reports on a backup.
 fn told(world: &World, number: u128, tell: impl FnOnce(Epoch, SnapshotId) -> SnapshotCommand) -> Command {
-    let (_, epoch) = world.get("a").placement.home().unwrap();
+    let (_, epoch) = world.get("a").placement.owner().unwrap();
     Command::Snapshot(tell(epoch, shot(number)))
 }
 
@@ -102,7 +102,7 @@ fn a_move_ends_backups() {
     world.ok(Command::Instance(commit));
     assert_eq!(stages(&world, found.id.into()), [Stage::Deleting]);
     world.ok(run("a", Intent::Deleted));
-    let (_, epoch) = world.get("a").placement.home().unwrap();
+    let (_, epoch) = world.get("a").placement.owner().unwrap();
     world.ok(Command::Instance(InstanceCommand::Forget { id: found.id, epoch }));
     assert!(world.0.backups.is_empty());
 }

@@ -37,8 +37,8 @@ impl World {
         self.ok(Command::Instance(InstanceCommand::AbortMove { id, target_epoch, reason: "no space".into() }));
     }
 
-    fn home(&self, number: u128) -> (NodeId, Epoch) {
-        (self.volume(number).home, self.volume(number).epoch)
+    fn owner(&self, number: u128) -> (NodeId, Epoch) {
+        (self.volume(number).owner, self.volume(number).epoch)
     }
 }
 
@@ -47,11 +47,11 @@ fn an_instance_and_its_volumes_get_their_home_at_once() {
     let mut world = World::attached();
     world.made(volume(2, "other"));
     world.ok(world.away("a", Some(B)));
-    assert_eq!(world.home(1), (A, Epoch(1)));
+    assert_eq!(world.owner(1), (A, Epoch(1)));
     assert!(world.0.volume_concerns(A, id(1)) && world.0.volume_concerns(B, id(1)));
     world.commit("a");
-    assert_eq!((world.home(1), world.home(2)), ((B, Epoch(2)), (A, Epoch(1))));
-    assert_eq!(world.get("a").placement.home(), Some((B, Epoch(2))));
+    assert_eq!((world.owner(1), world.owner(2)), ((B, Epoch(2)), (A, Epoch(1))));
+    assert_eq!(world.get("a").placement.owner(), Some((B, Epoch(2))));
     assert!(!world.0.volume_concerns(A, id(1)) && world.0.volume_moves.is_empty());
     assert!(world.0.snapshots_of_volume(id(1)).all(|snapshot| snapshot.is_ready()));
     assert!(matches!(world.refused(report(1, Report::Removed(shot(1)))), Rejected::Stale(_)), "the source is late");
@@ -63,7 +63,7 @@ fn no_epoch_is_given_twice_to_a_volume() {
     let mut world = World::attached();
     world.ok(world.away("a", Some(B)));
     world.abort("a");
-    assert_eq!(world.home(1), (A, Epoch(1)));
+    assert_eq!(world.owner(1), (A, Epoch(1)));
     assert!(!world.0.volume_concerns(B, id(1)) && world.0.may_remove(id(1), Epoch(2)));
     assert!(!world.0.may_remove(id(1), Epoch(3)));
     // What the first attempt has left must not pass for a copy of the second one, with another instance.
@@ -72,7 +72,7 @@ fn no_epoch_is_given_twice_to_a_volume() {
     world.ok(world.attach("b", Some(&mount("data"))));
     world.ok(world.away("b", Some(B)));
     world.commit("b");
-    assert_eq!(world.home(1), (B, Epoch(3)));
+    assert_eq!(world.owner(1), (B, Epoch(3)));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_volume_stays_as_it_is_during_the_move() {
         world.busy(command, "is being moved");
     }
     world.busy(delete(1), "in use");
-    let namesake = create(Volume { home: B, ..volume(2, "data") }, &[]);
+    let namesake = create(Volume { owner: B, ..volume(2, "data") }, &[]);
     assert!(world.refused(namesake.clone()).to_string().contains("exists"));
     world.abort("a");
     world.ok(take);
@@ -115,7 +115,7 @@ fn what_cannot_come_along_is_named() {
         assert!(why.to_string().contains("storage volume data is also used by instance b"), "{why}");
     }
     world.ok(world.attach("b", None));
-    world.made(Volume { home: B, ..volume(2, "data") });
+    world.made(Volume { owner: B, ..volume(2, "data") });
     let taken = "node2 has another storage volume data in pool p";
     assert!(world.refused(world.away("a", Some(B))).to_string().contains(taken));
     world.ok(world.away("a", None));
@@ -136,9 +136,9 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
     spec.devices.extend(testing::root_disk("q"));
     let plan = Box::new(MovePlan { target: Target::Any, project, name, spec });
     world.ok(Command::Instance(InstanceCommand::Move { id, to: Some(A), plan, expect: None }));
-    assert!(world.0.carried_by(id).is_empty());
+    assert!(world.0.volumes_moving_with(id).is_empty());
     world.commit("a");
-    assert_eq!(world.home(1), (A, Epoch(1)));
+    assert_eq!(world.owner(1), (A, Epoch(1)));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn the_removal_of_a_member_ends_the_move() {
         let mut world = World::attached();
         world.ok(world.away("a", Some(B)));
         world.ok(Command::Member(MemberCommand::Remove { id: removed, force: true }));
-        assert!(world.0.carrier(id(1)).is_none());
+        assert!(world.0.moving_with(id(1)).is_none());
         // Otherwise what has come may be the last copy.
         assert_eq!((world.0.volumes.contains_key(&id(1)), world.0.may_remove(id(1), Epoch(2))), (stays, stays));
     }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use basalt_model::command::{ClusterCommand, InstanceCommand, PoolCommand, ProfileCommand, VolumeCommand};
-use basalt_model::instance::{Config, Instance, Intent, Phase, StopMode};
-use basalt_model::snapshot;
+use basalt_model::instance::{self, Config, Instance, Intent, Phase, StopMode};
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Report, Stage, Volume, VolumeSnapshot, Work};
 use basalt_model::{
     ClusterState, Command, Epoch, InstanceId, NodeId, PoolName, ProfileName, ProjectName, Rejected, SnapshotId,
-    SnapshotName, Timestamp, VolumeId, VolumeName, instance, invariant,
+    SnapshotName, Timestamp, VolumeId, VolumeName, invariant, snapshot,
 };
 use uuid::Uuid;
 
@@ -63,7 +62,7 @@ impl World {
     pub(crate) fn settle(&mut self, name: &str) {
         let found = self.get(name);
         let report = instance::Report {
-            epoch: found.placement.home().unwrap().1,
+            epoch: found.placement.owner().unwrap().1,
             generation: found.generation,
             phase: if found.run.intent == Intent::Running { Phase::Running } else { Phase::Stopped },
             made: true,

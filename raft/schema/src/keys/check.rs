@@ -263,24 +263,14 @@ impl Check {
             Check::Lxc => lxc::check(value),
             Check::Container(format) => format.accepts(value),
             Check::Vm(format) => format.accepts(value),
-            Check::Bool => {
-                if is_true(value) || is_false(value) {
-                    Ok(())
-                } else {
-                    Err(format!("{value:?} is neither true nor false"))
-                }
-            }
+            Check::Bool if is_true(value) || is_false(value) => Ok(()),
+            Check::Bool => Err(format!("{value:?} is neither true nor false")),
             Check::Number(min, max) => match value.parse::<i128>() {
                 Ok(number) if number >= i128::from(min) && number <= i128::from(max) => Ok(()),
                 Ok(_) | Err(_) => Err(format!("{value:?} is not a whole number between {min} and {max}")),
             },
-            Check::OneOf(words) => {
-                if words.contains(&value) {
-                    Ok(())
-                } else {
-                    Err(format!("{value:?} is not one of {}", words.join(", ")))
-                }
-            }
+            Check::OneOf(words) if words.contains(&value) => Ok(()),
+            Check::OneOf(words) => Err(format!("{value:?} is not one of {}", words.join(", "))),
             Check::Cpu => limit::parse_cpu(value).map(|_| ()),
             Check::Allowance => limit::parse_allowance(value).map(|_| ()),
             Check::Memory => limit::parse_memory(value).map(|_| ()),
@@ -294,13 +284,8 @@ impl Check {
             Check::Gateway4 => gateway::<Ipv4Net>(value, "192.0.2.1/24"),
             Check::Gateway6 => gateway::<Ipv6Net>(value, "2001:db8::1/64"),
             Check::Address => value.parse::<IpAddr>().map(|_| ()).map_err(|_| format!("{value:?} is not an address")),
-            Check::NextHop => {
-                if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() {
-                    Ok(())
-                } else {
-                    Err(format!("{value:?} is neither auto, nor none, nor an address"))
-                }
-            }
+            Check::NextHop if matches!(value, "auto" | "none") || value.parse::<IpAddr>().is_ok() => Ok(()),
+            Check::NextHop => Err(format!("{value:?} is neither auto, nor none, nor an address")),
             Check::Addresses => addresses(value),
             Check::Mac => value.parse::<Mac>().map(|_| ()).map_err(|e| e.to_string()),
             Check::Networks => parse_networks(value).map(|_| ()),

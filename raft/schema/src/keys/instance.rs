@@ -13,9 +13,7 @@ use crate::id::BackupTargetName;
 use crate::id_map::HostIds;
 use crate::kind::Kind::{Container, VirtualMachine};
 use crate::level::LEVEL_9;
-use crate::limit::Allowance;
-use crate::limit::Cpu;
-use crate::limit::Memory;
+use crate::limit::{Allowance, Cpu, Memory};
 use crate::schedule::Schedule;
 
 table! {

@@ -26,7 +26,7 @@ const MAX_INDEX: u64 = 8 << 20;
 const MAX_SMALL: usize = 1024;
 const MAX_SMALL_BYTES: u64 = 16 << 20;
 /// A stream may unpack to this, and to so many times what has arrived: disks are full of zeros.
-const ROOM: u64 = 1 << 40;
+const MAX_UNPACKED: u64 = 1 << 40;
 const RATIO: u64 = 1000;
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
@@ -243,7 +243,7 @@ impl Read for Bounded {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let got = self.inner.read(buffer)?;
         self.unpacked = self.unpacked.saturating_add(got as u64);
-        let most = self.received.load(Ordering::Relaxed).saturating_mul(RATIO).saturating_add(ROOM);
+        let most = self.received.load(Ordering::Relaxed).saturating_mul(RATIO).saturating_add(MAX_UNPACKED);
         if self.unpacked <= most {
             Ok(got)
         } else {

@@ -13,7 +13,7 @@ use basalt_storage::Point;
 use basalt_storage::delta::{self, State};
 
 /// How often to look whether somebody waits for the volume.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_millis(500);
 
 /// Reads what has changed in a volume since the last time. Whoever wants to change the volume as a whole comes first: then the
 /// next backup reads everything.
@@ -34,7 +34,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
     let reader = Arc::downgrade(&tree);
     let awaited = async {
         while !pools.lock(volume).is_awaited() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     };
     tokio::select! {
@@ -47,7 +47,7 @@ pub(super) async fn keep(pools: &Pools, view: &StateView, volume: VolumeId) {
     }
     // The thread that reads learns late that nobody needs this any more. Until then, the file system is in use.
     while reader.strong_count() > 0 {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 

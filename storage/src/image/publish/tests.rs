@@ -8,15 +8,8 @@ use super::super::{ImageFiles, Limits, inspect, unpack};
 use super::*;
 use crate::confined::{Node, NodeKind, Visit};
 use crate::shift::{self, IdMap};
+use crate::transfer::tests::is_root;
 use crate::{ErrorKind, image};
-
-fn is_root() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        basalt_facility::skip(module_path!(), "owners can only be set by root");
-    }
-    root
-}
 
 const LONG: &str =
     "a-folder-whose-name-alone-is-longer-than-what-the-header-of-a-member-has-room-for-in-its-hundred-bytes/x";

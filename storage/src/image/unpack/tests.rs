@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::ErrorKind;
 use crate::image::Limits;
+use crate::transfer::tests::is_root;
 
 /// Builds tar streams that the `tar` crate's builder would refuse to make.
 #[derive(Default)]
@@ -102,14 +103,6 @@ impl Place {
             assert!(known, "{name:?} appeared outside");
         }
     }
-}
-
-fn is_root() -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        basalt_facility::skip(module_path!(), "owners can only be set by root");
-    }
-    root
 }
 
 #[tokio::test]

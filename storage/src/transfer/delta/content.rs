@@ -1,13 +1,12 @@
 //! The parts in which a file differs from what the receiver has under its name.
 
-use super::known::Sum;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
 use sha2::{Digest, Sha256};
 
-use super::known::Description;
+use super::known::{Description, Sum};
 use crate::copy::next_data;
 use crate::transfer::block::Writer;
 use crate::transfer::record::Run;

@@ -20,7 +20,7 @@ const WRITES: &str = "(while :; do dd if=/dev/urandom of=/root/part$((n = (n + 1
                       2> /dev/null &";
 /// How long the copy is looked at, and how often.
 const WATCHED: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns when it did so: longer leases remain valid for a while.
@@ -86,7 +86,7 @@ fn ages(bed: &Testbed) -> Result<Sample> {
     let (mut ages, begun) = (Sample::default(), Instant::now());
     while begun.elapsed() < WATCHED {
         ages.push_time(newest()?.elapsed().unwrap_or_default());
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL);
     }
     Ok(ages)
 }

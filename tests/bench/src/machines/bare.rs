@@ -9,10 +9,9 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::{Value, json};
-
 use basalt_tests::testbed::Node;
 use basalt_tests::{census, host, wait};
+use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Prints the time and becomes QEMU, whose control socket is descriptor 3. So entering the node's namespaces is not counted.

@@ -86,7 +86,7 @@ pub(super) fn tell(world: &mut World, at: NodeId, target: &Desired, message: Mes
 }
 
 /// Executes a step on the host: `Ok(true)` if it is done, `Ok(false)` if there is more to do.
-pub(super) fn carry_out(
+pub(super) fn execute(
     world: &mut World,
     at: NodeId,
     target: &Desired,

@@ -4,8 +4,7 @@ use basalt_model::command::{ClusterCommand, ImageCommand, MemberCommand, Project
 use basalt_model::evacuation::{Mode, Order, Task};
 use basalt_model::image::Image;
 use basalt_model::member::{Duty, Member, Role};
-use basalt_model::testing;
-use basalt_model::{Command, ImageKey, NodeId, Timestamp};
+use basalt_model::{Command, ImageKey, NodeId, Timestamp, testing};
 use rand::Rng;
 
 use super::{Goal, fingerprint, request};

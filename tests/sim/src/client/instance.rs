@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{CopyOf, Instance, Intent, MovePlan, Origin, Phase, StopMode};
 use basalt_model::target::Target;
-use basalt_model::testing;
-use basalt_model::{Command, InstanceId, InstanceName, MemberName, NodeId, SnapshotId, SnapshotName, Timestamp};
+use basalt_model::{
+    Command, InstanceId, InstanceName, MemberName, NodeId, SnapshotId, SnapshotName, Timestamp, testing,
+};
 use rand::Rng;
 
 use super::{Goal, Known, fingerprint, request};

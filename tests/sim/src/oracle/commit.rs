@@ -70,8 +70,8 @@ fn record(world: &mut World, command: &Command) -> Result<(), String> {
     {
         world.restarts.insert((id, new.run.start));
     }
-    let homes = after.instances.values().filter_map(|i| i.placement.home().map(|(node, epoch)| (i.id, node, epoch)));
-    world.homes.extend(homes);
+    let owners = after.instances.values().filter_map(|i| i.placement.owner().map(|(node, epoch)| (i.id, node, epoch)));
+    world.owners.extend(owners);
     for id in before.instances.keys().filter(|id| !after.instances.contains_key(*id)) {
         world.has_run.remove(id);
     }
@@ -91,10 +91,10 @@ fn record(world: &mut World, command: &Command) -> Result<(), String> {
 
 /// Whether an entry has ended the evacuation of an instance, which is back on its member.
 fn has_returned(before: &ClusterState, instance: &Instance) -> bool {
-    let home = instance.placement.home().map(|(home, _)| home);
+    let owner = instance.placement.owner().map(|(owner, _)| owner);
     let trip = before.instances.get(&instance.id).and_then(|old| old.pending.evacuation.as_ref());
     instance.pending.evacuation.is_none()
-        && trip.is_some_and(|trip| Some(trip.origin) == home && trip.stage == evacuation::Stage::Arrived)
+        && trip.is_some_and(|trip| Some(trip.origin) == owner && trip.stage == evacuation::Stage::Arrived)
 }
 
 /// The instance that a command starts, and whether a running guest will be replaced.
@@ -119,7 +119,7 @@ fn check_evacuations(before: &ClusterState, after: &ClusterState) -> Result<(), 
         for instance in after.instances.values().filter(kept) {
             let trip = instance.pending.evacuation.as_ref();
             let explained = trip.is_some_and(|trip| trip.order == order.at && trip.failed.is_some());
-            let here = instance.placement.home().is_some_and(|(home, _)| home == member.id);
+            let here = instance.placement.owner().is_some_and(|(owner, _)| owner == member.id);
             let runs = instance.settled() && matches!(instance.phase(), Some(Phase::Running | Phase::Frozen));
             let wrong = match order.task {
                 // A user may have started it again in the meantime.
@@ -144,13 +144,13 @@ fn check_move(
     target_epoch: Epoch,
 ) -> Result<(), String> {
     let Some(moving) = before.instances.get(&id).and_then(|i| i.placement.moving()) else { return Ok(()) };
-    let Some((home, epoch)) = after.instances.get(&id).and_then(|i| i.placement.home()) else { return Ok(()) };
+    let Some((owner, epoch)) = after.instances.get(&id).and_then(|i| i.placement.owner()) else { return Ok(()) };
     if epoch != target_epoch {
         return Ok(());
     }
     let volume = |node: NodeId| world.nodes[&node].host.volumes.get(&id);
-    let Some(new) = volume(home).filter(|v| v.complete && v.epoch == target_epoch) else {
-        return Err(format!("{id} is reported as moved to {home}, which has {:?}", volume(home)));
+    let Some(new) = volume(owner).filter(|v| v.complete && v.epoch == target_epoch) else {
+        return Err(format!("{id} is reported as moved to {owner}, which has {:?}", volume(owner)));
     };
     if let Some(old) = volume(moving.from)
         && old.content != new.content
@@ -164,8 +164,8 @@ fn check_move(
 /// Whether the instance should exist, on a host that is not lost: late reports about others prove nothing.
 fn should_exist(world: &World, state: &ClusterState, id: InstanceId) -> bool {
     let Some(instance) = state.instances.get(&id).filter(|i| i.run.intent != Intent::Deleted) else { return false };
-    let home = instance.placement.home().and_then(|(home, _)| world.nodes.get(&home));
-    home.is_some_and(|node| node.state != AgentState::Gone)
+    let owner = instance.placement.owner().and_then(|(owner, _)| world.nodes.get(&owner));
+    owner.is_some_and(|node| node.state != AgentState::Gone)
 }
 
 /// Snapshots disappear only on request, and only when nothing is left of them. A restore that is reported as done has
@@ -188,8 +188,8 @@ fn check_snapshots(world: &World, before: &ClusterState, after: &ClusterState) -
         if failed || new.pending_restore().is_some() || new.phase() != Some(Phase::Stopped) {
             continue;
         }
-        let home = new.placement.home().and_then(|(home, _)| world.nodes.get(&home));
-        let content = home.and_then(|n| n.host.volumes.get(id)).map(|v| v.content);
+        let owner = new.placement.owner().and_then(|(owner, _)| world.nodes.get(&owner));
+        let content = owner.and_then(|n| n.host.volumes.get(id)).map(|v| v.content);
         if content.is_some() && content != world.snapshot_contents.get(&restore.snapshot).copied() {
             return Err(format!("instance {} is reported as restored, but has content {content:?}", old.name));
         }
@@ -200,10 +200,10 @@ fn check_snapshots(world: &World, before: &ClusterState, after: &ClusterState) -
 /// An instance that an entry has left in the state.
 fn check_kept(old: &Instance, new: &Instance) -> Result<(), String> {
     let name = &old.name;
-    if let Some((node, epoch)) = old.placement.home() {
-        match new.placement.home() {
+    if let Some((node, epoch)) = old.placement.owner() {
+        match new.placement.owner() {
             None => return Err(format!("instance {name} has lost its home")),
-            Some(home) if home != (node, epoch) && home.1 <= epoch => {
+            Some(owner) if owner != (node, epoch) && owner.1 <= epoch => {
                 return Err(format!("instance {name} has moved without a new epoch"));
             }
             Some(_) => {}
@@ -223,11 +223,11 @@ fn check_kept(old: &Instance, new: &Instance) -> Result<(), String> {
 
 /// An instance that an entry has removed: nothing of it may remain on its owner.
 fn check_removed(world: &World, old: &Instance, command: &Command) -> Result<(), String> {
-    let Some((home, _)) = old.placement.home() else { return Ok(()) };
+    let Some((owner, _)) = old.placement.owner() else { return Ok(()) };
     match command {
-        Command::Member(MemberCommand::Remove { id, force: true }) if *id == home => Ok(()),
-        Command::Instance(InstanceCommand::Forget { .. }) if world.nodes[&home].host.holds(old.id) => {
-            Err(format!("instance {} was removed from the state, but still exists on {home}", old.name))
+        Command::Member(MemberCommand::Remove { id, force: true }) if *id == owner => Ok(()),
+        Command::Instance(InstanceCommand::Forget { .. }) if world.nodes[&owner].host.holds(old.id) => {
+            Err(format!("instance {} was removed from the state, but still exists on {owner}", old.name))
         }
         Command::Instance(InstanceCommand::Forget { .. }) => Ok(()),
         other => Err(format!("instance {} was removed by {other:?}", old.name)),
@@ -240,7 +240,7 @@ fn check_acknowledged(world: &World, state: &ClusterState) -> Result<(), String>
         let Some(instance) = state.instances.get(id) else {
             // The operator has removed the host that held it, with everything on it.
             let lost = |(i, node, _): &&(InstanceId, NodeId, Epoch)| i == id && !state.members.contains_key(node);
-            if world.homes.iter().any(|home| lost(&home)) {
+            if world.owners.iter().any(|owner| lost(&owner)) {
                 continue;
             } else {
                 return Err(format!("instance {id} was acknowledged, but is missing"));

@@ -23,8 +23,8 @@ pub(crate) fn after_convergence(world: &World) -> Result<(), String> {
             return Err(format!("replica {} differs in the end", node.id));
         }
         let stray = |id: &InstanceId| {
-            let home = head.instances.get(id).and_then(|i| i.placement.home());
-            home.is_none_or(|(home, _)| home != node.id)
+            let owner = head.instances.get(id).and_then(|i| i.placement.owner());
+            owner.is_none_or(|(owner, _)| owner != node.id)
         };
         if let Some(orphan) = node.host.ids().find(stray) {
             return Err(format!("{orphan} is orphaned on {}", node.id));
@@ -93,7 +93,7 @@ pub(crate) fn unfinished(world: &World) -> Option<String> {
     if let Some(snapshot) = head.snapshots.values().find(busy) {
         return Some(format!("snapshot {} of {} is {:?}", snapshot.name, snapshot.instance, snapshot.stage));
     }
-    let waiting = |i: &&Instance| i.placement.home().is_none() || i.run.intent == Intent::Deleted;
+    let waiting = |i: &&Instance| i.placement.owner().is_none() || i.run.intent == Intent::Deleted;
     if let Some(instance) = head.instances.values().find(|i| i.placement.moving().is_some()) {
         return Some(format!("instance {} is being moved: {:?}", instance.name, instance.placement));
     }

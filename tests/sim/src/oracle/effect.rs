@@ -39,7 +39,7 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
     let Some(instance) = world.log.head().instances.get(&id) else {
         return Err(format!("{at} starts {id}, which was deleted"));
     };
-    if instance.placement.home() != Some((at, target.epoch)) {
+    if instance.placement.owner() != Some((at, target.epoch)) {
         return Err(format!("{at} starts {id}, whose home is {:?}", instance.placement));
     }
     let stopped = instance.run.intent == Intent::Stopped && instance.settled();

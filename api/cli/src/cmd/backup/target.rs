@@ -2,9 +2,8 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Object};
-use clap::Subcommand;
-
 use basalt_types::backup_target::{BackupTarget, Post};
+use clap::Subcommand;
 
 use crate::cmd::object;
 use crate::cmd::property::{Key, Pairs};

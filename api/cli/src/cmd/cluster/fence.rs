@@ -1,9 +1,8 @@
 //! `basalt cluster fence`: other members take over the instances of a lost one.
 
 use anyhow::{Context as _, Result};
-use clap::Args;
-
 use basalt_types::migration::{Guest, Plan};
+use clap::Args;
 
 use crate::context::Context;
 use crate::output::{self, Output};

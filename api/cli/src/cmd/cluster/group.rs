@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use basalt_client::{Method, Path};
-use clap::Subcommand;
-
 use basalt_types::cluster::{Group, GroupPut};
 use basalt_types::network::Rename;
+use clap::Subcommand;
 
 use super::change;
 use crate::context::Context;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-
 use basalt_types::migration::{Guest, Plan};
 
 use crate::output::{self, Output};

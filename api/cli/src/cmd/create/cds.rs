@@ -4,7 +4,6 @@ use std::path::Path as FilePath;
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path};
-
 use basalt_types::Map;
 use basalt_types::cluster::Group;
 use basalt_types::pool::Pool;

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-
 use basalt_types::instance::Post;
 use basalt_types::profile::Profile;
 use basalt_types::{Devices, Map};

@@ -1,10 +1,9 @@
 //! `basalt file pull`: copies files from guests and volumes to this host.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Content, Download};

@@ -2,9 +2,8 @@
 
 use anyhow::Result;
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::image::Image;
+use clap::Args;
 
 use crate::output::{self, Output};
 use crate::table::{Column, Table, chosen};

@@ -3,9 +3,8 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Path};
-use clap::Args;
-
 use basalt_types::image::{Image, ImageAlias, Post, PostSource};
+use clap::Args;
 
 use crate::conf::{LOCAL, Remotes, SIMPLESTREAMS, builtin};
 use crate::context::Context;

@@ -4,7 +4,6 @@ use std::io::{self, BufRead, Write};
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Token};
-
 use basalt_types::cluster::JoinToken;
 
 use super::address;

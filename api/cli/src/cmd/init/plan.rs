@@ -3,15 +3,14 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Token};
-use serde::Deserialize;
-use serde_json::json;
-
 use basalt_types::Map;
 use basalt_types::cluster::JoinToken;
 use basalt_types::network::{Network, Post as NetworkPost};
 use basalt_types::pool::{Pool, Post as PoolPost};
 use basalt_types::profile::Profile;
 use basalt_types::project::Project;
+use serde::Deserialize;
+use serde_json::json;
 
 use super::address;
 use crate::yaml;

@@ -1,7 +1,6 @@
 //! Columns of the list of instances: a letter for each usual one, or a configuration key.
 
 use anyhow::{Result, bail};
-
 use basalt_types::instance::Full;
 
 use crate::output;

@@ -1,8 +1,7 @@
 //! Filters of instances.
 
-use regex::{Regex, RegexBuilder};
-
 use basalt_types::instance::Full;
+use regex::{Regex, RegexBuilder};
 
 /// Keeps instances by their name, or by a property or configuration key.
 pub(super) enum Filter {

@@ -2,11 +2,10 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Method, Path};
-use clap::{Subcommand, ValueEnum};
-
 use basalt_types::Map;
 use basalt_types::acl::{Acl, Rule};
 use basalt_types::network::Rename;
+use clap::{Subcommand, ValueEnum};
 
 use super::resource::{self, Resource};
 use crate::cmd::property::{Key, Pairs};

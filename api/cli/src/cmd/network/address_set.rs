@@ -2,11 +2,10 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Method, Path};
-use clap::Subcommand;
-
 use basalt_types::Map;
 use basalt_types::address_set::AddressSet;
 use basalt_types::network::Rename;
+use clap::Subcommand;
 
 use super::resource::{self, Resource};
 use crate::cmd::property::{Key, Pairs};

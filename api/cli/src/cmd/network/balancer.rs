@@ -2,10 +2,9 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use clap::Subcommand;
-
 use basalt_types::Map;
 use basalt_types::balance::{Backend, Balancer, BalancerPort, BalancerState};
+use clap::Subcommand;
 
 use super::resource::{self, Resource};
 use crate::cmd::property::{Key, Pairs};

@@ -3,10 +3,9 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
+use basalt_types::Map;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use basalt_types::Map;
 
 use crate::cmd::property::{Key, Pairs};
 use crate::retry::retried;

@@ -4,10 +4,9 @@ mod record;
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use clap::Subcommand;
-
 use basalt_types::Map;
 use basalt_types::zone::Zone;
+use clap::Subcommand;
 
 use super::resource::{self, Resource};
 use crate::cmd::property::{Key, Pairs};

@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
-
 use basalt_types::instance::{Instance, Post, Rename, Source};
 use basalt_types::operation::Status;
 

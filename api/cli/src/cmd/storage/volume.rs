@@ -18,9 +18,8 @@ use std::str::FromStr;
 
 use anyhow::{Result, bail};
 use basalt_client::{Method, Path};
-use clap::{Args, Subcommand};
-
 use basalt_types::volume::{Change, Snapshot, Volume};
+use clap::{Args, Subcommand};
 
 use crate::cmd::device::{self, Owner};
 use crate::cmd::object;
@@ -118,7 +117,7 @@ pub(crate) struct Chosen {
     #[arg(value_name = "[TYPE/]VOLUME[/SNAPSHOT]")]
     volume: Name,
     #[command(flatten)]
-    home: Home,
+    location: Location,
 }
 
 // A volume that a user has made.
@@ -127,12 +126,12 @@ pub(crate) struct Custom {
     pool: String,
     volume: String,
     #[command(flatten)]
-    home: Home,
+    location: Location,
 }
 
 // The member of a volume.
 #[derive(Debug, Args)]
-pub(crate) struct Home {
+pub(crate) struct Location {
     /// Member that has the volume, if the name is ambiguous
     #[arg(long = "target", id = "member", value_name = "MEMBER")]
     target: Option<String>,
@@ -165,7 +164,7 @@ impl FromStr for Name {
     }
 }
 
-impl Home {
+impl Location {
     /// Adds the member to a path.
     fn of(&self, path: Path) -> Path {
         path.with_some("target", self.target.as_deref())
@@ -174,14 +173,14 @@ impl Home {
 
 impl Custom {
     fn path(&self) -> Path {
-        self.home.of(Path::volumes(&self.pool).segment(&self.volume))
+        self.location.of(Path::volumes(&self.pool).segment(&self.volume))
     }
 }
 
 impl Chosen {
     fn path(&self) -> Path {
         let volume = Path::volumes_of_kind(&self.pool, &self.volume.kind).segment(&self.volume.volume);
-        self.home.of(match &self.volume.snapshot {
+        self.location.of(match &self.volume.snapshot {
             Some(snapshot) => volume.segment("snapshots").segment(snapshot),
             None => volume,
         })

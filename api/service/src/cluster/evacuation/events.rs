@@ -8,17 +8,17 @@ use basalt_model::{Epoch, InstanceId, NodeId, StateView};
 use crate::call::Call;
 
 /// An owner with its epoch.
-type Home = (NodeId, Epoch);
+type Ownership = (NodeId, Epoch);
 
 /// The owner of each instance, and whether its guest runs there or is about to.
-type Seen = BTreeMap<InstanceId, (Home, bool)>;
+type Seen = BTreeMap<InstanceId, (Ownership, bool)>;
 
 /// Waits for `end`. Meanwhile, listeners hear what happens to the instances that are on `member` or belong there.
 pub(crate) async fn announcing<T>(call: &Call, member: NodeId, end: impl Future<Output = T>) -> T {
     let mut view = call.view.clone();
     let is_concerned = |instance: &&Instance| {
         let belongs = instance.pending.evacuation.as_ref().is_some_and(|evacuation| evacuation.origin == member);
-        belongs || instance.placement.home().is_some_and(|(home, _)| home == member)
+        belongs || instance.placement.owner().is_some_and(|(owner, _)| owner == member)
     };
     let concerned = view.instances.values().filter(is_concerned);
     let mut seen: Seen = concerned.filter_map(|instance| Some((instance.id, look(instance)?))).collect();
@@ -35,12 +35,12 @@ pub(crate) async fn announcing<T>(call: &Call, member: NodeId, end: impl Future<
     }
 }
 
-fn look(instance: &Instance) -> Option<(Home, bool)> {
-    Some((instance.placement.home()?, instance.may_run()))
+fn look(instance: &Instance) -> Option<(Ownership, bool)> {
+    Some((instance.placement.owner()?, instance.may_run()))
 }
 
 /// Whether the instance has been moved from one member to another. A failover is not a move: the leader reports it.
-fn is_moved(instance: &Instance, (from, epoch): Home, (to, _): Home) -> bool {
+fn is_moved(instance: &Instance, (from, epoch): Ownership, (to, _): Ownership) -> bool {
     from != to && !instance.pending.abandoned.contains(&epoch)
 }
 

@@ -1,5 +1,5 @@
-//! `POST …/plan` of an instance: what the same request to the instance itself would do. It is tried on a copy of the state,
-//! with the command of a real move, and the member that the leader would choose.
+//! Previews a move. It is tried on a copy of the state, with the command of a real move, and the member that the leader
+//! would choose.
 
 use basalt_model::instance::Instance;
 use basalt_model::{ClusterState, InstanceId};

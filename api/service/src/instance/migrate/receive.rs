@@ -1,5 +1,4 @@
-//! `POST /1.0/instances` with `source.type=migration`: takes an instance from another server, or brings an earlier copy of
-//! it up to date.
+//! Takes an instance from another server, or brings an earlier copy of it up to date.
 //!
 //! ```text
 //!  request: configuration -------.              .--> Import  --> a new instance
@@ -20,19 +19,18 @@ use crate::migration::{Mode, receive};
 use crate::outcome::Outcome;
 use wanted::Wanted;
 
-/// The member that handles the request owns a new instance, so the whole request is forwarded if that should be another
-/// member.
+/// The member that handles the request owns a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
     let old = if body.source.refresh { refresh::target(&call, &body)? } else { None };
-    let home = match &old {
-        Some(old) => old.placement.home().map(|(home, _)| home),
+    let owner = match &old {
+        Some(old) => old.placement.owner().map(|(owner, _)| owner),
         None => {
             let project = call.project()?;
             Some(owner::choose(&call, &project, &new_instance::target(&call, &project)?)?)
         }
     };
-    let home = home.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
-    call.on(home)?;
+    let owner = owner.ok_or_else(|| Error::Refused("the instance is not on a member yet".into()))?;
+    call.on(owner)?;
     let source = &mut body.source;
     let other = Target {
         operation: std::mem::take(&mut source.operation),

@@ -1,4 +1,4 @@
-//! `POST` of an instance or a snapshot with `migration`: sends it to another server.
+//! Sends an instance or a snapshot to another server.
 
 use basalt_model::SnapshotId;
 use basalt_model::backup::Subject;

@@ -6,7 +6,6 @@ use basalt_model::network::zone::{Record, Zone};
 use basalt_model::{Applied, Command, Generation, RecordName};
 use basalt_types::zone as wire;
 
-use super::happened;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
@@ -75,7 +74,7 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
         generation: Generation(1),
     };
     let added = propose(&call, &zone, record, Expect::Absent).await?;
-    happened(&call, "network-zone-record-created", &zone.project, path(&zone, &name));
+    call.happened("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.suffix();
     call.zones_changed(added.version).await.tell(outcome::created(&location))
 }
@@ -106,7 +105,7 @@ async fn update(call: &Call, zone: &Zone, present: &Record, record: Record) -> O
     call.check_tag(|| tag(present))?;
     let expect = Expect::Present(call.bound_to(present.generation));
     let updated = propose(call, zone, record, expect).await?;
-    happened(call, "network-zone-record-updated", &zone.project, path(zone, &present.name));
+    call.happened("network-zone-record-updated", path(zone, &present.name), Some(&zone.project));
     call.zones_changed(updated.version).await.tell(outcome::done())
 }
 
@@ -120,6 +119,6 @@ pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let source = path(&zone, &name);
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
     let deleted = call.propose(Command::Zone(removal)).await?;
-    happened(&call, "network-zone-record-deleted", &zone.project, source);
+    call.happened("network-zone-record-deleted", source, Some(&zone.project));
     call.zones_changed(deleted.version).await.tell(outcome::done())
 }

@@ -37,8 +37,8 @@ impl Scope {
         Ok(Scope { projects: call.projects()?, on, users })
     }
 
-    fn has(&self, home: Option<NodeId>) -> bool {
-        self.on.is_none() || self.on == home
+    fn has(&self, owner: Option<NodeId>) -> bool {
+        self.on.is_none() || self.on == owner
     }
 }
 
@@ -104,7 +104,7 @@ pub(super) fn of_user(call: &HttpCall, volume: &Volume, users: bool) -> wire::Vo
         description: volume.description.clone(),
         config: volume.config.clone(),
         used_by: if users { call.seen(call.view.volume_users(volume.id)) } else { Vec::new() },
-        location: render::member(&call.view, Some(volume.home)),
+        location: render::member(&call.view, Some(volume.owner)),
         project: volume.project.to_string(),
         created_at: clock::text(volume.created_at),
     }
@@ -128,7 +128,7 @@ fn of_users(call: &HttpCall, pool: &Pool, scope: &Scope) -> Vec<wire::Volume> {
             && volume.holds_name()
             && !volume.is_successor()
             && projects.contains(&volume.project)
-            && scope.has(Some(volume.home))
+            && scope.has(Some(volume.owner))
     };
     let with_snapshots = |volume: &Volume| {
         let shown = of_user(call, volume, scope.users);
@@ -172,7 +172,7 @@ fn of_instances(call: &HttpCall, pool: &Pool, scope: &Scope, kind: Option<Kind>)
     let shown = |i: &&Instance| {
         scope.projects.contains(&i.project)
             && kind.is_none_or(|kind| kind == Kind::Root(i.spec.kind))
-            && scope.has(i.placement.home().map(|(node, _)| node))
+            && scope.has(i.placement.owner().map(|(node, _)| node))
             && view.root_pool(&i.project, &i.spec).as_ref() == Some(&pool.name)
     };
     let with_snapshots = |instance: &Instance| {

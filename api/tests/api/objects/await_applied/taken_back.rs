@@ -42,14 +42,14 @@ async fn a_change_is_not_taken_back_for_an_earlier_one() {
     let (broken, sound) = (put("limits.cpu", "7").await, put("limits.memory", "1GiB").await);
     let generation = || world.state().instances.values().next().unwrap().generation;
     let both = generation();
-    let home = async {
+    let owner = async {
         // The second time, it has the first change alone.
         for expected in [both, both.next()] {
             eventually("the configuration changes", async || generation() == expected).await;
             world.refuse("absent1", "no such CPU").await;
         }
     };
-    let (broken, sound, ()) = tokio::join!(client.fails(broken), client.fails(sound), home);
+    let (broken, sound, ()) = tokio::join!(client.fails(broken), client.fails(sound), owner);
     assert_eq!([broken, sound], ["saved, but not applied: no such CPU"; 2]);
     let config = client.get(ABSENT).await.ok()["config"].clone();
     assert_eq!([&config["limits.cpu"], &config["limits.memory"]], ["7", "1GiB"]);

@@ -265,8 +265,8 @@ async fn start(
     }
     // This member may have lost ownership during all of this.
     let now = ctx.cluster.view();
-    let home = now.instances.get(&wanted.id).and_then(|instance| instance.placement.home());
-    if home != Some((ctx.me, wanted.epoch)) {
+    let owner = now.instances.get(&wanted.id).and_then(|instance| instance.placement.owner());
+    if owner != Some((ctx.me, wanted.epoch)) {
         return Err(StepError::Overtaken);
     }
     if !fencing::may_start(&agent.migration, &now, instance) {

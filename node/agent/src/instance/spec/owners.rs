@@ -116,7 +116,7 @@ mod tests {
         let range = Some(IdMap { base: 2_000_000, size: 65_536 });
         let (mut state, volume, new) =
             (ClusterState::default(), testing::volume("default", "data"), user("new", &[], true));
-        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.home);
+        let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, volume.id);
         let id = volume.id;
         state.volumes.insert(id, volume);

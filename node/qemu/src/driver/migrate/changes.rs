@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::Medium;
 use serde_json::{Value, json};
 
-use super::{CHANGES, LOOK, ROOT, SOON};
+use super::{CHANGES, POLL, ROOT, SOON};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::hardware::{Drive, guest_name};
 use crate::qmp::{
@@ -130,7 +130,7 @@ impl Changes {
             }
             drop(qmp);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LOOK);
+            pause = (pause * 2).min(POLL);
         }
     }
 

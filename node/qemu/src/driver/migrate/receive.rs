@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use super::{DISK_SOCKET, Description, DiskLine, LOOK, READY, SOON, drives, pair, pump, split, went_on};
+use super::{DISK_SOCKET, Description, DiskLine, POLL, READY, SOON, drives, pair, pump, split, went_on};
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, Interface, guest_name};
 use crate::qmp::{
@@ -131,7 +131,7 @@ impl QemuDriver {
                     return Ok(());
                 }
                 // Its disk comes first, and may take long.
-                Ok(Ok(Some(seen))) if seen.status.as_deref() != Some("active") => tokio::time::sleep(LOOK).await,
+                Ok(Ok(Some(seen))) if seen.status.as_deref() != Some("active") => tokio::time::sleep(POLL).await,
                 Ok(Ok(Some(_))) => tokio::time::sleep(SOON).await,
                 Ok(Err(detail)) => return Err(Error::Step { id, doing: "receive its memory", detail, source: None }),
                 // QEMU ends if what it receives makes no sense to it.

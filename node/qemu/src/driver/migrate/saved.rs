@@ -40,7 +40,7 @@ const FORGET: &str = "delete its saved memory";
 /// What to do if a VM cannot use its memory.
 const REMEDY: &str = "`start --stateless` discards its saved memory";
 /// How often QEMU is asked how far it is.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(20);
 
 /// The first line of a file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -177,7 +177,7 @@ impl QemuDriver {
                     return Err(if log.is_empty() { chain(&error) } else { log });
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 }

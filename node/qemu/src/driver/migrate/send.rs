@@ -18,7 +18,7 @@ use tokio::net::UnixListener;
 
 use super::changes::{self, Changes};
 use super::slowdown::Slowdown;
-use super::{CHANGES, DISK_SOCKET, LOOK, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
+use super::{CHANGES, DISK_SOCKET, POLL, READY, ROOT, SOON, drives, other_drives, pair, pump, split, went_on};
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
 use crate::hardware::{guest_name, user};
 use crate::qmp::{
@@ -234,7 +234,7 @@ impl Sending for Outgoing {
                 };
                 raised.await.map_err(qmp_error(self.id, "allow a longer pause"))?;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 

@@ -85,7 +85,7 @@ impl Server {
 
     /// Returns the type and the fields of the answer to a request.
     pub(super) fn answer(&mut self, kind: u8, fields: &[u8]) -> (u8, Vec<u8>) {
-        match self.carry_out(kind, &mut Fields(fields)) {
+        match self.execute(kind, &mut Fields(fields)) {
             Ok(fields) => (kind + 1, fields),
             Err(error) => (ERROR + 1, error.raw_os_error().unwrap_or(EIO).to_le_bytes().to_vec()),
         }
@@ -113,7 +113,7 @@ impl Server {
         Ok(())
     }
 
-    fn carry_out(&mut self, kind: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
+    fn execute(&mut self, kind: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
         Ok(match kind {
             // It does not end earlier sessions: each mount begins with it.
             VERSION => {

@@ -56,7 +56,7 @@ impl Connection {
     /// Takes a packet of the guest. Returns the answer to it.
     pub(super) fn take(&mut self, header: &Header, payload: &[u8]) -> Option<Operation> {
         self.credit = header.credit;
-        let has_room = self.output.len() + payload.len() <= WINDOW as usize;
+        let has_space = self.output.len() + payload.len() <= WINDOW as usize;
         match (header.operation?, self.input == Input::Asking) {
             (Operation::Response, true) => {
                 self.input = Input::Open;
@@ -67,7 +67,7 @@ impl Connection {
             // The host still gets what came before.
             (Operation::Reset, _) => self.closed = BOTH,
             (Operation::Shutdown, false) => self.closed |= header.flags & BOTH,
-            (Operation::Data, false) if has_room => self.output.extend(payload),
+            (Operation::Data, false) if has_space => self.output.extend(payload),
             (Operation::CreditRequest, false) => return Some(Operation::CreditUpdate),
             (Operation::CreditUpdate, false) => {}
             _ => return Some(Operation::Reset),
@@ -145,8 +145,8 @@ impl Connection {
 
     /// The events to wait for. Without any, poll(2) still reports a hang-up, which only [`Self::advance`] must then act
     /// on.
-    pub(super) fn waits_for(&self, guest_has_room: bool) -> Option<(RawFd, i16)> {
-        let input = if guest_has_room && self.room() > 0 { POLLIN } else { 0 };
+    pub(super) fn waits_for(&self, guest_has_space: bool) -> Option<(RawFd, i16)> {
+        let input = if guest_has_space && self.room() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };
         (events != 0 || self.input != Input::Open).then_some((self.stream.as_raw_fd(), events))
     }

@@ -34,13 +34,13 @@ pub(in crate::apply) fn check(
     volumes: &[&Volume],
     to: Option<NodeId>,
 ) -> Outcome {
-    state.cannot_carry(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
+    state.cannot_move(found, volumes, to).map_or(Ok(()), |why| Err(invalid("devices", why)))
 }
 
 /// Assigns the volumes to their new owner.
-pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (home, epoch): (NodeId, Epoch)) {
+pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (owner, epoch): (NodeId, Epoch)) {
     for old in volumes {
-        let new = Volume { home, epoch, ..(*old).clone() };
+        let new = Volume { owner, epoch, ..(*old).clone() };
         state.volume_moves.remove(&new.id);
         state.volume_names.remove(&key(old));
         state.volume_names.insert(key(&new), new.id);
@@ -53,7 +53,7 @@ pub(in crate::apply) fn arrive(state: &mut ClusterState, volumes: &[&Volume], (h
 /// rely on the devices that it had when the move began.
 pub(in crate::apply) fn unchanged(before: &ClusterState, after: &ClusterState, user: &Instance) -> Outcome {
     let disks = |state: &ClusterState| state.volume_disks(&user.project, &user.spec);
-    if before.carried_by(user.id).is_empty() || disks(before) == disks(after) {
+    if before.volumes_moving_with(user.id).is_empty() || disks(before) == disks(after) {
         Ok(())
     } else {
         Err(Rejected::Busy(format!("instance {} is being moved with its storage volumes", user.name)))
@@ -66,9 +66,9 @@ pub(super) fn broken(state: &ClusterState, broken: &mut Vec<String>) {
             broken.push(format!("storage volume {id} was to be moved, and is gone or has that epoch already"));
             continue;
         };
-        let Some(carrier) = state.carrier(*id) else { continue };
-        if !volume.is_ready() || !state.instances_with(volume).any(|user| user.id == carrier.id) {
-            broken.push(format!("instance {} carries storage volume {}, and cannot use it", carrier.name, volume.name));
+        let Some(mover) = state.moving_with(*id) else { continue };
+        if !volume.is_ready() || !state.instances_with(volume).any(|user| user.id == mover.id) {
+            broken.push(format!("instance {} carries storage volume {}, and cannot use it", mover.name, volume.name));
         }
     }
 }

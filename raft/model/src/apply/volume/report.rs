@@ -2,9 +2,8 @@
 
 use super::{copy, find, job, remove, snapshot};
 use crate::apply::Outcome;
-use crate::snapshot as stages;
 use crate::volume::{Report, Stage};
-use crate::{ClusterState, Epoch, Rejected, VolumeId};
+use crate::{ClusterState, Epoch, Rejected, VolumeId, snapshot as stages};
 
 /// Accepts a report. One that comes twice, or too late, changes nothing.
 pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, report: &Report) -> Outcome {

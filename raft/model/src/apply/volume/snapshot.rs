@@ -76,8 +76,8 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
     let restores = Some(Work::Restore(key.1));
     let is_restored = state.volumes.get(&key.0).is_some_and(|volume| volume.job.work == restores);
     copy_source::not_a_source(state, key.0, Some(key.1))?;
-    if let Some(carrier) = state.carrier(key.0) {
-        return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", carrier.name)));
+    if let Some(mover) = state.moving_with(key.0) {
+        return Err(Rejected::Busy(format!("its storage volume is being moved with instance {}", mover.name)));
     }
     let snapshot = find(state, key)?;
     if is_restored {

@@ -49,16 +49,16 @@ pub(in crate::apply) fn fits(state: &ClusterState, project: &ProjectName, disk: 
 /// Checks that an instance can use its volumes where it is, or wherever it may be placed. `runs` means that its guest
 /// is running or about to start.
 pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: bool) -> Outcome {
-    let home = instance.placement.home().map(|(node, _)| node);
+    let owner = instance.placement.owner().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
         let refused = |wrong: InvalidKey| invalid(&format!("devices.{device}.{}", wrong.key), wrong.why);
         let named = state.volumes_named(&disk.pool, &instance.project, &disk.volume);
         let named: Vec<&Volume> = named.filter(|volume| volume.is_ready()).collect();
         let Some(first) = named.first() else { return Err(not_found("storage volume", &disk.volume)) };
-        let mut here = named.iter().filter(|volume| home.is_none_or(|home| volume.home == home)).peekable();
+        let mut here = named.iter().filter(|volume| owner.is_none_or(|owner| volume.owner == owner)).peekable();
         if here.peek().is_none() {
             let (volume, pool) = (&first.name, &first.pool);
-            let (there, here) = (called(state, first.home), home.map_or("MEMBER", |home| called(state, home)));
+            let (there, here) = (called(state, first.owner), owner.map_or("MEMBER", |owner| called(state, owner)));
             let why = format!(
                 "storage volume {volume} is on {there}, and instance {} is not. If nobody uses the volume, `basalt storage \
                  volume move {pool}/{volume} {pool}/{volume} --destination-target {here}` brings it there",
@@ -71,9 +71,9 @@ pub(in crate::apply) fn usable(state: &ClusterState, instance: &Instance, runs: 
             if let Some(why) = state.volume_busy(volume).filter(|_| runs) {
                 return Err(Rejected::Busy(format!("storage volume {} {why}", volume.name)));
             }
-            if let Some(carrier) = state.carrier(volume.id).filter(|carrier| carrier.id != instance.id) {
-                let (volume, carrier) = (&volume.name, &carrier.name);
-                return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {carrier}")));
+            if let Some(mover) = state.moving_with(volume.id).filter(|mover| mover.id != instance.id) {
+                let (volume, mover) = (&volume.name, &mover.name);
+                return Err(Rejected::Busy(format!("storage volume {volume} is being moved with instance {mover}")));
             }
             may_share(state, volume, Some(instance))?;
         }
@@ -87,7 +87,7 @@ fn called(state: &ClusterState, node: NodeId) -> &str {
 
 /// Refuses a move that would leave a volume of the instance behind. On its new member, one of the same name is another one.
 pub(in crate::apply) fn keeps(state: &ClusterState, old: &Instance, new: &Instance) -> Outcome {
-    let Some(((from, _), (to, _))) = old.placement.home().zip(new.placement.home()) else { return Ok(()) };
+    let Some(((from, _), (to, _))) = old.placement.owner().zip(new.placement.owner()) else { return Ok(()) };
     let had = state.volume_disks(&old.project, &old.spec);
     for (device, disk) in state.volume_disks(&new.project, &new.spec) {
         let is_kept = had.iter().any(|(_, held)| (&held.pool, &held.volume) == (&disk.pool, &disk.volume));
@@ -152,7 +152,7 @@ pub(super) fn follow(state: &mut ClusterState, old: &Volume, new: &Volume) -> Ou
             Err(Rejected::Busy(why))
         });
     }
-    if let Some(user) = users.iter().find(|user| old.home != new.home && user.placement.home().is_some()) {
+    if let Some(user) = users.iter().find(|user| old.owner != new.owner && user.placement.owner().is_some()) {
         let (volume, user) = (&old.name, &user.name);
         let why =
             format!("storage volume {volume} is used by instance {user}, which stays on its member: detach it first");
@@ -172,7 +172,7 @@ pub(super) fn follow(state: &mut ClusterState, old: &Volume, new: &Volume) -> Ou
         affected.extend(state.profile_users(&profile.project, &profile.name).map(|user| user.id));
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
     }
-    for user in users.iter().filter(|user| !has_namesakes || user.placement.home().is_some()) {
+    for user in users.iter().filter(|user| !has_namesakes || user.placement.owner().is_some()) {
         let Some(mut instance) = state.instances.get_mut(&user.id) else { continue };
         if replace(&mut instance.spec.devices, old, new) {
             instance.generation = instance.generation.next();
@@ -223,7 +223,7 @@ pub(super) fn in_project(state: &ClusterState, project: &ProjectName) -> Option<
 /// Checks that each instance has its volumes on its member, and no disk that another one writes to. Profiles, and
 /// instances without an owner, may name a volume that was lost with its member.
 pub(super) fn check(state: &ClusterState, broken: &mut Vec<String>) {
-    for instance in state.instances.values().filter(|instance| instance.placement.home().is_some()) {
+    for instance in state.instances.values().filter(|instance| instance.placement.owner().is_some()) {
         if let Err(why) = usable(state, instance, false) {
             broken.push(format!("instance {} lacks a storage volume: {why}", instance.name));
         }

@@ -2,10 +2,9 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use clap::Subcommand;
-
 use basalt_types::Map;
 use basalt_types::zone::{Entry, Record};
+use clap::Subcommand;
 
 use crate::cmd::network::resource::{self, Resource};
 use crate::cmd::property::{Key, Pairs};

@@ -2,9 +2,8 @@
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::{Devices, Map};
+use clap::Args;
 
 use crate::cmd::device::{self, Owner};
 

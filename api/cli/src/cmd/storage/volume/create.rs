@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use basalt_client::{Client, Path};
-use clap::{Args, ValueEnum};
-
 use basalt_types::volume::{Post, Source, Volume};
+use clap::{Args, ValueEnum};
 
 use super::CUSTOM;
 use crate::cmd::import::upload;

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use basalt_client::Client;
-use clap::Args;
-
 use basalt_types::backup::Post;
+use clap::Args;
 
 use super::Custom;
 use crate::cmd::export::{Format, save};

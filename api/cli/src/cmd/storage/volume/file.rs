@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result};
 use basalt_client::Client;
 use clap::Subcommand;
 
-use super::Home;
+use super::Location;
 use crate::cmd::file::{self, Directories, New, Place, Set};
 use crate::context::Context;
 
@@ -20,7 +20,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         set: Set,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
     /// Copy files out of volumes; the target `-` is standard output
     Pull {
@@ -31,7 +31,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         directories: Directories,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
     /// Edit a file in a volume, or replace its contents with standard input
     Edit {
@@ -39,7 +39,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH")]
         file: String,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
     /// Delete files and empty directories
     #[command(visible_alias = "rm")]
@@ -48,7 +48,7 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME/PATH", required = true)]
         files: Vec<String>,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
     /// Create an empty file, a directory or a symbolic link
     Create {
@@ -58,7 +58,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         new: New,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
     /// List a directory in a volume
     #[command(visible_alias = "ls")]
@@ -67,38 +67,40 @@ pub(crate) enum Command {
         #[arg(value_name = "VOLUME[/PATH]")]
         directory: String,
         #[command(flatten)]
-        home: Home,
+        location: Location,
     },
 }
 
 pub(super) async fn run(context: &Context, client: &Client, command: Command) -> Result<()> {
-    let (home, command) = match command {
-        Command::Push { mut paths, directories, set, home } => {
+    let (location, command) = match command {
+        Command::Push { mut paths, directories, set, location } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
-            let (client, target) = (home.client(client), Place::in_pool(&pool, &target));
+            let (client, target) = (location.client(client), Place::in_pool(&pool, &target));
             return Box::pin(file::push(context, &client, (&paths, target), directories, set)).await;
         }
-        Command::Pull { pool, mut paths, directories, home } => {
+        Command::Pull { pool, mut paths, directories, location } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| Place::in_pool(&pool, path)).collect();
-            return Box::pin(file::pull(context, &home.client(client), (sources, &target), directories)).await;
+            return Box::pin(file::pull(context, &location.client(client), (sources, &target), directories)).await;
         }
-        Command::Edit { pool, file, home } => (home, file::Command::Edit { file: Place::in_pool(&pool, &file) }),
-        Command::Delete { pool, files, home } => {
+        Command::Edit { pool, file, location } => {
+            (location, file::Command::Edit { file: Place::in_pool(&pool, &file) })
+        }
+        Command::Delete { pool, files, location } => {
             let files = files.iter().map(|file| Place::in_pool(&pool, file)).collect();
-            (home, file::Command::Delete { files })
+            (location, file::Command::Delete { files })
         }
-        Command::Create { pool, file, new, home } => {
-            (home, file::Command::Create { file: Place::in_pool(&pool, &file), new })
+        Command::Create { pool, file, new, location } => {
+            (location, file::Command::Create { file: Place::in_pool(&pool, &file), new })
         }
-        Command::List { pool, directory, home } => {
-            (home, file::Command::List { directory: Place::in_pool(&pool, &directory) })
+        Command::List { pool, directory, location } => {
+            (location, file::Command::List { directory: Place::in_pool(&pool, &directory) })
         }
     };
-    file::run(context, &home.client(client), command).await
+    file::run(context, &location.client(client), command).await
 }
 
-impl Home {
+impl Location {
     fn client(&self, client: &Client) -> Client {
         client.at(self.target.as_deref())
     }

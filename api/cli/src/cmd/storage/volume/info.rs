@@ -4,7 +4,6 @@ use std::fmt::Write;
 
 use anyhow::{Result, bail};
 use basalt_client::Client;
-
 use basalt_types::volume::{Snapshot, State, Usage, Volume};
 
 use super::Chosen;

@@ -2,10 +2,9 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
+use basalt_types::volume::{State, Volume};
 use clap::Args;
 use serde::Serialize;
-
-use basalt_types::volume::{State, Volume};
 
 use super::CUSTOM;
 use crate::output::{self, Output};
@@ -77,8 +76,8 @@ async fn used(client: &Client, pool: &str, volume: &Volume) -> Result<Option<u64
     }
     let path = Path::volumes_of_kind(pool, &volume.kind).segment(&volume.name).segment("state");
     // Several members may have a volume of this name.
-    let home = Some(volume.location.as_str()).filter(|_| volume.kind == CUSTOM);
-    let state: State = client.get(path.with("project", &volume.project).with_some("target", home)).await?;
+    let owner = Some(volume.location.as_str()).filter(|_| volume.kind == CUSTOM);
+    let state: State = client.get(path.with("project", &volume.project).with_some("target", owner)).await?;
     Ok(state.usage.map(|usage| usage.used))
 }
 

@@ -2,12 +2,11 @@
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
-use clap::Subcommand;
-use serde::{Deserialize, Serialize};
-
 use basalt_types::ZERO_TIME;
 use basalt_types::operation::Operation;
 use basalt_types::volume::{Snapshot, SnapshotChange, SnapshotPost, SnapshotPut};
+use clap::Subcommand;
+use serde::{Deserialize, Serialize};
 
 use super::{Chosen, Custom};
 use crate::cmd::object;

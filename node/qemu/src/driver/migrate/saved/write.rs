@@ -14,7 +14,7 @@ use basalt_model::InstanceId;
 use basalt_runtime::spawn_blocking;
 use serde_json::json;
 
-use super::{LOOK, SAVE};
+use super::{POLL, SAVE};
 use crate::driver::migrate::send::{self, LONGEST_PAUSE, PAUSE};
 use crate::driver::migrate::went_on;
 use crate::driver::{CONNECT_TIMEOUT, qmp_error};
@@ -92,7 +92,7 @@ impl Engine {
                 Err(QmpError::Timeout { .. }) if self.process.alive() => {}
                 Err(error) => return Err(qmp_error(self.id, SAVE)(error)),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 }

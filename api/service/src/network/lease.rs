@@ -1,4 +1,4 @@
-//! Live state of networks on a member, and leases.
+//! Address leases of networks.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -13,19 +13,19 @@ use crate::agent::images::OTHER;
 
 impl Node {
     /// Creates an instance with the volume `data`.
-    fn user(&self, home: NodeId) -> InstanceId {
+    fn user(&self, owner: NodeId) -> InstanceId {
         let mut instance = testing::instance("c1");
         instance.spec.devices.insert("data".into(), testing::map(DATA));
         let id = instance.id;
         self.propose(InstanceCommand::Create(Box::new(instance)));
-        self.propose(InstanceCommand::Place { id, node: home, epoch: Epoch(1) });
+        self.propose(InstanceCommand::Place { id, node: owner, epoch: Epoch(1) });
         id
     }
 
     /// Creates a stopped instance with a volume on the other member.
     fn user_elsewhere(&self) -> (InstanceId, VolumeId) {
         self.join();
-        let volume = Volume { home: OTHER, origin: Origin::Recovered, ..testing::volume("default", "data") };
+        let volume = Volume { owner: OTHER, origin: Origin::Recovered, ..testing::volume("default", "data") };
         let data = volume.id;
         self.manage(VolumeCommand::Create { volume: Box::new(volume), snapshots: Vec::new() });
         let id = self.user(OTHER);
