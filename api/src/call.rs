@@ -161,8 +161,11 @@ impl HttpCall {
     }
 
     /// Reads the body of a route that also takes files into memory, as the router does for other routes.
-    pub(crate) async fn buffer(&self) -> Result<Option<OwnedSemaphorePermit>, Error> {
-        let (request, space) = self.api.bodies.read(&self.who, self.request.take()?).await?;
+    pub(crate) async fn buffer(&self) -> Result<Arc<Option<OwnedSemaphorePermit>>, Error> {
+        let (mut request, space) = self.api.bodies.read(&self.who, self.request.take()?).await?;
+        let space = Arc::new(space);
+        // The body also occupies its space while the request is forwarded.
+        request.extensions_mut().insert(space.clone());
         self.request.put(request);
         Ok(space)
     }

@@ -10,7 +10,7 @@ use cluster::Cluster;
 const RUNS: u64 = 500;
 
 #[test]
-fn a_guest_never_runs_at_two_homes() {
+fn a_guest_never_runs_at_two_owners() {
     let (mut takeovers, mut gap) = (0, u64::MAX);
     for seed in 0..RUNS {
         let run = Cluster::new(seed).run();

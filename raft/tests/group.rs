@@ -14,7 +14,7 @@ use basalt_raft::{NodeIdentity, Options, RaftCluster, pki};
 use harness::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_vm_says_that_it_is_not_initialised() {
+async fn a_fresh_host_says_that_it_is_not_initialised() {
     let node = Node::fresh().await;
     assert!(!node.cluster.view().initialised());
     let refused = node.cluster.propose(write("a")).await.unwrap_err();
@@ -347,7 +347,7 @@ async fn leadership_is_transferred_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_bootstrap_leaves_a_fresh_vm() {
+async fn a_failed_bootstrap_leaves_a_fresh_host() {
     let node = Node::fresh().await;
     let cluster_id = uuid::Uuid::new_v4();
     let secrets = pki::make_secrets(cluster_id, &[]).unwrap();

@@ -91,7 +91,7 @@ fn nodes(decisions: &[Decision]) -> Vec<u64> {
 }
 
 #[test]
-fn a_home_is_known_in_advance_only_if_other_instances_do_not_matter() {
+fn an_owner_is_known_in_advance_only_if_other_instances_do_not_matter() {
     let heard = Heard([1, 2].map(|node| (NodeId(node), Load::default())).into());
     let (alone, pair, plain) = (cluster([member(1)]), cluster([member(1), member(2)]), instance(1, "a"));
     assert_eq!(only_member(&alone, &heard, &plain), Some(NodeId(1)));

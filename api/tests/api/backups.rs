@@ -322,7 +322,7 @@ async fn what_does_not_arrive_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn the_home_has_the_files() {
+async fn the_owner_has_the_files() {
     let world = World::of(3).await;
     let client = world.client();
     world.create_on("c1", false, "?target=node2").await;

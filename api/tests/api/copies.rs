@@ -259,7 +259,7 @@ async fn a_move_that_fails_leaves_the_instance_where_it_was() {
 }
 
 #[tokio::test]
-async fn a_running_container_runs_at_its_new_home() {
+async fn a_running_container_runs_at_its_target() {
     let world = World::of(2).await;
     let client = world.client();
     world.create_on("a", true, "?target=node1").await;

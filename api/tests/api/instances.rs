@@ -358,7 +358,7 @@ async fn live_states_and_filters() {
 }
 
 #[tokio::test]
-async fn a_lost_home_is_said_and_not_waited_for() {
+async fn a_lost_owner_is_said_and_not_waited_for() {
     let world = World::of(2).await;
     let client = world.client();
     world.create_on("c1", true, "?target=node2").await;
@@ -390,7 +390,7 @@ async fn projects_keep_names_apart() {
 }
 
 #[tokio::test]
-async fn files_are_asked_of_the_home() {
+async fn files_are_asked_of_the_owner() {
     let world = World::of(2).await;
     world.create_on("c1", true, "?target=node2").await;
     let client = world.client();

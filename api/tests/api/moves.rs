@@ -65,7 +65,7 @@ async fn a_move_cannot_be_cancelled_once_the_guest_is_told_to_stop() {
 }
 
 #[tokio::test]
-async fn a_vm_that_stays_paused_at_its_new_home_is_no_success() {
+async fn a_vm_that_stays_paused_at_its_target_is_no_success() {
     let world = World::of(2).await;
     let moving = begun(&world).await;
     let state = world.state();

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_restore_and_each_home_begins_a_history() {
+    fn each_restore_and_each_owner_begins_a_history() {
         let mut instance = testing::instance("web");
         let first = history(&instance, Epoch(1));
         instance.pending.restore = Some(Restore { snapshot: SnapshotId(Uuid::nil()), request: 7 });

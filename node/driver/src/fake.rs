@@ -58,7 +58,7 @@ impl FakeDriver {
         FakeDriver { host, engine, events: Mutex::new(Some(receiver)) }
     }
 
-    /// The VM that this driver runs on.
+    /// The host that this driver runs on.
     pub fn host(&self) -> &Arc<FakeHost> {
         &self.host
     }
@@ -120,6 +120,10 @@ fn update(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), 
 impl InstanceDriver for FakeDriver {
     fn engine(&self) -> Engine {
         self.engine
+    }
+
+    fn has(&self, id: InstanceId) -> bool {
+        self.host.guest(id).is_ok_and(|guest| guest.is_some())
     }
 
     async fn probe(&self) -> Probe {

@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
-    fn calls_of_other_architectures_need_another_vm() {
+    fn calls_of_other_architectures_need_another_host() {
         let state = tempfile::tempdir().unwrap();
         let directory = Directory::of(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_is_shown_as_its_present_home_tells() {
+    fn a_guest_is_shown_as_its_present_owner_tells() {
         let mut web = testing::instance("web");
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(2) };
         let told = [(NodeId(1), 11), (NodeId(2), 22)].map(|(node, pid)| {

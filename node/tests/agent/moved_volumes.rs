@@ -45,7 +45,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn the_old_home_keeps_a_volume_until_the_commit() {
+async fn the_source_keeps_a_volume_until_the_commit() {
     let mut node = Node::begin().await;
     node.join();
     let data = node.made(testing::volume("default", "data"), Vec::new()).await;

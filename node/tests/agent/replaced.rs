@@ -240,7 +240,7 @@ async fn a_snapshot_of_a_replaced_disk_is_no_copy() {
 
 /// That is how those who keep copies know.
 #[tokio::test]
-async fn the_home_names_each_new_disk() {
+async fn the_owner_names_each_new_disk() {
     let node = Node::begin().await;
     let [source, id] = ["c1", "c2"].map(|name| node.create(name));
     let mut names = BTreeSet::new();

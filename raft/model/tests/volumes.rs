@@ -443,7 +443,7 @@ fn volumes_count_towards_the_limits_of_their_project() {
 }
 
 #[test]
-fn an_instance_from_elsewhere_has_its_home_from_the_start() {
+fn an_instance_from_elsewhere_has_its_owner_from_the_start() {
     let mut world = World::new();
     let mut new = Instance { placement: Placement::On { node: B, epoch: Epoch(3) }, ..testing::instance("b") };
     new.spec.origin = instance::Origin::External;

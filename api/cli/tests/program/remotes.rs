@@ -12,7 +12,7 @@ fn names_may_have_a_remote() {
 }
 
 #[test]
-fn a_project_can_be_the_default_on_this_vm() {
+fn a_project_can_be_the_default_on_this_host() {
     let running = Running::start(true);
     assert_eq!(running.run(&["project", "switch", "lab"]).status.code(), Some(0));
     assert_eq!(text(&running.run(&["project", "get-current"]).stdout), "lab\n");

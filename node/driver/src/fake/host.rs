@@ -1,8 +1,8 @@
-//! The VM that fake guests run on. It outlives drivers and, when stored in a directory, agents too.
+//! The host that fake guests run on. It outlives drivers and, when stored in a directory, agents too.
 //!
 //! ```text
 //!   DIR/<instance id>.json   a slot: the guest, scripted failures, call counts        replaced by rename
-//!   DIR/boot                 how often the VM was booted
+//!   DIR/boot                 how often the host was booted
 //!   DIR/lock                 flock around each change: the agent and a test are two processes
 //!   DIR/wake                 FIFO, 16 bytes of instance id each: "inspect it again", for the listening driver
 //! ```
@@ -31,7 +31,7 @@ struct Memory {
     listener: Option<mpsc::Sender<Event>>,
 }
 
-/// A fake VM. Share it among the drivers of "restarted agents".
+/// A fake host. Share it among the drivers of "restarted agents".
 #[derive(Debug)]
 pub struct FakeHost {
     memory: Mutex<Memory>,
@@ -41,12 +41,12 @@ pub struct FakeHost {
 }
 
 impl FakeHost {
-    /// A VM in memory.
+    /// A host in memory.
     pub fn new() -> Arc<Self> {
         Arc::new(Self::with(None))
     }
 
-    /// A VM stored in a directory, which is created if missing. It survives the process, and a second process that
+    /// A host stored in a directory, which is created if missing. It survives the process, and a second process that
     /// opens the same directory can script it while the first one runs.
     pub fn in_directory(path: impl Into<PathBuf>) -> io::Result<Arc<Self>> {
         let path = path.into();
@@ -174,7 +174,7 @@ impl FakeHost {
         Ok(self.slot(id)?.guest)
     }
 
-    /// Number of the VM's present boot.
+    /// Number of the host's present boot.
     pub fn boot(&self) -> Result<u64, Error> {
         let stored =
             self.with_directory("boot", |directory| match std::fs::read_to_string(directory.join("boot")) {

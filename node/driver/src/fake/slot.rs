@@ -72,7 +72,7 @@ impl Guest {
         self.pid = None;
     }
 
-    /// Status as reported to the agent; `now` is the VM's current boot.
+    /// Status as reported to the agent; `now` is the host's current boot.
     pub(super) fn status(&self, id: InstanceId, now: u64) -> GuestStatus {
         GuestStatus {
             id,

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use basalt_model::instance::{Instance, Kind};
 use basalt_model::{Epoch, Generation};
 
 use super::*;
-use crate::{Container, Guest, Limits, RootFs, Vm, testing};
+use crate::{Container, Drivers, Guest, Limits, Micro, RootFs, Vm, testing};
 
 fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -156,4 +157,27 @@ async fn delays_apply() {
     let before = tokio::time::Instant::now();
     running(&driver).await;
     assert_eq!(before.elapsed(), Duration::from_secs(9));
+}
+
+#[tokio::test]
+async fn a_vm_changes_engines_only_while_it_is_stopped() {
+    let driver = |engine| Arc::new(FakeDriver::of_engine(FakeHost::new(), engine)) as Arc<dyn InstanceDriver>;
+    let (qemu, vmm) = (driver(Engine::Qemu), driver(Engine::Vmm));
+    let drivers = Drivers::new([qemu.clone(), vmm.clone()]);
+    let usual = GuestSpec { guest: Guest::Vm(Vm::default()), ..guest() };
+    let micro = Vm { micro: Some(Micro::default()), ..Vm::default() };
+    let micro = GuestSpec { guest: Guest::Vm(micro), ..usual.clone() };
+    let mut instance = Instance { id: usual.id, ..basalt_model::testing::instance("v1") };
+    instance.spec.kind = Kind::VirtualMachine;
+    for (wanted, other) in [(&usual, &micro), (&micro, &usual), (&usual, &micro)] {
+        drivers.prepare(wanted).await.unwrap();
+        drivers.start(wanted).await.unwrap();
+        drivers.prepare(other).await.unwrap();
+        assert!(qemu.has(usual.id) != vmm.has(usual.id));
+        let running = drivers.of(&instance).unwrap();
+        assert_eq!(running.engine(), wanted.engine());
+        running.stop(usual.id, StopMode { force: true, timeout_secs: None }).await.unwrap();
+    }
+    let described = |text| drivers.describing(text).unwrap().engine();
+    assert_eq!([described(r#"{"engine": "micro"}"#), described("{}")], [Engine::Vmm, Engine::Qemu]);
 }

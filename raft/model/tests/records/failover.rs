@@ -116,7 +116,7 @@ fn snapshots_that_the_copy_lacks_are_lost() {
 }
 
 #[test]
-fn a_guest_that_was_paused_or_evacuated_starts_at_its_new_home() {
+fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
     for is_paused in [true, false] {
         let mut world = copied();
         world.ok(run(if is_paused { Intent::Frozen } else { Intent::Stopped }));

@@ -190,7 +190,7 @@ fn advance(target_epoch: u64, stage: LiveStage) -> Command {
 }
 
 #[test]
-fn a_running_container_is_stopped_late_and_started_at_its_new_home() {
+fn a_running_container_is_stopped_late_and_started_at_its_target() {
     let mut world = running();
     world.busy(relocate_running(&world, A), "stays on its member");
     world.ok(relocate_running(&world, B));
@@ -214,7 +214,7 @@ fn a_running_container_is_stopped_late_and_started_at_its_new_home() {
 }
 
 #[test]
-fn a_vm_goes_on_at_its_new_home() {
+fn a_vm_goes_on_at_its_target() {
     let mut world = running();
     world.ok(relocate_running(&world, B));
     world.ok(advance(2, LiveStage::Paused));
@@ -269,7 +269,7 @@ fn only_running_instances_run_while_they_are_moved() {
 }
 
 #[test]
-fn the_members_with_copies_are_others_than_the_home() {
+fn the_members_with_copies_are_others_than_the_owner() {
     let mut world = World::new();
     let keep = |nodes: &[NodeId]| {
         let nodes = nodes.iter().copied().collect();
@@ -293,7 +293,7 @@ fn the_members_with_copies_are_others_than_the_home() {
 }
 
 #[test]
-fn a_copy_stays_while_the_home_of_its_instance_is_offline() {
+fn a_copy_stays_while_the_owner_of_its_instance_is_offline() {
     let mut world = World::new();
     let (copy, pool) = (VolumeId::standby(id("a"), B), PoolName::new("p").unwrap());
     for (health, stays) in [(Health::Offline { since: Timestamp(1) }, true), (Health::Online, false)] {

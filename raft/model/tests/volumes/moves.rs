@@ -43,7 +43,7 @@ impl World {
 }
 
 #[test]
-fn an_instance_and_its_volumes_get_their_home_at_once() {
+fn an_instance_and_its_volumes_get_their_owner_at_once() {
     let mut world = World::attached();
     world.made(volume(2, "other"));
     world.ok(world.away("a", Some(B)));

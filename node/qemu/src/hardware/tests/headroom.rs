@@ -69,7 +69,7 @@ fn disks_keep_their_queues_when_processors_are_added() {
 }
 
 #[test]
-fn a_vm_has_the_same_room_at_its_next_home() {
+fn a_vm_has_the_same_room_at_its_next_owner() {
     let headroom = Some(Headroom { processors: 4, memory: 3 << 30 });
     let there = Devices { headroom, ..Devices::at_start(Vec::new()) };
     assert_eq!(Devices::like(&there, Vec::new()).unwrap(), there);
