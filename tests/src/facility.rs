@@ -60,7 +60,7 @@ pub fn screens() -> Missing {
 /// Live migration of VMs between nodes: the VM briefly exists on both.
 pub fn moving_machines() -> Missing {
     let vsock = "/dev/vhost-vsock";
-    let twice = || format!("{vsock} does not take a machine twice, and {ONE_KERNEL}");
+    let twice = || format!("{vsock} does not take a VM twice, and {ONE_KERNEL}");
     machines().or_else(|| std::path::Path::new(vsock).exists().then(twice))
 }
 
@@ -71,7 +71,7 @@ pub fn microvms() -> Missing {
 
 /// An emulated VM, and the tools that build it.
 pub fn emulation() -> Missing {
-    let root = if host::is_root() { None } else { Some("the machine's disk can only be made by root".into()) };
+    let root = if host::is_root() { None } else { Some("the VM's disk can only be made by root".into()) };
     root.or_else(|| missing_program(&["qemu-system-x86_64", "mmdebstrap", "mkfs.ext4", "cpio", "busybox", "modprobe"]))
 }
 

@@ -82,12 +82,12 @@ pub(crate) struct Vm {
 impl Vm {
     pub(crate) fn new(memory: &'static Memory, processors: u32) -> Result<Self> {
         let kvm = open()?;
-        let fd = kvm.create_vm().context("KVM makes no machine")?;
+        let fd = kvm.create_vm().context("KVM cannot create a VM")?;
         fd.set_tss_address(TASK_STATE)?;
         sys::set_memory(&fd, memory, false).context("KVM refuses the memory")?;
         fd.create_irq_chip()?;
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
-        let vcpus = vcpus.context("KVM makes no processor")?;
+        let vcpus = vcpus.context("KVM cannot create a vCPU")?;
         // It is unknown where the TSC of the host is unstable.
         let tsc_khz = vcpus[0].get_tsc_khz().unwrap_or(0);
         let model = Model { cpuid: cpuid::of_host(&kvm)?, capabilities: cpuid::capabilities(&kvm)?, tsc_khz };

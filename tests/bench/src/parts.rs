@@ -56,7 +56,7 @@ pub fn run(only: &str) -> Result<()> {
     let watch = Arc::new(Watch::start());
     match watch.busy_since(Instant::now()) {
         Some(share) => println!("THE MACHINE IS BUSY: others use {:.0} % of a core; rows are marked", share * 100.0),
-        None => println!("the machine is quiet; rows are marked if it becomes busy"),
+        None => println!("the host is idle; rows are marked if it becomes busy"),
     }
     let (mut done, mut durations, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for part @ (name, _) in parts {

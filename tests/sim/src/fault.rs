@@ -100,7 +100,7 @@ pub(super) fn lose_machine(world: &mut World) -> Result<(), String> {
     let spare = |id: &NodeId| oracle::voters_left(world, Some(*id)) * 2 > world.group.voters.len();
     let spare: Vec<NodeId> = world.up().into_iter().filter(spare).collect();
     if let Some(id) = world.pick(&spare) {
-        world.note(|| format!("the machine of {id} is lost"));
+        world.note(|| format!("the host of {id} is lost"));
         world.count("machines lost");
         world.kill(id, AgentState::Gone);
         world.node(id).host = super::host::Host::default();

@@ -55,7 +55,7 @@ fn up(directory: &Path) -> Result<()> {
     down(directory)?;
     std::fs::create_dir_all(directory).context("make the demo's directory")?;
 
-    heading("Starting three machines: namespaces on one bridge, each with its own agent");
+    heading("Starting three hosts: namespaces on one bridge, each with its own agent");
     let mut options = Options::real(3);
     options.host_link = true;
     options.storage.clear();
@@ -116,7 +116,7 @@ fn launch_containers(bed: &Testbed, directory: &Path) -> Result<()> {
     let file = file.to_str().context("the directory has a plain name")?;
     show(first, &["image", "import", file, "--alias", "busybox"])?;
 
-    heading("Launching a container on each machine, all through the first");
+    heading("Launching a container on each host, all through the first");
     for (number, node) in bed.nodes.iter().enumerate() {
         show(first, &["launch", "busybox", &format!("c{}", number + 1), "--target", &node.name])?;
     }
@@ -149,7 +149,7 @@ fn hot_plug(node: &Node, directory: &Path) -> Result<()> {
 
 /// Shares a storage volume between two containers on one host, and restores a file from a snapshot of it.
 fn share_volume(node: &Node) -> Result<()> {
-    heading("Creating a storage volume, which c1 and a second container on its machine share");
+    heading("Creating a storage volume, which c1 and a second container on its host share");
     let volume = |line: &str| show(node, &["storage", "volume"].into_iter().chain(line.split(' ')).collect::<Vec<_>>());
     let shell = |name: &str, script: &str| show(node, &["exec", name, "--", "sh", "-c", script]);
     show(node, &["launch", "busybox", "reader", "--target", &node.name])?;
@@ -212,7 +212,7 @@ fn fail_over(bed: &Testbed, running: usize) -> Result<()> {
 /// Moves running instances.
 fn relocate(bed: &Testbed, instances: &[&str]) -> Result<()> {
     let first = &bed.nodes[0];
-    heading("Moving instances to other machines while they run; each command says for how long its guest was down");
+    heading("Moving instances to other hosts while they run; each command says for how long its guest was down");
     for name in instances {
         let home = first.api().get(&format!("/1.0/instances/{name}"))?["location"].clone();
         let other = bed.nodes.iter().find(|node| home != *node.name).context("two are left")?;
@@ -250,7 +250,7 @@ fn exec_in_machine(node: &Node) -> Result<()> {
 /// of containers.
 fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
     let [first, second, third] = &bed.nodes[..] else { bail!("three nodes") };
-    heading("Creating a logical network with OVN: one switch and one router across all machines");
+    heading("Creating a logical network with OVN: one switch and one router across all hosts");
     let northbound = format!("network.ovn.northbound_connection={}", bed.central()?.northbound());
     show(first, &["config", "set", &northbound])?;
     let mut uplink = vec!["network", "create", "uplink", "--type", "physical"];
@@ -371,7 +371,7 @@ fn environment(bed: &Testbed, token: &str) -> String {
 
 fn print_next_steps(bed: &Testbed, directory: &Path, token: &str) {
     let first = &bed.nodes[0];
-    heading("The cluster keeps running. From this machine:");
+    heading("The cluster keeps running. From this host:");
     println!("  export PATH={}:$PATH BASALT_DIR={}", programs().display(), first.dir.display());
     println!("  basalt list");
     if host::which("lxc").is_some() {
