@@ -6,7 +6,7 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::{Epoch, Generation};
 
 use super::*;
-use crate::{Container, Drivers, Guest, Limits, Micro, RootFs, Vm, testing};
+use crate::{Container, Drivers, Guest, Limits, RootFs, Vm, testing};
 
 fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -165,7 +165,7 @@ async fn a_vm_changes_engines_only_while_it_is_stopped() {
     let (qemu, vmm) = (driver(Engine::Qemu), driver(Engine::Vmm));
     let drivers = Drivers::new([qemu.clone(), vmm.clone()]);
     let usual = GuestSpec { guest: Guest::Vm(Vm::default()), ..guest() };
-    let micro = Vm { micro: Some(Micro::default()), ..Vm::default() };
+    let micro = Vm { micro: Some(Box::default()), ..Vm::default() };
     let micro = GuestSpec { guest: Guest::Vm(micro), ..usual.clone() };
     let mut instance = Instance { id: usual.id, ..basalt_model::testing::instance("v1") };
     instance.spec.kind = Kind::VirtualMachine;
