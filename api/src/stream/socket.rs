@@ -25,7 +25,8 @@ const CHUNK: usize = 64 * 1024;
 const LINGER: Duration = Duration::from_secs(3);
 /// Payload of the ping that follows the last output. Its pong shows that the client has read all of it.
 const LAST_PING: Bytes = Bytes::from_static(b"end");
-/// Interval between such pings. Over TLS, pylxd processes the rest of a record only when another one arrives.
+/// Interval between the frames that follow that ping. Over TLS, pylxd processes the rest of a record only when another
+/// one arrives.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits the delay for a client that reads the output only after the operation has ended.
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,12 +84,16 @@ pub(crate) async fn pump_out(
     }
     through.cancel();
     if sent && let Some(ack) = ack {
-        let pings = async {
-            while to.send(Message::Ping(LAST_PING)).await.is_ok() {
+        let frames = async {
+            let mut frame = Message::Ping(LAST_PING);
+            while to.send(frame).await.is_ok() {
+                // A pong gets no response. pylxd would respond to more pings in one thread while another closes the
+                // socket, which corrupts its TLS session.
+                frame = Message::Pong(Bytes::new());
                 tokio::time::sleep(ACK_INTERVAL).await;
             }
         };
-        ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, pings)).await;
+        ack.run_until_cancelled(tokio::time::timeout(ACK_TIMEOUT, frames)).await;
     }
     finish(&mut to).await
 }

@@ -1,5 +1,6 @@
 //! Programs in guests over websockets, with real pipes, terminals and signals.
 
+use std::future::ready;
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
@@ -115,7 +116,10 @@ async fn a_client_that_reads_after_the_end_of_the_operation_gets_the_output() {
     let run = Running::start(world.client(), pipes(&["echo", "late"])).await;
     let (_stdin, stdout, _stderr) = (run.socket("0").await, run.socket("1").await, run.socket("2").await);
     assert_eq!(run.code().await, 0);
-    assert_eq!(read_all(stdout).await, b"late\n");
+    let frames: Vec<Message> =
+        stdout.map(Result::unwrap).filter(|frame| ready(!frame.is_pong())).take(3).collect().await;
+    // With more than one ping, pylxd would still be responding when the operation ends.
+    assert_eq!(frames, [Message::binary("late\n"), Message::Ping("end".into()), Message::text("")]);
 }
 
 #[tokio::test]
