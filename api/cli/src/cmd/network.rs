@@ -18,7 +18,6 @@ use clap::Subcommand;
 
 use crate::cmd::device::{self, Owner};
 use crate::cmd::object;
-use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 use crate::output::Output;
 use crate::pairs;
@@ -52,24 +51,8 @@ pub(crate) enum Command {
     },
     /// Edit a network as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Rename an unused network
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -152,9 +135,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<u8> {
         Command::Edit { name } => {
             object::edit::<Network>(&client, Network::path(&name), context.editor.as_deref()).await
         }
-        Command::Get { name, key } => object::get::<Network>(&client, Network::path(&name), &key).await,
-        Command::Set { name, pairs } => object::set::<Network>(&client, Network::path(&name), &pairs).await,
-        Command::Unset { name, key } => object::unset::<Network>(&client, Network::path(&name), &key).await,
+        Command::Key(command) => command.run::<Network>(&client, |id| Network::path(&id.name)).await,
         Command::Rename { name, new_name } => Ok(client.rename::<Network>(&name, &new_name).await?),
         Command::Delete { name } => {
             client.delete::<Network>(&name).await?;

@@ -1,13 +1,12 @@
-//! Shared commands of projects, networks, pools and storage volumes, which all have a description and keys.
+//! Shared commands of all objects that have a description and configuration keys.
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use basalt_types::Map;
-use basalt_types::backup_target::BackupTarget;
-use basalt_types::network::{Network, Put};
-use basalt_types::pool::Pool;
-use basalt_types::project::Project;
-use basalt_types::volume::{Snapshot, Volume};
+use basalt_types::network::Put;
+use basalt_types::{
+    Map, acl, address_set, backup_target, balance, network, peer, pool, profile, project, volume, zone,
+};
+use clap::{Args, Subcommand};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,67 +16,82 @@ use crate::retry::retried;
 
 /// An object with a description and keys.
 pub(crate) trait Keyed: DeserializeOwned + Serialize {
-    fn config(&self) -> &Map;
-    fn into_parts(self) -> (String, Map);
+    fn config(&mut self) -> &mut Map;
+    fn description(&mut self) -> &mut String;
+    /// Returns the body of the `PUT` request that stores the object.
+    fn into_put(self) -> impl Serialize;
 }
 
-impl Keyed for BackupTarget {
-    fn config(&self) -> &Map {
-        &self.config
-    }
+macro_rules! keyed {
+    ($($kind:ty),+ => $put:expr) => {$(
+        impl Keyed for $kind {
+            fn config(&mut self) -> &mut Map {
+                &mut self.config
+            }
 
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
-    }
+            fn description(&mut self) -> &mut String {
+                &mut self.description
+            }
+
+            fn into_put(self) -> impl Serialize {
+                $put(self)
+            }
+        }
+    )+};
 }
 
-impl Keyed for Project {
-    fn config(&self) -> &Map {
-        &self.config
-    }
+keyed!(backup_target::BackupTarget, network::Network, pool::Pool, project::Project => description_and_keys);
+keyed!(volume::Volume, volume::Snapshot => description_and_keys);
+keyed!(acl::Acl, address_set::AddressSet, balance::Balancer, balance::Forward => std::convert::identity);
+keyed!(peer::Peer, zone::Record, zone::Zone => std::convert::identity);
+keyed!(profile::Profile => profile_put);
 
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
-    }
+pub(crate) fn profile_put(from: profile::Profile) -> profile::Put {
+    profile::Put { description: Some(from.description), config: Some(from.config), devices: Some(from.devices) }
 }
 
-impl Keyed for Network {
-    fn config(&self) -> &Map {
-        &self.config
-    }
-
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
-    }
+fn description_and_keys(mut object: impl Keyed) -> Put {
+    Put { description: Some(object.description().clone()), config: Some(object.config().clone()) }
 }
 
-impl Keyed for Pool {
-    fn config(&self) -> &Map {
-        &self.config
-    }
-
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
-    }
+#[derive(Debug, Args)]
+pub(crate) struct Name {
+    pub(crate) name: String,
 }
 
-impl Keyed for Volume {
-    fn config(&self) -> &Map {
-        &self.config
-    }
-
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
-    }
+/// `get`, `set` and `unset`, for an object that the arguments `A` identify.
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyCommand<A: Args> {
+    /// Print the value of a key
+    Get {
+        #[command(flatten)]
+        object: A,
+        #[command(flatten)]
+        key: Key,
+    },
+    /// Set keys
+    Set {
+        #[command(flatten)]
+        object: A,
+        #[command(flatten)]
+        pairs: Pairs,
+    },
+    /// Unset a key
+    Unset {
+        #[command(flatten)]
+        object: A,
+        #[command(flatten)]
+        key: Key,
+    },
 }
 
-impl Keyed for Snapshot {
-    fn config(&self) -> &Map {
-        &self.config
-    }
-
-    fn into_parts(self) -> (String, Map) {
-        (self.description, self.config)
+impl<A: Args> KeyCommand<A> {
+    pub(crate) async fn run<T: Keyed>(self, client: &Client, path: fn(A) -> Path) -> Result<()> {
+        match self {
+            KeyCommand::Get { object, key } => get::<T>(client, path(object), &key).await,
+            KeyCommand::Set { object, pairs } => set::<T>(client, path(object), &pairs).await,
+            KeyCommand::Unset { object, key } => unset::<T>(client, path(object), &key).await,
+        }
     }
 }
 
@@ -96,15 +110,16 @@ pub(crate) async fn show<T: Keyed>(client: &Client, path: Path) -> Result<()> {
 
 /// Prints the value of a key.
 pub(crate) async fn get<T: Keyed>(client: &Client, path: Path, key: &Key) -> Result<()> {
-    let now = client.get::<T>(path).await?;
-    key.print(&now, now.config())
+    let mut now = client.get::<T>(path).await?;
+    let config = now.config().clone();
+    key.print(&now, &config)
 }
 
 /// Sets keys.
 pub(crate) async fn set<T: Keyed>(client: &Client, path: Path, pairs: &Pairs) -> Result<()> {
     let Some(keys) = pairs.keys(client, path.clone()).await? else { return Ok(()) };
-    change::<T>(client, path, |config| {
-        config.extend(keys);
+    change::<T>(client, path, |now| {
+        now.config().extend(keys);
         Ok(())
     })
     .await
@@ -115,29 +130,28 @@ pub(crate) async fn unset<T: Keyed>(client: &Client, path: Path, key: &Key) -> R
     if key.unset(client, path.clone()).await? {
         return Ok(());
     }
-    change::<T>(client, path, |config| key.remove(config)).await
+    change::<T>(client, path, |now| key.remove(now.config())).await
 }
 
-async fn change<T: Keyed>(
+/// Changes an object.
+pub(crate) async fn change<T: Keyed>(
     client: &Client,
     path: Path,
-    change: impl Clone + FnOnce(&mut Map) -> Result<()>,
+    change: impl Clone + FnOnce(&mut T) -> Result<()>,
 ) -> Result<()> {
     retried(async || {
-        let now = client.get_tagged::<T>(path.clone()).await?;
-        let (description, mut config) = now.value.into_parts();
-        change.clone()(&mut config)?;
-        let put = Put { description: Some(description), config: Some(config) };
-        Ok(client.replace(path.clone(), &put, now.etag.as_deref()).await?)
+        let mut now = client.get_tagged::<T>(path.clone()).await?;
+        change.clone()(&mut now.value)?;
+        Ok(client.replace(path.clone(), &now.value.into_put(), now.etag.as_deref()).await?)
     })
     .await
 }
 
 /// Lets the user edit the description and keys of an object.
 pub(crate) async fn edit<T: Keyed>(client: &Client, path: Path, editor: Option<&str>) -> Result<()> {
-    let now = client.get_tagged::<T>(path.clone()).await?;
+    let mut now = client.get_tagged::<T>(path.clone()).await?;
     let shown = serde_json::to_value(&now.value)?;
-    let (description, config) = now.value.into_parts();
+    let (description, config) = (now.value.description().clone(), now.value.config().clone());
     let wanted = crate::edit::edit(&Editable { description, config }, &shown, editor)?;
     let put = Put { description: Some(wanted.description), config: Some(wanted.config) };
     Ok(client.replace(path, &put, now.etag.as_deref()).await?)

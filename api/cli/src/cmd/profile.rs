@@ -2,15 +2,14 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::profile::{Profile, Put};
 use clap::Subcommand;
 
 use super::put_instance;
-use crate::cmd::property::{Key, Pairs};
+use crate::cmd::object;
 use crate::cmd::{device, state};
 use crate::context::Context;
-use crate::output::{self, Output};
+use crate::output::Output;
 use crate::retry::retried;
 use crate::table::Table;
 
@@ -35,24 +34,8 @@ pub(crate) enum Command {
     Copy { name: String, new_name: String },
     /// Edit a profile as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Rename a profile
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -79,7 +62,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { output } => list(&client, output).await,
-        Command::Show { name } => output::print(&output::yaml(&client.object::<Profile>(&name).await?.value)?),
+        Command::Show { name } => object::show::<Profile>(&client, path(&name)).await,
         Command::Create { name, description } => create(context, &client, name, description).await,
         Command::Copy { name, new_name } => {
             let from = client.object::<Profile>(&name).await?.value;
@@ -88,27 +71,11 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Edit { name } => {
             let now = client.object::<Profile>(&name).await?;
-            let wanted: Put = crate::edit::edit(&put(now.value.clone()), &now.value, context.editor.as_deref())?;
+            let shown = object::profile_put(now.value.clone());
+            let wanted = crate::edit::edit(&shown, &now.value, context.editor.as_deref())?;
             Ok(client.replace_object::<Profile>(&name, &wanted, now.etag.as_deref()).await?)
         }
-        Command::Get { name, key } => {
-            let now = client.object::<Profile>(&name).await?.value;
-            key.print(&now, &now.config)
-        }
-        Command::Set { name, pairs } => {
-            let Some(keys) = pairs.keys(&client, path(&name)).await? else { return Ok(()) };
-            change(&client, &name, |config| {
-                config.extend(keys);
-                Ok(())
-            })
-            .await
-        }
-        Command::Unset { name, key } => {
-            if key.unset(&client, path(&name)).await? {
-                return Ok(());
-            }
-            change(&client, &name, |config| key.remove(config)).await
-        }
+        Command::Key(command) => command.run::<Profile>(&client, |id| path(&id.name)).await,
         Command::Rename { name, new_name } => Ok(client.rename::<Profile>(&name, &new_name).await?),
         Command::Delete { name } => {
             client.delete::<Profile>(&name).await?;
@@ -170,19 +137,6 @@ async fn create(context: &Context, client: &Client, name: String, description: O
 
 fn path(name: &str) -> Path {
     Path::of("profiles").segment(name)
-}
-
-fn put(profile: Profile) -> Put {
-    Put { description: Some(profile.description), config: Some(profile.config), devices: Some(profile.devices) }
-}
-
-async fn change(client: &Client, name: &str, change: impl Clone + FnOnce(&mut Map) -> Result<()>) -> Result<()> {
-    retried(async || {
-        let mut now = client.object::<Profile>(name).await?;
-        change.clone()(&mut now.value.config)?;
-        Ok(client.replace_object::<Profile>(name, &put(now.value), now.etag.as_deref()).await?)
-    })
-    .await
 }
 
 async fn assign(

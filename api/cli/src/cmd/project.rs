@@ -6,7 +6,6 @@ use basalt_types::project::Project;
 use clap::Subcommand;
 
 use crate::cmd::object;
-use crate::cmd::property::{Key, Pairs};
 use crate::conf::Remotes;
 use crate::context::Context;
 use crate::output::{self, Output};
@@ -39,24 +38,8 @@ pub(crate) enum Command {
     },
     /// Edit a project as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Rename a project
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -93,9 +76,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { name } => {
             object::edit::<Project>(&client, Project::path(&name), context.editor.as_deref()).await
         }
-        Command::Get { name, key } => object::get::<Project>(&client, Project::path(&name), &key).await,
-        Command::Set { name, pairs } => object::set::<Project>(&client, Project::path(&name), &pairs).await,
-        Command::Unset { name, key } => object::unset::<Project>(&client, Project::path(&name), &key).await,
+        Command::Key(command) => command.run::<Project>(&client, |id| Project::path(&id.name)).await,
         Command::Rename { name, new_name } => Ok(client.rename::<Project>(&name, &new_name).await?),
         Command::Delete { name, force: false } => {
             client.delete::<Project>(&name).await?;

@@ -6,7 +6,6 @@ use basalt_types::backup_target::{BackupTarget, Post};
 use clap::Subcommand;
 
 use crate::cmd::object;
-use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::pairs;
@@ -52,24 +51,8 @@ pub(crate) enum Command {
     },
     /// Edit a target as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Remove an unused target; its backups are kept
     #[command(visible_alias = "rm")]
     Delete { name: String },
@@ -87,9 +70,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             context.say(format!("Created backup target {name}"))
         }
         Command::Edit { name } => object::edit::<BackupTarget>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Get { name, key } => object::get::<BackupTarget>(&client, path(&name), &key).await,
-        Command::Set { name, pairs } => object::set::<BackupTarget>(&client, path(&name), &pairs).await,
-        Command::Unset { name, key } => object::unset::<BackupTarget>(&client, path(&name), &key).await,
+        Command::Key(command) => command.run::<BackupTarget>(&client, |id| path(&id.name)).await,
         Command::Delete { name } => {
             client.delete::<BackupTarget>(&name).await?;
             context.say(format!("Deleted backup target {name}"))

@@ -7,8 +7,8 @@ use basalt_types::acl::{Acl, Rule};
 use basalt_types::network::Rename;
 use clap::{Subcommand, ValueEnum};
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::{self, Output};
 use crate::pairs;
@@ -34,24 +34,8 @@ pub(crate) enum Command {
     },
     /// Edit an access control list as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Rename an unused access control list
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -102,16 +86,6 @@ impl Direction {
     }
 }
 
-impl Resource for Acl {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
-}
-
 fn path(name: &str) -> Path {
     Path::of("network-acls").segment(name)
 }
@@ -120,16 +94,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { output } => list(&client, output).await,
-        Command::Show { name } => resource::show::<Acl>(&client, path(&name)).await,
+        Command::Show { name } => object::show::<Acl>(&client, path(&name)).await,
         Command::Create { name, pairs, description } => {
             let acl = Acl { name: name.clone(), ..resource::described(&pairs, description)? };
             resource::create(&client, Path::of("network-acls"), &acl).await?;
             context.say(format!("Created network ACL {name}"))
         }
         Command::Edit { name } => resource::edit::<Acl>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Get { name, key } => resource::get::<Acl>(&client, path(&name), &key).await,
-        Command::Set { name, pairs } => resource::set::<Acl>(&client, path(&name), &pairs).await,
-        Command::Unset { name, key } => resource::unset::<Acl>(&client, path(&name), &key).await,
+        Command::Key(command) => command.run::<Acl>(&client, |id| path(&id.name)).await,
         Command::Rename { name, new_name } => {
             Ok(client.apply(Method::POST, path(&name), Some(&Rename { name: new_name })).await?)
         }
@@ -143,7 +115,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Rule(RuleCommand::Add { name, direction, fields }) => {
             let rule = rule(&pairs::plain(&fields)?)?;
-            resource::change::<Acl>(&client, path(&name), |acl| {
+            object::change::<Acl>(&client, path(&name), |acl| {
                 direction.of(acl).push(rule);
                 Ok(())
             })
@@ -151,7 +123,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Rule(RuleCommand::Remove { name, direction, fields, force }) => {
             let fields = pairs::plain(&fields)?;
-            resource::change::<Acl>(&client, path(&name), |acl| remove(direction.of(acl), &fields, force)).await
+            object::change::<Acl>(&client, path(&name), |acl| remove(direction.of(acl), &fields, force)).await
         }
     }
 }

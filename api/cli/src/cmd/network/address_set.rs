@@ -2,13 +2,12 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Method, Path};
-use basalt_types::Map;
 use basalt_types::address_set::AddressSet;
 use basalt_types::network::Rename;
 use clap::Subcommand;
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
@@ -33,24 +32,8 @@ pub(crate) enum Command {
     },
     /// Edit an address set as YAML
     Edit { name: String },
-    /// Print the value of a key
-    Get {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<object::Name>),
     /// Rename an unused address set
     #[command(visible_alias = "mv")]
     Rename { name: String, new_name: String },
@@ -71,16 +54,6 @@ pub(crate) enum Command {
     },
 }
 
-impl Resource for AddressSet {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
-}
-
 fn path(name: &str) -> Path {
     Path::of("network-address-sets").segment(name)
 }
@@ -89,16 +62,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { output } => list(&client, output).await,
-        Command::Show { name } => resource::show::<AddressSet>(&client, path(&name)).await,
+        Command::Show { name } => object::show::<AddressSet>(&client, path(&name)).await,
         Command::Create { name, pairs, description } => {
             let wanted = AddressSet { name: name.clone(), ..resource::described(&pairs, description)? };
             resource::create(&client, Path::of("network-address-sets"), &wanted).await?;
             context.say(format!("Created network address set {name}"))
         }
         Command::Edit { name } => resource::edit::<AddressSet>(&client, path(&name), context.editor.as_deref()).await,
-        Command::Get { name, key } => resource::get::<AddressSet>(&client, path(&name), &key).await,
-        Command::Set { name, pairs } => resource::set::<AddressSet>(&client, path(&name), &pairs).await,
-        Command::Unset { name, key } => resource::unset::<AddressSet>(&client, path(&name), &key).await,
+        Command::Key(command) => command.run::<AddressSet>(&client, |id| path(&id.name)).await,
         Command::Rename { name, new_name } => {
             Ok(client.apply(Method::POST, path(&name), Some(&Rename { name: new_name })).await?)
         }
@@ -107,14 +78,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             context.say(format!("Deleted network address set {name}"))
         }
         Command::Add { name, addresses } => {
-            resource::change::<AddressSet>(&client, path(&name), |set| {
+            object::change::<AddressSet>(&client, path(&name), |set| {
                 set.addresses.extend(addresses);
                 Ok(())
             })
             .await
         }
         Command::Remove { name, addresses } => {
-            resource::change::<AddressSet>(&client, path(&name), |set| remove(set, &addresses)).await
+            object::change::<AddressSet>(&client, path(&name), |set| remove(set, &addresses)).await
         }
     }
 }

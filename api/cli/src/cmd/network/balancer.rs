@@ -2,12 +2,11 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::balance::{Backend, Balancer, BalancerPort, BalancerState};
 use clap::Subcommand;
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
@@ -36,27 +35,8 @@ pub(crate) enum Command {
     },
     /// Edit a load balancer as YAML
     Edit { network: String, listen_address: String },
-    /// Print the value of a key
-    Get {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<resource::Listener>),
     /// Delete a load balancer
     #[command(visible_alias = "rm")]
     Delete { network: String, listen_address: String },
@@ -105,16 +85,6 @@ pub(crate) enum PortCommand {
     Remove { network: String, listen_address: String, protocol: String, listen_ports: String },
 }
 
-impl Resource for Balancer {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
-}
-
 fn path(network: &str, listen: &str) -> Path {
     resource::of(network, "load-balancers").segment(listen)
 }
@@ -124,7 +94,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List { network, output } => list(&client, &network, output).await,
         Command::Show { network, listen_address } => {
-            resource::show::<Balancer>(&client, path(&network, &listen_address)).await
+            object::show::<Balancer>(&client, path(&network, &listen_address)).await
         }
         Command::Info { network, listen_address } => info(context, &client, path(&network, &listen_address)).await,
         Command::Create { network, listen_address, pairs, description } => {
@@ -136,15 +106,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { network, listen_address } => {
             resource::edit::<Balancer>(&client, path(&network, &listen_address), context.editor.as_deref()).await
         }
-        Command::Get { network, listen_address, key } => {
-            resource::get::<Balancer>(&client, path(&network, &listen_address), &key).await
-        }
-        Command::Set { network, listen_address, pairs } => {
-            resource::set::<Balancer>(&client, path(&network, &listen_address), &pairs).await
-        }
-        Command::Unset { network, listen_address, key } => {
-            resource::unset::<Balancer>(&client, path(&network, &listen_address), &key).await
-        }
+        Command::Key(command) => command.run::<Balancer>(&client, |id| path(&id.network, &id.listen_address)).await,
         Command::Delete { network, listen_address } => {
             resource::delete(&client, path(&network, &listen_address)).await?;
             context.say(format!("Deleted load balancer {listen_address}"))
@@ -173,14 +135,14 @@ async fn backend(client: &Client, command: BackendCommand) -> Result<()> {
     match command {
         BackendCommand::Add { network, listen_address, name, target_address, target_ports, description } => {
             let backend = Backend { name, description, target_port: target_ports, target_address };
-            resource::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
+            object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
                 balancer.backends.push(backend);
                 Ok(())
             })
             .await
         }
         BackendCommand::Remove { network, listen_address, name } => {
-            resource::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
+            object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
                 let before = balancer.backends.len();
                 balancer.backends.retain(|backend| backend.name != name);
                 if balancer.backends.len() == before { bail!("there is no backend {name}") } else { Ok(()) }
@@ -195,14 +157,14 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
         PortCommand::Add { network, listen_address, protocol, listen_ports, backends, description } => {
             let target_backend = backends.split(',').map(|name| name.trim().to_owned()).collect();
             let port = BalancerPort { description, protocol, listen_port: listen_ports, target_backend };
-            resource::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
+            object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
                 balancer.ports.push(port);
                 Ok(())
             })
             .await
         }
         PortCommand::Remove { network, listen_address, protocol, listen_ports } => {
-            resource::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
+            object::change::<Balancer>(client, path(&network, &listen_address), |balancer| {
                 let before = balancer.ports.len();
                 balancer.ports.retain(|port| port.protocol != protocol || port.listen_port != listen_ports);
                 if balancer.ports.len() == before { bail!("no port matches") } else { Ok(()) }

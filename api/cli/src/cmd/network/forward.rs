@@ -2,12 +2,11 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::balance::{Forward, ForwardPort};
 use clap::Subcommand;
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
@@ -34,27 +33,8 @@ pub(crate) enum Command {
     },
     /// Edit a forward as YAML
     Edit { network: String, listen_address: String },
-    /// Print the value of a key
-    Get {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        network: String,
-        listen_address: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<resource::Listener>),
     /// Delete a forward
     #[command(visible_alias = "rm")]
     Delete { network: String, listen_address: String },
@@ -84,16 +64,6 @@ pub(crate) enum PortCommand {
     Remove { network: String, listen_address: String, protocol: String, listen_ports: String },
 }
 
-impl Resource for Forward {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
-}
-
 fn path(network: &str, listen: &str) -> Path {
     resource::of(network, "forwards").segment(listen)
 }
@@ -103,7 +73,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::List { network, output } => list(&client, &network, output).await,
         Command::Show { network, listen_address } => {
-            resource::show::<Forward>(&client, path(&network, &listen_address)).await
+            object::show::<Forward>(&client, path(&network, &listen_address)).await
         }
         Command::Create { network, listen_address, pairs, description } => {
             let listen = listen_address.clone();
@@ -114,15 +84,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { network, listen_address } => {
             resource::edit::<Forward>(&client, path(&network, &listen_address), context.editor.as_deref()).await
         }
-        Command::Get { network, listen_address, key } => {
-            resource::get::<Forward>(&client, path(&network, &listen_address), &key).await
-        }
-        Command::Set { network, listen_address, pairs } => {
-            resource::set::<Forward>(&client, path(&network, &listen_address), &pairs).await
-        }
-        Command::Unset { network, listen_address, key } => {
-            resource::unset::<Forward>(&client, path(&network, &listen_address), &key).await
-        }
+        Command::Key(command) => command.run::<Forward>(&client, |id| path(&id.network, &id.listen_address)).await,
         Command::Delete { network, listen_address } => {
             resource::delete(&client, path(&network, &listen_address)).await?;
             context.say(format!("Deleted forward {listen_address}"))
@@ -143,14 +105,14 @@ async fn port(client: &Client, command: PortCommand) -> Result<()> {
             description,
         } => {
             let port = ForwardPort { description, protocol, listen_port, target_port, target_address };
-            resource::change::<Forward>(client, path(&network, &listen_address), |forward| {
+            object::change::<Forward>(client, path(&network, &listen_address), |forward| {
                 forward.ports.push(port);
                 Ok(())
             })
             .await
         }
         PortCommand::Remove { network, listen_address, protocol, listen_ports } => {
-            resource::change::<Forward>(client, path(&network, &listen_address), |forward| {
+            object::change::<Forward>(client, path(&network, &listen_address), |forward| {
                 let before = forward.ports.len();
                 forward.ports.retain(|port| port.protocol != protocol || port.listen_port != listen_ports);
                 if forward.ports.len() == before { bail!("no port matches") } else { Ok(()) }

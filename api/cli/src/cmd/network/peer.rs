@@ -2,12 +2,11 @@
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::peer::Peer;
 use clap::Subcommand;
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
@@ -37,40 +36,17 @@ pub(crate) enum Command {
     },
     /// Edit a peering as YAML
     Edit { network: String, name: String },
-    /// Print the value of a key
-    Get {
-        network: String,
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        network: String,
-        name: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        network: String,
-        name: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<PeerName>),
     /// Delete one side of a peering
     #[command(visible_alias = "rm")]
     Delete { network: String, name: String },
 }
 
-impl Resource for Peer {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
+#[derive(Debug, clap::Args)]
+pub(crate) struct PeerName {
+    network: String,
+    name: String,
 }
 
 fn path(network: &str, name: &str) -> Path {
@@ -81,7 +57,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { network, output } => list(&client, &network, output).await,
-        Command::Show { network, name } => resource::show::<Peer>(&client, path(&network, &name)).await,
+        Command::Show { network, name } => object::show::<Peer>(&client, path(&network, &name)).await,
         Command::Create { network, name, target, pairs, description } => {
             let (target_project, target_network) = target.split_once('/').unwrap_or(("", target.as_str()));
             let wanted = Peer {
@@ -97,9 +73,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { network, name } => {
             resource::edit::<Peer>(&client, path(&network, &name), context.editor.as_deref()).await
         }
-        Command::Get { network, name, key } => resource::get::<Peer>(&client, path(&network, &name), &key).await,
-        Command::Set { network, name, pairs } => resource::set::<Peer>(&client, path(&network, &name), &pairs).await,
-        Command::Unset { network, name, key } => resource::unset::<Peer>(&client, path(&network, &name), &key).await,
+        Command::Key(command) => command.run::<Peer>(&client, |id| path(&id.network, &id.name)).await,
         Command::Delete { network, name } => {
             resource::delete(&client, path(&network, &name)).await?;
             context.say(format!("Deleted peering {name}"))

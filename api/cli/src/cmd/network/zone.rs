@@ -4,12 +4,11 @@ mod record;
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::zone::Zone;
 use clap::Subcommand;
 
-use super::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use super::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::output::Output;
 use crate::table::Table;
@@ -37,24 +36,8 @@ pub(crate) enum Command {
     },
     /// Edit a zone as YAML
     Edit { zone: String },
-    /// Print the value of a key
-    Get {
-        zone: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        zone: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        zone: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<ZoneName>),
     /// Delete an unused zone
     #[command(visible_alias = "rm")]
     Delete { zone: String },
@@ -63,14 +46,9 @@ pub(crate) enum Command {
     Record(record::Command),
 }
 
-impl Resource for Zone {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
+#[derive(Debug, clap::Args)]
+pub(crate) struct ZoneName {
+    zone: String,
 }
 
 fn path(zone: &str) -> Path {
@@ -81,16 +59,14 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { all_projects, output } => list(&client, all_projects, output).await,
-        Command::Show { zone } => resource::show::<Zone>(&client, path(&zone)).await,
+        Command::Show { zone } => object::show::<Zone>(&client, path(&zone)).await,
         Command::Create { zone, pairs, description } => {
             let wanted = Zone { name: zone.clone(), ..resource::described(&pairs, description)? };
             resource::create(&client, Path::of("network-zones"), &wanted).await?;
             context.say(format!("Created network zone {zone}"))
         }
         Command::Edit { zone } => resource::edit::<Zone>(&client, path(&zone), context.editor.as_deref()).await,
-        Command::Get { zone, key } => resource::get::<Zone>(&client, path(&zone), &key).await,
-        Command::Set { zone, pairs } => resource::set::<Zone>(&client, path(&zone), &pairs).await,
-        Command::Unset { zone, key } => resource::unset::<Zone>(&client, path(&zone), &key).await,
+        Command::Key(command) => command.run::<Zone>(&client, |id| path(&id.zone)).await,
         Command::Delete { zone } => {
             resource::delete(&client, path(&zone)).await?;
             context.say(format!("Deleted network zone {zone}"))

@@ -2,12 +2,11 @@
 
 use anyhow::{Result, bail};
 use basalt_client::{Client, Path};
-use basalt_types::Map;
 use basalt_types::zone::{Entry, Record};
 use clap::Subcommand;
 
-use crate::cmd::network::resource::{self, Resource};
-use crate::cmd::property::{Key, Pairs};
+use crate::cmd::network::resource;
+use crate::cmd::object;
 use crate::context::Context;
 use crate::number::number;
 use crate::output::Output;
@@ -35,27 +34,8 @@ pub(crate) enum Command {
     },
     /// Edit a record as YAML
     Edit { zone: String, record: String },
-    /// Print the value of a key
-    Get {
-        zone: String,
-        record: String,
-        #[command(flatten)]
-        key: Key,
-    },
-    /// Set keys
-    Set {
-        zone: String,
-        record: String,
-        #[command(flatten)]
-        pairs: Pairs,
-    },
-    /// Unset a key
-    Unset {
-        zone: String,
-        record: String,
-        #[command(flatten)]
-        key: Key,
-    },
+    #[command(flatten)]
+    Key(object::KeyCommand<RecordName>),
     /// Delete a record
     #[command(visible_alias = "rm")]
     Delete { zone: String, record: String },
@@ -88,14 +68,10 @@ pub(crate) enum EntryCommand {
     },
 }
 
-impl Resource for Record {
-    fn config(&mut self) -> &mut Map {
-        &mut self.config
-    }
-
-    fn description(&mut self) -> &mut String {
-        &mut self.description
-    }
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecordName {
+    zone: String,
+    record: String,
 }
 
 fn all(zone: &str) -> Path {
@@ -110,7 +86,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
     let client = context.client()?;
     match command {
         Command::List { zone, output } => list(&client, &zone, output).await,
-        Command::Show { zone, record } => resource::show::<Record>(&client, path(&zone, &record)).await,
+        Command::Show { zone, record } => object::show::<Record>(&client, path(&zone, &record)).await,
         Command::Create { zone, record, pairs, description } => {
             let wanted = Record { name: record.clone(), ..resource::described(&pairs, description)? };
             resource::create(&client, all(&zone), &wanted).await?;
@@ -119,22 +95,20 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { zone, record } => {
             resource::edit::<Record>(&client, path(&zone, &record), context.editor.as_deref()).await
         }
-        Command::Get { zone, record, key } => resource::get::<Record>(&client, path(&zone, &record), &key).await,
-        Command::Set { zone, record, pairs } => resource::set::<Record>(&client, path(&zone, &record), &pairs).await,
-        Command::Unset { zone, record, key } => resource::unset::<Record>(&client, path(&zone, &record), &key).await,
+        Command::Key(command) => command.run::<Record>(&client, |id| path(&id.zone, &id.record)).await,
         Command::Delete { zone, record } => {
             resource::delete(&client, path(&zone, &record)).await?;
             context.say(format!("Deleted record {record} of network zone {zone}"))
         }
         Command::Entry(EntryCommand::Add { zone, record, kind, value, ttl }) => {
-            resource::change::<Record>(&client, path(&zone, &record), |record| {
+            object::change::<Record>(&client, path(&zone, &record), |record| {
                 record.entries.push(Entry { kind, ttl, value });
                 Ok(())
             })
             .await
         }
         Command::Entry(EntryCommand::Remove { zone, record, kind, value }) => {
-            resource::change::<Record>(&client, path(&zone, &record), |record| remove(record, &kind, &value)).await
+            object::change::<Record>(&client, path(&zone, &record), |record| remove(record, &kind, &value)).await
         }
     }
 }
