@@ -47,7 +47,7 @@ pub(super) async fn build(
 ) -> Result<GuestDevices, StepError> {
     let mut built = GuestDevices::default();
     let directories = view.disk_paths(&instance.project);
-    let mounts = instance.spec.engine().abilities().contains(&Ability::Mounts);
+    let mounts = instance.spec.default_engine().abilities().contains(&Ability::Mounts);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     if runs {
         built.lacking = nic::take_blocked(&mut devices, instance);
@@ -68,7 +68,7 @@ pub(super) async fn build(
             },
             other => other,
         };
-        if let Err(error) = device.check_engine(instance.spec.engine()) {
+        if let Err(error) = device.check_engine(instance.spec.default_engine()) {
             if own {
                 return Err(StepError::Refused(format!("device {name}: {error}")));
             }

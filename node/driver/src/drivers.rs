@@ -34,13 +34,13 @@ impl Drivers {
 
     /// Returns the driver that has the guest of an instance, or else the default one for its kind.
     pub fn of(&self, instance: &Instance) -> Option<&Driver> {
-        let default = instance.spec.engine();
+        let default = instance.spec.default_engine();
         self.alternatives(default).find(|driver| driver.has(instance.id)).or_else(|| self.0.get(&default))
     }
 
     /// Returns the engine that keeps the hardware of an instance across starts, even while another engine has its guest.
     pub fn hardware(&self, instance: &Instance) -> Option<&dyn Migratable> {
-        self.0.get(&instance.spec.engine())?.migratable()
+        self.0.get(&instance.spec.default_engine())?.migratable()
     }
 
     /// Returns the engine that has written the description of a VM. QEMU does not name itself there, because earlier

@@ -45,6 +45,27 @@ where
     }
 }
 
+/// A spec without devices or limits.
+pub fn spec(id: InstanceId, hostname: &str, guest: Guest) -> GuestSpec {
+    GuestSpec {
+        id,
+        epoch: Epoch(1),
+        generation: Generation(1),
+        start: 1,
+        hostname: hostname.into(),
+        project: "default".into(),
+        architecture: "x86_64".into(),
+        has_api: false,
+        limits: Default::default(),
+        nics: Vec::new(),
+        disks: Vec::new(),
+        device_files: Vec::new(),
+        proxies: Vec::new(),
+        lacking: Default::default(),
+        guest,
+    }
+}
+
 /// The container part of a spec, for changes.
 pub fn container(spec: &mut GuestSpec) -> &mut Container {
     match &mut spec.guest {

@@ -119,22 +119,12 @@ impl TestBed {
             nodes: Some(Nodes::Balanced),
             ..Vm::default()
         };
+        let spec = testing::spec(InstanceId(Uuid::new_v4()), "v1", Guest::Vm(vm));
         GuestSpec {
-            id: InstanceId(Uuid::new_v4()),
-            epoch: Epoch(1),
-            generation: Generation(1),
-            start: 1,
-            hostname: "v1".into(),
-            project: "default".into(),
             architecture: std::env::consts::ARCH.into(),
-            has_api: false,
             limits: Limits { memory: Some(MEMORY), ..Limits::default() },
             nics: vec![nic(0)],
-            disks: Vec::new(),
-            device_files: Vec::new(),
-            proxies: Vec::new(),
-            lacking: Default::default(),
-            guest: Guest::Vm(vm),
+            ..spec
         }
     }
 

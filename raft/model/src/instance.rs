@@ -114,8 +114,8 @@ impl Spec {
     }
 
     /// Returns the default engine for its kind, whose capabilities determine which devices the instance can have. For
-    /// the further limitations of microVMs, see the module `micro`.
-    pub fn engine(&self) -> Engine {
+    /// the further limitations of microVMs, see the module `microvm`.
+    pub fn default_engine(&self) -> Engine {
         match self.kind {
             Kind::Container => Engine::Lxc,
             Kind::VirtualMachine => Engine::Qemu,

@@ -29,18 +29,25 @@ pub struct UnsavableDevice {
 }
 
 impl UnsavableDevice {
+    pub const TPM: Self = Self { description: "a TPM", remedy: "remove the TPM" };
+
     /// Returns `None` if the state of the device can be saved.
     pub fn of(properties: &Config) -> Option<Self> {
-        let (description, remedy) = if DiskIo::of(properties).bus == DiskBus::Nvme {
-            ("a disk on nvme", "choose another io.bus")
-        } else if NicBus::of(properties) == NicBus::Usb {
-            ("an interface on usb", "choose another io.bus")
-        } else if device::parse(properties).is_ok_and(|device| device == Device::Tpm) {
-            ("a TPM", "remove the TPM")
-        } else {
-            return None;
-        };
-        Some(UnsavableDevice { description, remedy })
+        let tpm = device::parse(properties).is_ok_and(|device| device == Device::Tpm).then_some(Self::TPM);
+        Self::disk(DiskIo::of(properties).bus).or(Self::interface(NicBus::of(properties))).or(tpm)
+    }
+
+    pub fn disk(bus: DiskBus) -> Option<Self> {
+        (bus == DiskBus::Nvme).then_some(Self { description: "a disk on nvme", remedy: "choose another io.bus" })
+    }
+
+    pub fn interface(bus: NicBus) -> Option<Self> {
+        (bus == NicBus::Usb).then_some(Self { description: "an interface on usb", remedy: "choose another io.bus" })
+    }
+
+    /// Returns the reason to give for the device `name`.
+    pub fn reason(self, name: &str) -> String {
+        format!("device {name} is {}, whose state cannot be saved or migrated: {}", self.description, self.remedy)
     }
 }
 
@@ -51,9 +58,7 @@ impl ClusterState {
         if instance.spec.kind != Kind::VirtualMachine {
             return None;
         }
-        self.expanded_devices(&instance.project, &instance.spec).into_iter().find_map(|(name, properties)| {
-            let what = UnsavableDevice::of(&properties)?.description;
-            Some(format!("device {name} is {what}, which does not support live migration"))
-        })
+        let devices = self.expanded_devices(&instance.project, &instance.spec);
+        devices.into_iter().find_map(|(name, properties)| Some(UnsavableDevice::of(&properties)?.reason(&name)))
     }
 }

@@ -17,146 +17,51 @@ use std::process::Command;
 use basalt_model::keys::OBJECTS;
 use serde_json::Value;
 
-/// Directory, name, and permitted imports of each workspace crate. `*` allows all.
-const TABLE: &[(&str, &str, &[&str])] = &[
-    ("raft/schema", "basalt-schema", &[]),
-    ("raft/model", "basalt-model", &["basalt-schema"]),
+/// Directory, name, and permitted imports of each workspace crate, these without `basalt-`. `*` allows all.
+const TABLE: &[(&str, &str, &str)] = &[
+    ("raft/schema", "basalt-schema", ""),
+    ("raft/model", "basalt-model", "schema"),
     // Replaces a crate of the registry, whose name it must have.
-    ("raft/histogram", "base2histogram", &[]),
-    ("node/runtime", "basalt-runtime", &["basalt-model"]),
-    ("scheduler", "basalt-scheduler", &["basalt-model"]),
-    ("node/driver", "basalt-driver", &["basalt-model", "basalt-runtime"]),
-    ("storage", "basalt-storage", &["basalt-model", "basalt-runtime"]),
-    ("ovn", "basalt-ovn", &["basalt-model", "basalt-runtime"]),
-    ("raft", "basalt-raft", &["basalt-model", "basalt-runtime"]),
-    ("node/net", "basalt-net", &["basalt-model", "basalt-runtime"]),
-    ("node/lxc", "basalt-lxc", &["basalt-model", "basalt-runtime", "basalt-driver"]),
-    ("node/vm", "basalt-vm", &["basalt-model", "basalt-runtime", "basalt-driver"]),
-    ("node/qemu", "basalt-qemu", &["basalt-model", "basalt-runtime", "basalt-driver", "basalt-vm"]),
-    ("node/vmm", "basalt-vmm", &[]),
-    ("node/microvm", "basalt-microvm", &["basalt-model", "basalt-runtime", "basalt-driver", "basalt-vm", "basalt-vmm"]),
-    ("api/types", "basalt-types", &[]),
-    ("api/port", "basalt-port", &["basalt-model", "basalt-types"]),
-    ("node/step", "basalt-step", &["basalt-driver", "basalt-model", "basalt-port", "basalt-runtime", "basalt-storage"]),
-    (
-        "storage/pools",
-        "basalt-pools",
-        &["basalt-driver", "basalt-model", "basalt-port", "basalt-runtime", "basalt-step", "basalt-storage"],
-    ),
-    (
-        "node/remote",
-        "basalt-remote",
-        &[
-            "basalt-client",
-            "basalt-model",
-            "basalt-pools",
-            "basalt-port",
-            "basalt-runtime",
-            "basalt-step",
-            "basalt-storage",
-            "basalt-types",
-        ],
-    ),
-    (
-        "storage/backup",
-        "basalt-backup",
-        &[
-            "basalt-model",
-            "basalt-pools",
-            "basalt-port",
-            "basalt-remote",
-            "basalt-runtime",
-            "basalt-storage",
-            "basalt-types",
-        ],
-    ),
-    (
-        "migration/transfer",
-        "basalt-transfer",
-        &[
-            "basalt-driver",
-            "basalt-model",
-            "basalt-pools",
-            "basalt-runtime",
-            "basalt-step",
-            "basalt-storage",
-            "basalt-raft",
-        ],
-    ),
-    (
-        "migration",
-        "basalt-migration",
-        &[
-            "basalt-driver",
-            "basalt-model",
-            "basalt-pools",
-            "basalt-port",
-            "basalt-runtime",
-            "basalt-step",
-            "basalt-storage",
-            "basalt-transfer",
-        ],
-    ),
-    (
-        "migration/lxd",
-        "basalt-lxd-migration",
-        &[
-            "basalt-backup",
-            "basalt-model",
-            "basalt-port",
-            "basalt-remote",
-            "basalt-runtime",
-            "basalt-step",
-            "basalt-storage",
-            "basalt-transfer",
-            "basalt-types",
-        ],
-    ),
-    ("api/service", "basalt-service", &["basalt-model", "basalt-port", "basalt-scheduler", "basalt-types"]),
-    ("api/sftp", "basalt-sftp", &["basalt-port", "basalt-model"]),
-    ("api", "basalt-api", &["basalt-model", "basalt-port", "basalt-service", "basalt-sftp", "basalt-types"]),
+    ("raft/histogram", "base2histogram", ""),
+    ("node/runtime", "basalt-runtime", "model"),
+    ("scheduler", "basalt-scheduler", "model"),
+    ("node/driver", "basalt-driver", "model runtime"),
+    ("storage", "basalt-storage", "model runtime"),
+    ("ovn", "basalt-ovn", "model runtime"),
+    ("raft", "basalt-raft", "model runtime"),
+    ("node/net", "basalt-net", "model runtime"),
+    ("node/lxc", "basalt-lxc", "model runtime driver"),
+    ("node/vm", "basalt-vm", "model runtime driver"),
+    ("node/qemu", "basalt-qemu", "model runtime driver vm"),
+    ("node/vmm", "basalt-vmm", ""),
+    ("node/microvm", "basalt-microvm", "model runtime driver vm vmm"),
+    ("api/types", "basalt-types", ""),
+    ("api/port", "basalt-port", "model types"),
+    ("node/step", "basalt-step", "driver model port runtime storage"),
+    ("storage/pools", "basalt-pools", "driver model port runtime step storage"),
+    ("node/remote", "basalt-remote", "client model pools port runtime step storage types"),
+    ("storage/backup", "basalt-backup", "model pools port remote runtime storage types"),
+    ("migration/transfer", "basalt-transfer", "driver model pools runtime step storage raft"),
+    ("migration", "basalt-migration", "driver model pools port runtime step storage transfer"),
+    ("migration/lxd", "basalt-lxd-migration", "backup model port remote runtime step storage transfer types"),
+    ("api/service", "basalt-service", "model port scheduler types"),
+    ("api/sftp", "basalt-sftp", "port model"),
+    ("api", "basalt-api", "model port service sftp types"),
     (
         "node/agent",
         "basalt-agent",
-        &[
-            "basalt-driver",
-            "basalt-migration",
-            "basalt-model",
-            "basalt-net",
-            "basalt-ovn",
-            "basalt-pools",
-            "basalt-port",
-            "basalt-runtime",
-            "basalt-scheduler",
-            "basalt-step",
-            "basalt-storage",
-            "basalt-transfer",
-            "basalt-types",
-        ],
+        "driver migration model net ovn pools port runtime scheduler step storage transfer types",
     ),
-    (
-        "node/controller",
-        "basalt-controller",
-        &[
-            "basalt-backup",
-            "basalt-migration",
-            "basalt-model",
-            "basalt-ovn",
-            "basalt-runtime",
-            "basalt-scheduler",
-            "basalt-service",
-            "basalt-raft",
-        ],
-    ),
-    ("api/client", "basalt-client", &["basalt-types"]),
-    ("api/cli", "basalt", &["basalt-types", "basalt-client"]),
-    ("node", "basaltd", &["*"]),
-    ("tests", "basalt-tests", &[FOR_TESTS, "basalt-image", "basalt-model", "basalt-vmm"]),
-    ("tests/bench", "basalt-bench", &["*"]),
-    ("tests/sim", "basalt-sim", &["*"]),
-    ("tests/layering", "basalt-layering", &["basalt-model"]),
-    ("tests/facility", FOR_TESTS, &[]),
-    ("tests/image", "basalt-image", &[]),
+    ("node/controller", "basalt-controller", "backup migration model ovn runtime scheduler service raft"),
+    ("api/client", "basalt-client", "types"),
+    ("api/cli", "basalt", "types client"),
+    ("node", "basaltd", "*"),
+    ("tests", "basalt-tests", "facility image model vmm"),
+    ("tests/bench", "basalt-bench", "*"),
+    ("tests/sim", "basalt-sim", "*"),
+    ("tests/layering", "basalt-layering", "model"),
+    ("tests/facility", FOR_TESTS, ""),
+    ("tests/image", "basalt-image", ""),
 ];
 
 /// The tests of every crate may import this one; no program does.
@@ -241,7 +146,7 @@ fn workspace_crates() -> BTreeMap<String, (String, BTreeSet<String>)> {
 
 #[test]
 fn imports_point_down() {
-    let table: BTreeMap<&str, (&str, &[&str])> =
+    let table: BTreeMap<&str, (&str, &str)> =
         TABLE.iter().map(|(directory, name, allowed)| (*directory, (*name, *allowed))).collect();
     let mut errors = Vec::new();
     for (directory, (name, imports)) in workspace_crates() {
@@ -252,7 +157,8 @@ fn imports_point_down() {
         if name != *expected {
             errors.push(format!("{directory}: is called {name}, not {expected}"));
         }
-        for import in imports.iter().filter(|i| !allowed.contains(&"*") && !allowed.contains(&i.as_str())) {
+        let is_allowed = |import: &str| allowed.split(' ').any(|a| a == "*" || import == format!("basalt-{a}"));
+        for import in imports.iter().filter(|import| !is_allowed(import)) {
             errors.push(format!("{name} may not import {import}"));
         }
     }

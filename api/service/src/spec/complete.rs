@@ -88,7 +88,7 @@ fn replaced(present: Option<&Spec>) -> (&Map, &Devices) {
 fn check_engine(state: &ClusterState, project: &ProjectName, spec: &Spec, present: &Devices) -> Result<(), Error> {
     for (name, properties) in changed(&spec.devices, present) {
         let device = device::parse(properties).map_err(|wrong| invalid_device(name, wrong))?;
-        device.check_engine(spec.engine()).map_err(|wrong| invalid_device(name, wrong))?;
+        device.check_engine(spec.default_engine()).map_err(|wrong| invalid_device(name, wrong))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
             let allowed = if state.feature_level < LEVEL_9 {
                 Err("some members run a release that cannot share directories with virtual machines: upgrade them \

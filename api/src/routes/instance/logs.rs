@@ -24,7 +24,7 @@ const CONSOLE_LOG: &str = "console.log";
 
 /// Returns the name of the engine's log: `lxc.log` or `qemu.log`.
 fn engine_log(instance: &Instance) -> String {
-    format!("{}.log", instance.spec.engine().as_str())
+    format!("{}.log", instance.spec.default_engine().as_str())
 }
 
 async fn list(call: HttpCall, name: String) -> Reply {

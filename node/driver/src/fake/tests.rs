@@ -11,31 +11,17 @@ use crate::{Container, Drivers, Guest, Limits, RootFs, Vm, testing};
 fn guest() -> GuestSpec {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let n = NEXT.fetch_add(1, Ordering::Relaxed);
-    GuestSpec {
-        id: format!("00000000-0000-4000-8000-{n:012}").parse().unwrap(),
-        epoch: Epoch(3),
-        generation: Generation(1),
-        start: 1,
-        hostname: format!("g{n}"),
-        project: "default".into(),
-        architecture: "x86_64".into(),
-        has_api: false,
-        limits: Limits::default(),
-        nics: Vec::new(),
-        disks: Vec::new(),
-        device_files: Vec::new(),
-        proxies: Vec::new(),
-        lacking: Default::default(),
-        guest: Guest::Container(Container {
-            root: RootFs { path: "/nowhere".into(), shifted: None },
-            id_map: None,
-            privileged: false,
-            nesting: false,
-            environment: Default::default(),
-            low_level: Default::default(),
-            raw: None,
-        }),
-    }
+    let guest = Guest::Container(Container {
+        root: RootFs { path: "/nowhere".into(), shifted: None },
+        id_map: None,
+        privileged: false,
+        nesting: false,
+        environment: Default::default(),
+        low_level: Default::default(),
+        raw: None,
+    });
+    let spec = testing::spec(format!("00000000-0000-4000-8000-{n:012}").parse().unwrap(), &format!("g{n}"), guest);
+    GuestSpec { epoch: Epoch(3), ..spec }
 }
 
 async fn running(driver: &FakeDriver) -> GuestSpec {

@@ -15,31 +15,16 @@ use crate::device::{Device, of_config};
 use crate::proxy::settings_of;
 
 fn guest() -> GuestSpec {
-    GuestSpec {
-        id: "00000000-0000-4000-8000-000000000001".parse().unwrap(),
-        epoch: Epoch(1),
-        generation: Generation(1),
-        start: 1,
-        hostname: "c1".into(),
-        project: "default".into(),
-        architecture: "x86_64".into(),
-        has_api: false,
-        limits: Limits::default(),
-        nics: Vec::new(),
-        disks: Vec::new(),
-        device_files: Vec::new(),
-        proxies: Vec::new(),
-        lacking: Default::default(),
-        guest: Guest::Container(Container {
-            root: RootFs { path: "/pool/c1/rootfs".into(), shifted: None },
-            id_map: Some(IdMap { base: 1_000_000, size: 65536 }),
-            privileged: false,
-            nesting: false,
-            environment: Default::default(),
-            low_level: Default::default(),
-            raw: None,
-        }),
-    }
+    let guest = Guest::Container(Container {
+        root: RootFs { path: "/pool/c1/rootfs".into(), shifted: None },
+        id_map: Some(IdMap { base: 1_000_000, size: 65536 }),
+        privileged: false,
+        nesting: false,
+        environment: Default::default(),
+        low_level: Default::default(),
+        raw: None,
+    });
+    basalt_driver::testing::spec("00000000-0000-4000-8000-000000000001".parse().unwrap(), "c1", guest)
 }
 
 fn host(layout: Layout) -> Host {

@@ -122,31 +122,17 @@ fn shift(path: &Path) {
 }
 
 pub(crate) fn guest(id: InstanceId, root: PathBuf, kind: RootKind) -> GuestSpec {
-    GuestSpec {
-        id,
-        epoch: Epoch(1),
-        generation: Generation(1),
-        start: 1,
-        hostname: "guest".into(),
-        project: "default".into(),
-        architecture: std::env::consts::ARCH.into(),
-        has_api: false,
-        limits: Limits::default(),
-        nics: Vec::new(),
-        disks: Vec::new(),
-        device_files: Vec::new(),
-        proxies: Vec::new(),
-        lacking: Default::default(),
-        guest: Guest::Container(Container {
-            root: RootFs { path: root, shifted: (kind == RootKind::Shifted).then_some(MAP) },
-            id_map: (kind != RootKind::Privileged).then_some(MAP),
-            privileged: kind == RootKind::Privileged,
-            nesting: false,
-            environment: Default::default(),
-            low_level: Default::default(),
-            raw: None,
-        }),
-    }
+    let guest = Guest::Container(Container {
+        root: RootFs { path: root, shifted: (kind == RootKind::Shifted).then_some(MAP) },
+        id_map: (kind != RootKind::Privileged).then_some(MAP),
+        privileged: kind == RootKind::Privileged,
+        nesting: false,
+        environment: Default::default(),
+        low_level: Default::default(),
+        raw: None,
+    });
+    let spec = testing::spec(id, "guest", guest);
+    GuestSpec { architecture: std::env::consts::ARCH.into(), ..spec }
 }
 
 fn make_root(root: &Path) {

@@ -3,8 +3,7 @@
 
 use basalt_driver::{Disk, Error, GuestSpec, Nic};
 use basalt_model::device::{DiskBus, DiskIo, NicBus};
-use basalt_model::keys::disk::IO_BUS;
-use basalt_model::keys::nic;
+use basalt_model::vm_rules::UnsavableDevice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -164,16 +163,11 @@ impl Device {
     pub(super) fn anchor(&self) -> Option<String> {
         match self {
             Device::FileSystem(directory) => Some(format!("host directory {} is shared with it", directory.name)),
-            Device::Drive(drive) if drive.io.bus == DiskBus::Nvme => {
-                Some(format!("device {} has {IO_BUS}=nvme, whose state QEMU cannot save", drive.name))
-            }
-            Device::Interface(Interface { name, bus: NicBus::Usb, .. }) => {
-                Some(format!("device {name} has {}=usb, whose state QEMU cannot save", nic::IO_BUS))
-            }
+            Device::Drive(drive) => Some(UnsavableDevice::disk(drive.io.bus)?.reason(&drive.name)),
+            Device::Interface(nic) => Some(UnsavableDevice::interface(nic.bus)?.reason(&nic.name)),
             Device::Pci(_) | Device::Usb(_) => {
                 Some(format!("device {} is passed through from its member", self.name()))
             }
-            Device::Drive(_) | Device::Interface(_) => None,
         }
     }
 }

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use basalt_driver::Error;
 use basalt_model::device::{SATA_PORTS, USB_PORTS};
+use basalt_model::vm_rules::UnsavableDevice;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -218,8 +219,7 @@ impl Devices {
 
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
     pub(crate) fn anchor(&self) -> Option<String> {
-        let tpm = self.tpm.as_ref();
-        let tpm = tpm.map(|name| format!("device {name} is a TPM, which would lose its volatile state"));
+        let tpm = self.tpm.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
         self.plugged.iter().find_map(|held| held.device.anchor()).or(tpm)
     }
 

@@ -13,32 +13,17 @@ use basalt_model::{Epoch, Generation};
 use super::*;
 
 fn guest() -> GuestSpec {
-    GuestSpec {
-        id: "12345678-0000-4000-8000-000000000001".parse().unwrap(),
-        epoch: Epoch(1),
-        generation: Generation(1),
-        start: 1,
-        hostname: "v1".into(),
-        project: "default".into(),
-        architecture: "x86_64".into(),
-        has_api: false,
-        limits: Limits::default(),
-        nics: Vec::new(),
-        disks: Vec::new(),
-        device_files: Vec::new(),
-        proxies: Vec::new(),
-        lacking: Default::default(),
-        guest: Guest::Vm(Vm {
-            uuid: uuid::Uuid::from_u128(1),
-            generation_id: uuid::Uuid::from_u128(2),
-            disk: "/pool/v1/root.img".into(),
-            state: "/pool/v1/a,b".into(),
-            processors: 1,
-            vsock_id: 42,
-            files: "/pool/v1/files".into(),
-            ..Vm::default()
-        }),
-    }
+    let guest = Guest::Vm(Vm {
+        uuid: uuid::Uuid::from_u128(1),
+        generation_id: uuid::Uuid::from_u128(2),
+        disk: "/pool/v1/root.img".into(),
+        state: "/pool/v1/a,b".into(),
+        processors: 1,
+        vsock_id: 42,
+        files: "/pool/v1/files".into(),
+        ..Vm::default()
+    });
+    basalt_driver::testing::spec("12345678-0000-4000-8000-000000000001".parse().unwrap(), "v1", guest)
 }
 
 fn nic(attachment: Attachment) -> Nic {

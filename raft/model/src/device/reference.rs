@@ -61,7 +61,7 @@ impl ClusterState {
     pub fn bound_device(&self, project: &ProjectName, spec: &Spec) -> Option<String> {
         let is_bound = |device: &Device| {
             // An engine ignores devices that it does not support.
-            let is_used = device.check_engine(spec.engine()).is_ok();
+            let is_used = device.check_engine(spec.default_engine()).is_ok();
             // Every member has the managed bridges, however the interface names them.
             let is_everywhere = device.nic().is_some_and(|nic| self.network_on(project, nic).is_some());
             is_used && !is_everywhere && device.references().iter().any(Reference::is_local)

@@ -161,7 +161,7 @@ fn is_root(properties: &Map) -> bool {
 /// Says why the instance's engine cannot have the device.
 fn unsupported(spec: &Spec, devices: &Devices) -> Option<InvalidKey> {
     let parsed = devices.values().find_map(|properties| device::parse(properties).ok())?;
-    parsed.check_engine(spec.engine()).err()
+    parsed.check_engine(spec.default_engine()).err()
 }
 
 #[cfg(test)]

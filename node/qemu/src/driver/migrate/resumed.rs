@@ -62,23 +62,9 @@ mod tests {
             hardware_version: Some("2".into()),
             ..Vm::default()
         };
-        let guest = GuestSpec {
-            id: "12345678-0000-4000-8000-000000000001".parse().unwrap(),
-            epoch: Epoch(1),
-            generation: Generation(1),
-            start: 1,
-            hostname: "v1".into(),
-            project: "default".into(),
-            architecture: "x86_64".into(),
-            has_api: false,
-            limits: Limits { memory: Some(8 << 30), ..Limits::default() },
-            nics: Vec::new(),
-            disks: Vec::new(),
-            device_files: Vec::new(),
-            proxies: Vec::new(),
-            lacking: Default::default(),
-            guest: Guest::Vm(now),
-        };
+        let spec =
+            basalt_driver::testing::spec("12345678-0000-4000-8000-000000000001".parse().unwrap(), "v1", Guest::Vm(now));
+        let guest = GuestSpec { limits: Limits { memory: Some(8 << 30), ..Limits::default() }, ..spec };
         let firmware = Some(FirmwareKind::Uefi);
         let vm = VmRecord { memory: 1 << 30, processors: 2, firmware, vsock_id: 3, ..VmRecord::default() };
         let (board, vsock) = ("pc-q35-9.1".to_owned(), "kernel".to_owned());
