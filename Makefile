@@ -95,7 +95,7 @@ suites: ## the first tier of tests alone; ONLY='test(/^ovn::/)' takes a filter o
 	$(TARGET)/debug/compat check
 
 random: requirements ## the random tests with a new seed, which it prints; SEED=n repeats one (root)
-	@$(new_seed); $(MAKE) suites ONLY='not binary(suites) | test(/^(chaos|host|travel|openapi)::/)'
+	@$(new_seed); $(MAKE) suites ONLY='not binary(suites) | test(/^(chaos|host|migration|openapi)::/)'
 
 deep: ## one part of the second tier of tests: PART=name, or the one that is most out of date (root)
 	tests/packages.sh run build vm test deep

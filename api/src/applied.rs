@@ -36,8 +36,8 @@ pub(crate) async fn reached(cluster: &dyn Cluster, version: Version, limit: Dura
 
 /// Waits until this member has applied what another member had applied when it responded. Members of older releases do
 /// not report their version: a quorum provides one that is recent enough.
-pub(crate) async fn catch_up(cluster: &dyn Cluster, told: Option<Version>) {
-    let done = match told {
+pub(crate) async fn catch_up(cluster: &dyn Cluster, reported: Option<Version>) {
+    let done = match reported {
         Some(version) => reached(cluster, version, LIMIT).await,
         None => tokio::time::timeout(LIMIT, cluster.linearizable()).await.is_ok_and(|read| read.is_ok()),
     };

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_bodies_share_their_room() {
+    async fn large_bodies_share_their_space() {
         let bodies = Bodies { space: Arc::new(Semaphore::new(MAX_JSON)), time_limit: Duration::from_millis(20) };
         let client = Identity::with(Trust::Full);
         let first = bodies.read(&client, request(MAX_JSON - 1)).await.unwrap();

@@ -103,7 +103,7 @@ async fn view_for(api: &Api, parts: &Parts, who: &Identity, consistency: Consist
         Consistency::Local => true,
         // The generation in the command protects the object, but does not indicate whether the caller is still trusted.
         Consistency::Optimistic => parts.extensions.get::<Confirmed>().is_none() && !who.is_revocable(),
-        Consistency::Confirmed | Consistency::Merged | Consistency::InTurn(_) => false,
+        Consistency::Confirmed | Consistency::Merged | Consistency::Serialized(_) => false,
     };
     let newer = match local.initialised() {
         false => return Ok(bootstrap::state(&local)),

@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_are_told_apart() {
+    fn agents_are_distinguished() {
         let of = |agent: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(USER_AGENT, agent.parse().unwrap());

@@ -175,7 +175,7 @@ mod tests {
             (Method::GET, Some(Consistency::Local), false),
             (Method::HEAD, Some(Consistency::Local), false),
             (Method::POST, None, true),
-            (Method::PUT, Some(Consistency::InTurn("images")), true),
+            (Method::PUT, Some(Consistency::Serialized("images")), true),
             (Method::PATCH, Some(Consistency::Merged), true),
             (Method::DELETE, Some(Consistency::Confirmed), true),
             // Programs and files in guests must work without a quorum.

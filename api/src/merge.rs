@@ -39,8 +39,8 @@ pub(crate) async fn run(api: &Api, rules: Rules, request: Request, next: Next) -
     match rules.consistency {
         Consistency::Local | Consistency::Confirmed => Ok(next.run(request).await),
         Consistency::Merged | Consistency::Optimistic => again(api, request, next).await,
-        Consistency::InTurn(collection) => {
-            in_turn(api, collection, request, |request| async move { Ok(next.run(request).await) }).await
+        Consistency::Serialized(collection) => {
+            serialized(api, collection, request, |request| async move { Ok(next.run(request).await) }).await
         }
     }
 }
@@ -75,7 +75,12 @@ async fn again(api: &Api, request: Request, next: Next) -> Reply {
 ///
 /// # Errors
 /// Other changes take too long, or the leader cannot be reached.
-pub(crate) async fn in_turn<F>(api: &Api, collection: &str, request: Request, next: impl FnOnce(Request) -> F) -> Reply
+pub(crate) async fn serialized<F>(
+    api: &Api,
+    collection: &str,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Reply
 where
     F: Future<Output = Reply>,
 {

@@ -105,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_told_once() {
-        let told: usize = configuration().configs.values().flat_map(BTreeMap::values).map(|g| g.keys.len()).sum();
-        assert_eq!(told, OBJECTS.iter().map(|object| object.keys.len()).sum::<usize>());
+    fn every_key_is_reported_once() {
+        let reported: usize = configuration().configs.values().flat_map(BTreeMap::values).map(|g| g.keys.len()).sum();
+        assert_eq!(reported, OBJECTS.iter().map(|object| object.keys.len()).sum::<usize>());
     }
 }

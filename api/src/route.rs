@@ -103,9 +103,9 @@ impl Route {
         self.consistency(Consistency::Optimistic)
     }
 
-    /// See [`Consistency::InTurn`].
-    pub(crate) fn in_turn(self, collection: &'static str) -> Self {
-        self.consistency(Consistency::InTurn(collection))
+    /// See [`Consistency::Serialized`].
+    pub(crate) fn serialized(self, collection: &'static str) -> Self {
+        self.consistency(Consistency::Serialized(collection))
     }
 
     /// Also serves the route before this host is part of a cluster.

@@ -55,7 +55,7 @@ pub fn router(api: &Arc<Api>) -> Router {
 async fn enter(State((api, rules, files)): State<(Arc<Api>, Rules, bool)>, request: Request, next: Next) -> Response {
     let entered = async {
         let (who, request) = admit(&api, rules, request).await?;
-        let (request, _room) = if files { (request, None) } else { api.bodies.read(&who, request).await? };
+        let (request, _reservation) = if files { (request, None) } else { api.bodies.read(&who, request).await? };
         let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
         if changes && rules.without_cluster == WithoutCluster::Refused && !api.latest().initialised() {
             bootstrap::begin(&api, None).await?;

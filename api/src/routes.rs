@@ -57,8 +57,8 @@ mod tests {
         assert_eq!(of(Verb::Post, "/1.0/instances/{name}/exec"), Consistency::Local);
         assert_eq!(of(Verb::Post, "/1.0/cluster/members/{name}"), Consistency::Confirmed);
         for path in ["/1.0/cluster/members/{name}", "/1.0/images/aliases/{name}", "/1.0/certificates/{fingerprint}"] {
-            assert!(matches!(of(Verb::Put, path), Consistency::InTurn(_)), "{path}");
-            assert!(matches!(of(Verb::Patch, path), Consistency::InTurn(_)), "{path}");
+            assert!(matches!(of(Verb::Put, path), Consistency::Serialized(_)), "{path}");
+            assert!(matches!(of(Verb::Patch, path), Consistency::Serialized(_)), "{path}");
         }
     }
 }

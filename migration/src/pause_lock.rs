@@ -14,21 +14,21 @@ impl Paused {
         self.0.borrow().contains(&id)
     }
 
-    pub async fn turn(&self, id: InstanceId) -> Turn<'_> {
+    pub async fn lock(&self, id: InstanceId) -> PauseGuard<'_> {
         let mut all = self.0.subscribe();
         while !self.0.send_if_modified(|all| all.insert(id)) {
             // The sender lives as long as this value, so this cannot fail.
             let _ = all.wait_for(|all| !all.contains(&id)).await;
         }
-        Turn(self, id)
+        PauseGuard(self, id)
     }
 }
 
 /// Prevents others from pausing and resuming a VM until dropped.
 #[derive(Debug)]
-pub struct Turn<'a>(&'a Paused, InstanceId);
+pub struct PauseGuard<'a>(&'a Paused, InstanceId);
 
-impl Drop for Turn<'_> {
+impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
         self.0.0.send_if_modified(|all| all.remove(&self.1));
     }
@@ -44,10 +44,10 @@ mod tests {
     #[tokio::test]
     async fn a_vm_is_paused_for_one_disk_at_a_time() {
         let (paused, [one, other]) = (Paused::default(), [1, 2].map(|id| InstanceId(Uuid::from_u128(id))));
-        let first = paused.turn(one).await;
+        let first = paused.lock(one).await;
         assert!(paused.contains(one) && !paused.contains(other));
-        assert!(paused.turn(one).now_or_never().is_none() && paused.turn(other).now_or_never().is_some());
+        assert!(paused.lock(one).now_or_never().is_none() && paused.lock(other).now_or_never().is_some());
         drop(first);
-        assert!(!paused.contains(one) && paused.turn(one).now_or_never().is_some());
+        assert!(!paused.contains(one) && paused.lock(one).now_or_never().is_some());
     }
 }

@@ -82,7 +82,7 @@ pub async fn run(
         let known = chassis.borrow_and_update().clone();
         let level = cluster.view().feature_level;
         let offer = abilities.offer();
-        if !tell(&*cluster, me, &abilities, (known, offer), &shutdown).await {
+        if !notify(&*cluster, me, &abilities, (known, offer), &shutdown).await {
             return;
         }
         let waits_for_level = level < LEVEL_9;
@@ -107,7 +107,7 @@ async fn raised(cluster: &dyn Cluster, level: u32) {
 }
 
 /// Announces this member if anything changed. Returns false at shutdown.
-async fn tell(
+async fn notify(
     cluster: &dyn Cluster,
     me: NodeId,
     abilities: &Abilities,
@@ -125,15 +125,15 @@ async fn tell(
                     changed = cluster.changed_since(view.version) => view = changed,
                 }
             }
-            Some((awaited, told)) => {
-                let mut now = abilities.announce(told.api_address.clone(), told.cluster_address.clone());
-                now.chassis = chassis.clone().or_else(|| told.chassis.clone());
+            Some((awaited, reported)) => {
+                let mut now = abilities.announce(reported.api_address.clone(), reported.cluster_address.clone());
+                now.chassis = chassis.clone().or_else(|| reported.chassis.clone());
                 if view.feature_level < LEVEL_9 {
                     now.drivers.remove(Kind::VirtualMachine.as_str());
                 }
                 now.emulates = abilities.emulates && view.feature_level >= LEVEL_9;
                 now.offer = offer.filter(|_| view.feature_level >= LEVEL_9);
-                if now == told && !awaited {
+                if now == reported && !awaited {
                     return true;
                 }
                 let command = MemberCommand::Announce { id: me, announcement: Box::new(now) };

@@ -54,7 +54,7 @@ pub(crate) fn recover_majority(options: &Options) -> anyhow::Result<String> {
 /// Writes a backup, and returns a message for the operator. The agent may be running.
 pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::Result<String> {
     let replica = read(options)?;
-    let told = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
+    let reported = format!("Saved the state of {} up to {}", member(&replica)?.name, position(&replica));
     // Below it, volumes have no records, and agents remove those that the cluster does not know.
     ensure!(
         replica.state.feature_level >= LEVEL_9,
@@ -62,7 +62,7 @@ pub(crate) fn save(state_dir: &Path, options: &Options, path: &Path) -> anyhow::
     );
     let storage = StorageHost::open(state_dir, Arc::new(HostRunner))?.member;
     Backup { replica, storage }.write(path).with_context(|| format!("cannot write {}", path.display()))?;
-    Ok(format!("{told} to {}. The file contains the cluster's private keys.", path.display()))
+    Ok(format!("{reported} to {}. The file contains the cluster's private keys.", path.display()))
 }
 
 /// Restores this host as the member in a backup, and returns a message for the operator. The caller has locked the
@@ -83,7 +83,7 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
          to it. If they have lost their state, stop basaltd on them and retry",
         running.join(", ")
     );
-    let told = format!(
+    let reported = format!(
         "This host is {} again, and the only voter, with the state up to {}.\nStart basaltd, then run `basalt \
          recover` to recover instances and storage volumes from the pools. The cluster had {} instance(s) and {} \
          volume(s) at that time.\nAll other changes since the backup are reverted. Newer images are removed from \
@@ -97,7 +97,7 @@ pub(crate) fn restore(state_dir: &Path, options: &Options, path: &Path) -> anyho
     forget::outdated(&mut replica.state);
     StorageHost::name_again(state_dir, &storage)?;
     replica.restore(options)?;
-    Ok(told)
+    Ok(reported)
 }
 
 fn read(options: &Options) -> anyhow::Result<Replica> {

@@ -26,7 +26,7 @@ fn names_are_what_they_were() {
     let verified = Some(Verified { at: Timestamp(1), what: String::new(), failed: None });
     let backup_target = BackupTarget { verified, ..testing::backup_target("nas") };
     state.backup_targets.insert(backup_target.name.clone(), backup_target);
-    backups.tell(&state);
+    backups.notify(&state);
     let instance = testing::instance("web");
     let ages = [(instance.id, Duration::from_secs(5))].into();
     state.instances.insert(instance.id, instance);

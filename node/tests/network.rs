@@ -234,7 +234,7 @@ async fn while_the_database_is_away_the_state_goes_on() {
     }
     leader.until("addresses without a database", || leader.cluster.view().addresses.len() == 5).await;
     leader
-        .until("somebody is told", || {
+        .until("it is reported", || {
             leader.found.borrow().keys().any(|cause| cause.kind == warning::Kind::NorthboundUnreachable)
         })
         .await;

@@ -24,7 +24,7 @@ use basalt_runtime::{OnExit, Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::VolumeTransport;
-use basalt_transfer::{FetchOptions, Library, Refusal, Scratch, Sessions, Target, VolumeExport, Way, fetch};
+use basalt_transfer::{FetchOptions, Library, Refusal, Scratch, Sessions, StreamFormat, Target, VolumeExport, fetch};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::Request;
@@ -139,7 +139,8 @@ async fn volumes_come_on_connections_that_are_upgraded() {
     let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
     let selection = Selection { point: Point::Now, snapshots: Vec::new() };
     let options = FetchOptions { source: id, epoch: Epoch(1), target_epoch: None, selection, rate: None };
-    let target = Target { store: &store, place: "p", to: &to, refresh: false, scratch: &scratch, way: Way::Any };
+    let target =
+        Target { store: &store, place: "p", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
     let link = PeerVolumes(bed.client.clone()).link(PEER);
     let refused = fetch(&*link, target, &options, &Progress::new()).await.unwrap_err();
     assert_eq!(refused.to_string(), format!("there is no volume {id}"));

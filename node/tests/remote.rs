@@ -269,18 +269,19 @@ async fn simplestreams_whole_and_verified() {
     let server = Server::start().await;
     let host = Host::new(&server);
     let fingerprint = server.streams("one", 0);
-    let told = Mutex::new(Vec::new());
+    let reported = Mutex::new(Vec::new());
     let offer = host.remotes.look(&tiny(&server)).await.unwrap();
     assert_eq!(offer.fingerprint.as_ref().unwrap().as_str(), fingerprint);
     assert_eq!(offer.properties["serial"], "1");
-    let facts = host.remotes.pull(&tiny(&server), &offer, &|text| told.lock().unwrap().push(text)).await.unwrap();
+    let facts = host.remotes.pull(&tiny(&server), &offer, &|text| reported.lock().unwrap().push(text)).await.unwrap();
     assert_eq!((facts.fingerprint.as_str(), facts.format), (fingerprint.as_str(), Format::Split));
     assert_eq!(facts.properties["os"], "Tiny");
     assert_eq!(host.files(), [fingerprint.clone(), format!("{fingerprint}.rootfs")]);
-    let told = told.into_inner().unwrap();
+    let reported = reported.into_inner().unwrap();
     assert!(
-        told.iter().any(|t| t.starts_with("metadata: 100% (")) && told.iter().any(|t| t.starts_with("rootfs: 100% (")),
-        "{told:?}"
+        reported.iter().any(|t| t.starts_with("metadata: 100% ("))
+            && reported.iter().any(|t| t.starts_with("rootfs: 100% (")),
+        "{reported:?}"
     );
     let missing = host.pull(&wanted(Protocol::Simplestreams, &server.url(), "huge")).await.unwrap_err();
     assert!(matches!(&missing, PortError::NotFound(text) if text.contains("\"huge\"")), "{missing}");

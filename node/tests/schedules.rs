@@ -54,8 +54,11 @@ async fn a_schedule_that_cannot_run_raises_a_warning() {
         (&[restricted, ("restricted.backups", "block")], &[("backups.target", "nas")], "restricted.backups=block"),
         (&[], &[("backups.schedule", "@daily")], "backups.target is not set"),
     ] {
-        let told = warnings(&cluster(project, volume).0).await;
-        assert!(told.starts_with("/1.0/storage-pools/default/volumes/custom/data/") && told.contains(why), "{told:?}");
+        let reported = warnings(&cluster(project, volume).0).await;
+        assert!(
+            reported.starts_with("/1.0/storage-pools/default/volumes/custom/data/") && reported.contains(why),
+            "{reported:?}"
+        );
     }
     assert_eq!(warnings(&cluster(&[restricted, ("restricted.snapshots", "allow")], &[daily]).0).await, "");
 }

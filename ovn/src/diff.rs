@@ -71,19 +71,19 @@ struct Step<'a> {
 }
 
 /// Table and key of all desired rows.
-type Wanted<'a> = HashSet<(Table, &'a str)>;
+type DesiredKeys<'a> = HashSet<(Table, &'a str)>;
 
 /// Resolves references of desired rows.
 struct Names<'a> {
     actual: &'a Actual<'a>,
-    wanted: &'a Wanted<'a>,
+    wanted: &'a DesiredKeys<'a>,
     /// Rows to be inserted, with the names that they have in their transaction.
     fresh: BTreeMap<(Table, &'a str), String>,
 }
 
 /// The transactions that make `actual` match `desired`. None depends on another one's success.
 pub fn diff<'a>(desired: &'a Rows, actual: &'a Actual<'a>) -> Vec<Transaction> {
-    let wanted: Wanted<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
+    let wanted: DesiredKeys<'_> = desired.iter().map(|(id, _)| (id.table, id.key.as_str())).collect();
     let missing = desired.iter().filter(|(id, _)| actual.uuid(id.table, &id.key).is_none());
     let fresh = missing.enumerate().map(|(n, (id, _))| ((id.table, id.key.as_str()), format!("r{n}"))).collect();
     let names = Names { actual, wanted: &wanted, fresh };
@@ -170,7 +170,13 @@ fn surplus(names: &Names<'_>, table: Table, uuid: Uuid) -> Option<Change> {
     (!remains).then(|| Change { row: RowId { table, key: key.to_owned() }, fault: Fault::Surplus })
 }
 
-fn remove<'a>(wanted: &Wanted<'_>, table: Table, key: &'a str, held: ActualRow<'a>, actual: &Actual<'a>) -> Step<'a> {
+fn remove<'a>(
+    wanted: &DesiredKeys<'_>,
+    table: Table,
+    key: &'a str,
+    held: ActualRow<'a>,
+    actual: &Actual<'a>,
+) -> Step<'a> {
     let mut with = BTreeSet::new();
     for column in table.columns() {
         let Kind::Refs(to, _) = column.kind else { continue };
@@ -197,7 +203,7 @@ fn remove<'a>(wanted: &Wanted<'_>, table: Table, key: &'a str, held: ActualRow<'
 
 /// The unit of a row that loses a reference but is still wanted, because another row will refer to it. Both changes
 /// must be in one transaction, or the database would delete the row in between.
-fn kept<'a>(wanted: &Wanted<'_>, actual: &Actual<'a>, (table, uuid): (Table, Uuid)) -> Option<&'a str> {
+fn kept<'a>(wanted: &DesiredKeys<'_>, actual: &Actual<'a>, (table, uuid): (Table, Uuid)) -> Option<&'a str> {
     let key = actual.key(table, uuid).filter(|key| wanted.contains(&(table, *key)))?;
     Some(crate::nb::rows::unit(key))
 }

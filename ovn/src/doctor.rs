@@ -10,14 +10,14 @@
 //! network is only healthy if all of it was seen.
 
 pub mod bindings;
+pub mod expected;
 pub mod hosts;
 pub mod rows;
-pub mod wanted;
 
 pub use bindings::{Progress, bindings};
+pub use expected::{ExpectedNetwork, Port, wanted};
 pub use hosts::{Host, HostPort, hosts};
 pub use rows::rows;
-pub use wanted::{Port, Wanted, wanted};
 
 /// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -210,8 +210,9 @@ fn read(rest: &[OpResult], ports: &[OpResult]) -> Bindings {
 
 /// Parses `uplink:bridge,...`. Older versions have it in `external_ids`.
 fn mappings(row: &Row) -> BTreeMap<String, String> {
-    let told = ["other_config", "external_ids"].iter().find_map(|column| row.get(*column)?.get("ovn-bridge-mappings"));
-    let pairs = told.unwrap_or_default().split(',').filter_map(|pair| pair.split_once(':'));
+    let reported =
+        ["other_config", "external_ids"].iter().find_map(|column| row.get(*column)?.get("ovn-bridge-mappings"));
+    let pairs = reported.unwrap_or_default().split(',').filter_map(|pair| pair.split_once(':'));
     pairs.map(|(uplink, bridge)| (uplink.trim().to_owned(), bridge.trim().to_owned())).collect()
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::acl::{Action, Direction, Rule, RuleState, terms};
-use basalt_ovn::doctor::{Port, Wanted, bindings, rows};
+use basalt_ovn::doctor::{ExpectedNetwork, Port, bindings, rows};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::southbound::Southbound;
@@ -20,7 +20,7 @@ use basalt_ovn::trace::{self, End, Names, PacketError, Payload};
 use basalt_ovn::{nb::Rows, topology};
 use uuid::Uuid;
 
-use bed::{Central, lacks};
+use bed::{Central, unmet};
 
 const OURS: Uuid = Uuid::from_u128(0xba5a17);
 const TOOLS: &[&str] = &["ovsdb-server", "ovsdb-tool", "ovn-nbctl", "ovn-sbctl", "ovn-northd", "ovn-trace"];
@@ -70,7 +70,7 @@ fn port(n: u8) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_are_traced_to_their_end() {
-    if lacks(TOOLS) {
+    if unmet(TOOLS) {
         return;
     }
     let mut central = Central::start();
@@ -111,7 +111,7 @@ async fn packets_are_traced_to_their_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn problems_of_a_network_are_found() {
-    if lacks(TOOLS) {
+    if unmet(TOOLS) {
         return;
     }
     let mut central = Central::start();
@@ -128,13 +128,13 @@ async fn problems_of_a_network_are_found() {
     assert_eq!((found.ports[&port(2)].chassis.as_deref(), found.gateway("basalt-net7")), (None, None));
     assert!(southbound.bindings("basalt-net9").await.unwrap().ports.is_empty());
 
-    let wanted = Wanted {
+    let wanted = ExpectedNetwork {
         prefix: "basalt-net7".into(),
         uplink: Some("UPLINK".into()),
         gateways: vec!["chassis1".into()],
         ports: vec![Port { name: port(2), label: "eth0 of c2".into(), chassis: vec!["chassis1".into()], runs: true }],
         members: [("chassis1".to_owned(), "node1".to_owned())].into(),
-        ..Wanted::default()
+        ..ExpectedNetwork::default()
     };
     let problems: Vec<String> = bindings(&wanted, &found, None).into_iter().map(|finding| finding.what).collect();
     assert!(problems.iter().any(|what| what.contains("eth0 of c2 is not plugged in")), "{problems:?}");

@@ -32,7 +32,7 @@ pub fn evacuations(
 ) -> Vec<Command> {
     destinations.follow(view, liveness);
     let planner = Planner { view, liveness, destinations, now };
-    let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.travel(i)).collect();
+    let mut commands: Vec<Command> = view.instances.unsettled().filter_map(|i| planner.migration(i)).collect();
     for member in view.members.values() {
         if let Some(order) = member.order {
             commands.extend(planner.execute(member, order));
@@ -66,7 +66,7 @@ enum Down {
 
 impl Planner<'_> {
     /// Returns the next step for an instance that is being evacuated or restored.
-    fn travel(&self, instance: &Instance) -> Option<Command> {
+    fn migration(&self, instance: &Instance) -> Option<Command> {
         let evacuation = instance.pending.evacuation.as_ref()?;
         let Placement::On { node, .. } = instance.placement else { return self.call_off(instance, evacuation) };
         if instance.run.intent == Intent::Deleted {
@@ -159,7 +159,7 @@ impl Planner<'_> {
     }
 
     /// Returns where an instance of `from` was to go when the evacuation began, if that is still possible. Otherwise, the
-    /// leader chooses anew.
+    /// leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
         let (chosen, request) = (self.destinations.of(from, instance.id)?, elsewhere(self.view, instance).ok()?);
         fits(self.view, self.liveness, &request, chosen).is_ok().then_some(chosen)

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_others_would_take_over_needs_room() {
+    fn only_what_others_would_take_over_needs_space() {
         for is_covered in [true, false] {
             let mut state = cluster(&[("a", 1, 2, "6GiB"), ("b", 2, 3, "6GiB")]);
             let id = testing::instance("a").id;

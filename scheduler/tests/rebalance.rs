@@ -184,7 +184,7 @@ impl Liveness for Changed<'_> {
 }
 
 #[test]
-fn guests_do_not_make_room_for_what_passes() {
+fn guests_do_not_make_space_for_what_passes() {
     let mut world = World::of(2);
     for (name, node) in [("a", 1), ("b", 1), ("c", 2), ("d", 2)] {
         world.add(name, node, 10, 0.1);

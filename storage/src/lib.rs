@@ -13,7 +13,7 @@
 //!    +--> backup        volumes as files of LXD and Incus, and volumes made of such files
 //!    +--> backup target         backups in another place: encrypted, with only what has changed
 //!    +--shift-->  owner ids of a tree, where the file system has no idmapped mounts
-//!  every access to a tree that a guest or an image controls: beneath::Tree
+//!  every access to a tree that a guest or an image controls: confined::Tree
 //! ```
 //!
 //! **Invariants.** Only a complete volume is valid: incomplete ones are found by `list` and recreated. Each volume is

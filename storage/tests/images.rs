@@ -117,8 +117,8 @@ async fn refused_and_unfinished_uploads_leave_nothing() {
     disk[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
     disk[28] = 1;
     let two_roots = tarball(&[METADATA, ("rootfs/x", b""), ("rootfs.img", &disk)]);
-    let lacking = [tarball(&[METADATA]), tarball(&[("rootfs/x", b"")]), vec![]];
-    for bad in [hostile, short, good[..1500].to_vec(), two_roots].into_iter().chain(lacking) {
+    let missing = [tarball(&[METADATA]), tarball(&[("rootfs/x", b"")]), vec![]];
+    for bad in [hostile, short, good[..1500].to_vec(), two_roots].into_iter().chain(missing) {
         let mut import = store.begin_import().await.unwrap();
         import.write(&bad).await.unwrap();
         let refused = import.finish(None).await.unwrap_err();

@@ -162,22 +162,22 @@ fn compare(bed: &Testbed) -> Result<()> {
         }
         // The location of a single member's instances is "none" in the API.
         let is_here = |i: &&Value| bed.nodes.len() == 1 || i["location"] == node.name.as_str();
-        let home: Vec<&Value> = instances.iter().filter(is_here).collect();
+        let owner: Vec<&Value> = instances.iter().filter(is_here).collect();
         let is_snapshot = |volume: &Value| volume["name"].as_str().is_some_and(|name| name.contains('/'));
         let own = volumes.as_array().into_iter().flatten().filter(is_here).filter(|found| !is_snapshot(found)).count();
-        compare_node(node, &census, &home, own)?;
+        compare_node(node, &census, &owner, own)?;
     }
     Ok(())
 }
 
-fn compare_node(node: &Node, census: &Census, home: &[&Value], own: usize) -> Result<()> {
+fn compare_node(node: &Node, census: &Census, owner: &[&Value], own: usize) -> Result<()> {
     let name = &node.name;
-    let (found, instances) = (census.volumes.len(), home.len());
+    let (found, instances) = (census.volumes.len(), owner.len());
     ensure!(found == instances + own, "{name}: {found} volumes, {instances} instances and {own} storage volumes");
     let stray = |found: &BTreeSet<String>| found.difference(&census.volumes).cloned().collect::<Vec<_>>();
     ensure!(stray(&census.runtimes).is_empty(), "{name}: orphan runtime directories {:?}", stray(&census.runtimes));
     ensure!(stray(&census.cgroups).is_empty(), "{name}: orphan cgroups {:?}", stray(&census.cgroups));
-    let running: Vec<&&Value> = home.iter().filter(|i| i["status"] == "Running" || i["status"] == "Frozen").collect();
+    let running: Vec<&&Value> = owner.iter().filter(|i| i["status"] == "Running" || i["status"] == "Frozen").collect();
     ensure!(
         census.guests.len() == running.len(),
         "{name}: {} guests, {} running instances",

@@ -58,7 +58,7 @@ pub fn screens() -> Missing {
 }
 
 /// Live migration of VMs between nodes: the VM briefly exists on both.
-pub fn moving_machines() -> Missing {
+pub fn live_migration() -> Missing {
     let vsock = "/dev/vhost-vsock";
     let twice = || format!("{vsock} does not take a VM twice, and {ONE_KERNEL}");
     machines().or_else(|| std::path::Path::new(vsock).exists().then(twice))

@@ -10,8 +10,8 @@
 //!        |                                                    compat (stock clients, and what works with them)
 //!        |                                                    release (programs of earlier versions)
 //!        |                                                    imageserver, s3, incus (other servers)
-//!        |                                                    travel (steps of moves and failovers)
-//!        |                                                    machines (what hosts show of virtual machines)
+//!        |                                                    migration (steps of moves and failovers)
+//!        |                                                    vms (what hosts show of virtual machines)
 //!        |                                                    monitor (microVMs without an agent)
 //!        |
 //!        v
@@ -39,14 +39,14 @@ pub mod image;
 pub mod imageserver;
 pub mod incus;
 pub mod load;
-pub mod machines;
+pub mod migration;
 pub mod monitor;
 pub mod python;
 pub mod release;
 pub mod s3;
 pub mod testbed;
-pub mod travel;
 pub mod vm;
+pub mod vms;
 pub mod wait;
 
 pub use basalt_facility::require;

@@ -85,9 +85,9 @@ impl Monitor {
     /// Starts a VM that runs this code.
     pub fn boot(code: &[u8]) -> Result<Self> {
         let monitor = Monitor::start(code)?;
-        monitor.tell(&Request::Boot, None)?;
+        monitor.notify(&Request::Boot, None)?;
         // Its guest may end it before it answers.
-        let _ = monitor.tell(&Request::Resume, None);
+        let _ = monitor.notify(&Request::Resume, None);
         Ok(monitor)
     }
 
@@ -100,7 +100,7 @@ impl Monitor {
         ask(self.directory.path(), request, file).map_err(|error| anyhow!("{request:?}: {error}; {}", log()))
     }
 
-    pub fn tell(&self, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<()> {
+    pub fn notify(&self, request: &Request, file: Option<BorrowedFd<'_>>) -> Result<()> {
         self.ask(request, file)
     }
 

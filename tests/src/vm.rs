@@ -21,7 +21,7 @@ const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/vm");
 /// What the VM prints last.
 const ENDED: &str = "== ended with ";
 /// Space on a job's disk in addition to its files.
-const ROOM: u64 = 16 << 20;
+const SPARE_BYTES: u64 = 16 << 20;
 
 /// The purpose of a VM.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ pub struct Job<'a> {
 /// If the VM cannot be built, or the job fails or times out. The error contains the end of the output.
 pub fn run(job: &Job<'_>) -> Result<String> {
     // Each VM uses all CPUs, and the VMs share their images and a log.
-    let _turn = host::lock("emulated-host")?;
+    let _guard = host::lock("emulated-host")?;
     let (name, board) = match job.kind {
         Kind::Zfs => ("zfs", "-machine pc -cpu EPYC -smp 2 -m 3072"),
         // With every feature that QEMU can emulate (`max`), the VM's nested guests hang.
@@ -74,7 +74,7 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     make_disk(job, &scratch.path().join("files"), &disk)?;
     // That of an earlier run must not count for this one.
     let _ = std::fs::remove_file(&log);
-    println!("The machine prints to {}", log.display());
+    println!("The emulated host prints to {}", log.display());
     let seconds = job.limit.as_secs().to_string();
     let drive = |path: &Path, options: &str| format!("if=virtio,format=raw,file={},{options}", path.display());
     let path = |name: &str| directory.join(name).display().to_string();
@@ -102,7 +102,8 @@ pub fn run(job: &Job<'_>) -> Result<String> {
     let ran = host::run(
         &line.into_iter().chain(board.split(' ')).chain(hardware).chain(rest).chain(devices).collect::<Vec<_>>(),
     );
-    let output = std::fs::read_to_string(&log).with_context(|| format!("the machine has not started: {ran:?}"))?;
+    let output =
+        std::fs::read_to_string(&log).with_context(|| format!("the emulated host has not started: {ran:?}"))?;
     if output.contains(&format!("{ENDED}0")) {
         Ok(output)
     } else {
@@ -114,7 +115,7 @@ pub fn run(job: &Job<'_>) -> Result<String> {
 /// Makes a disk with the files of a job, and a script that runs it.
 fn make_disk(job: &Job<'_>, files: &Path, disk: &Path) -> Result<()> {
     std::fs::create_dir(files)?;
-    let mut size = ROOM;
+    let mut size = SPARE_BYTES;
     for file in job.files {
         let copy = files.join(file.file_name().context("a file has a name")?);
         // With space for the file system's metadata.

@@ -165,8 +165,8 @@ fn a_directory_of_another_member() {
     let right = std::fs::read(&key).unwrap();
     std::fs::write(&key, "0".repeat(64)).unwrap();
     assert!(refused(other, "backup run nas a").contains("another key"));
-    let is_told = || Ok(run(other, "warning list").contains("Backup failure"));
-    wait::until_true("there is a warning", TIMEOUT, is_told).unwrap();
+    let is_reported = || Ok(run(other, "warning list").contains("Backup failure"));
+    wait::until_true("there is a warning", TIMEOUT, is_reported).unwrap();
     std::fs::write(&key, right).unwrap();
 
     // Only the newest one, and the whole one that it builds on.
@@ -259,10 +259,10 @@ fn a_trial_restore_boots_the_container() {
         let page = String::from_utf8(page).unwrap();
         page.lines().find_map(|line| line.strip_prefix("basalt_backup_verified{target=\"nas\"} ")?.parse::<u8>().ok())
     };
-    let told = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
+    let reported = |wanted: u8| wait::until_true("the metric", TIMEOUT, || Ok(metric() == Some(wanted))).unwrap();
     run(node, "backup verify nas");
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
-    told(1);
+    reported(1);
 
     // A bit of the disk has changed.
     let part = with_data(&safe)[0].join("c000000");
@@ -272,5 +272,5 @@ fn a_trial_restore_boots_the_container() {
     std::fs::write(&part, content).unwrap();
     assert!(refused(node, "backup verify nas").contains("damaged"));
     assert_eq!(node.api().instances().unwrap().len(), 1, "nothing is left of the trial");
-    told(0);
+    reported(0);
 }

@@ -135,7 +135,7 @@ fn one_round(bed: &Testbed, load: &Load, guests: &Guests, fault: Fault, pause: D
     rejoined(bed, victim)?;
     load.check(&victim.api(), 30 * SECOND)?;
     all_running(bed, guests)?;
-    one_home(bed)?;
+    one_owner(bed)?;
     Ok(outage)
 }
 
@@ -174,7 +174,7 @@ fn rejoined(bed: &Testbed, node: &Node) -> Result<()> {
 }
 
 /// Every instance has one owner: all members report the same one, and no volume is on two hosts.
-fn one_home(bed: &Testbed) -> Result<()> {
+fn one_owner(bed: &Testbed) -> Result<()> {
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     for node in &bed.nodes {
         for id in census::of(node)?.volumes {
@@ -183,7 +183,7 @@ fn one_home(bed: &Testbed) -> Result<()> {
             }
         }
     }
-    wait::until_true("all members report the same homes", 20 * SECOND, || {
+    wait::until_true("all members report the same owners", 20 * SECOND, || {
         let homes = |node: &Node| -> Result<BTreeMap<String, String>> {
             let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
             let steady = |i: &&Value| i["name"].as_str().is_some_and(|n| n.starts_with('c'));

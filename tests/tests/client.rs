@@ -166,7 +166,7 @@ fn exit_codes(bed: &Testbed) {
 
 /// The pool comes first. Once the host supports one, `init` creates it and the rest.
 #[test]
-fn init_tells_why_there_is_no_zfs_pool() {
+fn init_reports_why_there_is_no_zfs_pool() {
     require!(facility::testbed().or_else(facility::zfs));
     let bed = Testbed::start(&Options::fake(1)).unwrap();
     let node = &bed.nodes[0];
@@ -187,7 +187,7 @@ fn init_tells_why_there_is_no_zfs_pool() {
 }
 
 #[test]
-fn from_fresh_machines_to_a_cluster_and_back() {
+fn from_fresh_hosts_to_a_cluster_and_back() {
     require!(facility::testbed());
     let bed = Testbed::start(&Options::fake(3)).unwrap();
     let [one, two, three] = &bed.nodes[..] else { panic!("three nodes") };

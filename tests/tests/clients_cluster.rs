@@ -378,9 +378,9 @@ fn evacuate_with_kill(bed: &Bed) {
                 let seen = bed.bed.nodes.iter().map(|member| member.api().get("/1.0/instances/e1"));
                 let seen: Vec<serde_json::Value> = seen.collect::<anyhow::Result<_>>()?;
                 Ok(seen.iter().all(|instance| {
-                    let at_home = instance["location"] == node.name.as_str();
+                    let on_owner = instance["location"] == node.name.as_str();
                     let marked = !instance["config"]["volatile.evacuate.origin"].is_null();
-                    instance["status"] == "Running" && at_home == here && marked != here
+                    instance["status"] == "Running" && on_owner == here && marked != here
                 }))
             })
             .unwrap();

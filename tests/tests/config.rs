@@ -261,8 +261,9 @@ fn limits_and_kernel_settings() {
     let is_warned = || {
         let all = api.get("/1.0/warnings?recursion=1")?;
         let is_open = |warning: &Value| {
-            let told = warning["last_message"].to_string();
-            let is_about = warning["entity_url"] == "/1.0/instances/k1" && told.contains("limits.memory.enforce=hard");
+            let reported = warning["last_message"].to_string();
+            let is_about =
+                warning["entity_url"] == "/1.0/instances/k1" && reported.contains("limits.memory.enforce=hard");
             is_about && warning["status"] != "resolved"
         };
         Ok(all.as_array().unwrap().iter().any(is_open))

@@ -35,13 +35,13 @@ fn pools_survive_on_zfs_in_the_kernel_in_a_vm() {
 #[ignore = "takes half an hour: make deep"]
 fn plain_directories_conform_with_quotas_in_a_vm() {
     require!(facility::emulation());
-    conforms(&["--ignored", "--exact", "conformance::quotas::plain_folders_limit_files_by_projects"]).unwrap();
+    conforms(&["--ignored", "--exact", "conformance::quotas::plain_directories_limit_files_by_projects"]).unwrap();
 }
 
 /// Virtual machines on KVM, with PCI and USB devices of their member: see the script.
 #[test]
 #[ignore = "takes a quarter of an hour: make deep"]
-fn machines_run_on_kvm_and_take_hardware_in_a_vm() {
+fn vms_run_on_kvm_and_take_hardware_in_a_vm() {
     require!(facility::emulation().or_else(facility::machines));
     let directory = tempfile::tempdir().unwrap();
     let tiny = directory.path().join("tiny.tar.gz");

@@ -39,7 +39,7 @@ fn build(version: &str) -> TempDir {
 fn run(script: &str, cache: &str, variables: &[(&str, &OsStr)]) {
     let debs = build("");
     // A script may replace the root that other scripts' hosts start from.
-    let _turn = host::lock(&format!("deploy-{cache}")).unwrap();
+    let _guard = host::lock(&format!("deploy-{cache}")).unwrap();
     let cache = host::target().unwrap().join("deploy").join(cache);
     let mut command = Command::new(format!("{TREE}/tests/tests/deploy/{script}"));
     command.env("DEBS", debs.path()).env("CACHE", cache).envs(variables.iter().copied());

@@ -84,8 +84,11 @@ fn reflinked_files_come_back_beyond_their_limit() {
         ("backup restore nas default/v v1".to_owned(), "storage volume get default v1 size"),
         (format!("storage volume import default {dir}/v.tar v2"), "storage volume get default v2 size"),
     ] {
-        let told = stderr(node, &line, true);
-        assert!(told.contains("Warning: the size of") && told.contains("raised from 32MiB to "), "{line}: {told}");
+        let reported = stderr(node, &line, true);
+        assert!(
+            reported.contains("Warning: the size of") && reported.contains("raised from 32MiB to "),
+            "{line}: {reported}"
+        );
         assert!((41 * MIB..70 * MIB).contains(&size(node, get)), "{line}");
     }
     assert_eq!(with_files(node, "large.clone", &format!("cmp $0 {large}; echo same")), "same\n".repeat(6));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::{facility, require, travel, wait};
+use basalt_tests::{facility, migration, require, wait};
 
 const PAGE: &str = include_str!("../../node/docs/tutorial.md");
 
@@ -25,7 +25,7 @@ fn run(bed: &Testbed, node: &Node, line: &str) -> Result<String> {
 #[test]
 #[ignore = "make deep"]
 fn commands_work_with_containers_and_a_vm() {
-    require!(facility::moving_machines());
+    require!(facility::live_migration());
     let keys = tempfile::tempdir().unwrap();
     let arguments = vec!["--backup-keys".to_owned(), keys.path().display().to_string()];
     let bed = Testbed::start(&Options { arguments, ..Options::real(3) }).unwrap();
@@ -40,8 +40,8 @@ fn commands_work_with_containers_and_a_vm() {
     let (mut lines, mut previous, mut checked) = (page.lines().peekable(), String::new(), 0);
     while let Some(line) = lines.next() {
         if line.starts_with("<!-- test: cut the power") {
-            travel::wait_for_copy(&bed.nodes[0].api(), "web").unwrap();
-            travel::wait_for_guard(&bed.nodes[0]).unwrap();
+            migration::wait_for_copy(&bed.nodes[0].api(), "web").unwrap();
+            migration::wait_for_guard(&bed.nodes[0]).unwrap();
             bed.nodes[0].lose_power().unwrap();
         }
         let Some((host, command)) = line.strip_prefix("    ").and_then(|line| line.split_once("$ ")) else { continue };

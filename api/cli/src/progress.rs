@@ -20,12 +20,12 @@ pub(crate) async fn follow(client: &Client, operation: &Operation, doing: &str) 
         if shown.is_hidden() {
             return client.wait(operation).await;
         }
-        let tell = |now: &Operation| {
+        let notify = |now: &Operation| {
             if let Some(text) = progress_text(now) {
                 shown.set_message(format!("{doing}: {text}"));
             }
         };
-        client.wait_with_progress(operation, tell).await
+        client.wait_with_progress(operation, notify).await
     };
     let wait = Box::pin(wait);
     let interrupted = tokio::signal::ctrl_c();

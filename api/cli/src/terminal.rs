@@ -145,9 +145,9 @@ impl<R: AsyncRead + Unpin> AsyncRead for Detachable<R> {
         let this = &mut *self;
         loop {
             // Read at most half of the free space: each byte may need a held-back Ctrl-A before it.
-            let mut room = [0; 4096];
-            let length = room.len().min(out.remaining() / 2).max(1);
-            let mut buffer = ReadBuf::new(&mut room[..length]);
+            let mut bytes = [0; 4096];
+            let length = bytes.len().min(out.remaining() / 2).max(1);
+            let mut buffer = ReadBuf::new(&mut bytes[..length]);
             std::task::ready!(Pin::new(&mut this.inner).poll_read(cx, &mut buffer))?;
             if buffer.filled().is_empty() {
                 return Poll::Ready(Ok(()));

@@ -90,7 +90,7 @@ struct Node<'a, D> {
 
 /// What the object expects at a place.
 #[derive(Clone, Copy)]
-enum Wanted {
+enum ValueKind {
     Text,
     List,
     /// Any keys.
@@ -102,7 +102,7 @@ enum Wanted {
 
 impl<'a, D> Node<'a, D> {
     /// Asks for an optional value, because the parser refuses an empty one otherwise.
-    fn visit<'de, V: Visitor<'de>>(self, wanted: Wanted, visitor: V) -> Result<V::Value, D::Error>
+    fn visit<'de, V: Visitor<'de>>(self, wanted: ValueKind, visitor: V) -> Result<V::Value, D::Error>
     where
         D: Deserializer<'de>,
     {
@@ -129,27 +129,27 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::Text, visitor)
+        self.visit(ValueKind::Text, visitor)
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::Text, visitor)
+        self.visit(ValueKind::Text, visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::Maybe, visitor)
+        self.visit(ValueKind::Maybe, visitor)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::List, visitor)
+        self.visit(ValueKind::List, visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _length: usize, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::List, visitor)
+        self.visit(ValueKind::List, visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::Map, visitor)
+        self.visit(ValueKind::Map, visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -158,7 +158,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
         fields: Names,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::Fields(fields), visitor)
+        self.visit(ValueKind::Fields(fields), visitor)
     }
 
     fn deserialize_unit_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, D::Error> {
@@ -175,7 +175,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
         _length: usize,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.visit(Wanted::List, visitor)
+        self.visit(ValueKind::List, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -192,7 +192,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Node<'_, D> {
 struct Inside<'a, V> {
     visitor: V,
     place: Place<'a>,
-    wanted: Wanted,
+    wanted: ValueKind,
 }
 
 impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
@@ -207,21 +207,21 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Inside<'_, V> {
             self.place.trail.empty.set(true);
         }
         match self.wanted {
-            Wanted::Text => self.visitor.visit_str(""),
-            Wanted::List => self.visitor.visit_seq(SeqDeserializer::<_, E>::new(std::iter::empty::<()>())),
-            Wanted::Map | Wanted::Fields(_) => {
+            ValueKind::Text => self.visitor.visit_str(""),
+            ValueKind::List => self.visitor.visit_seq(SeqDeserializer::<_, E>::new(std::iter::empty::<()>())),
+            ValueKind::Map | ValueKind::Fields(_) => {
                 self.visitor.visit_map(MapDeserializer::<_, E>::new(std::iter::empty::<((), ())>()))
             }
-            Wanted::Maybe => self.visitor.visit_none(),
+            ValueKind::Maybe => self.visitor.visit_none(),
         }
     }
 
     fn visit_some<D: Deserializer<'de>>(self, inner: D) -> Result<V::Value, D::Error> {
         match self.wanted {
-            Wanted::Text => inner.deserialize_string(self.visitor),
-            Wanted::List => inner.deserialize_seq(self),
-            Wanted::Map | Wanted::Fields(_) => inner.deserialize_map(self),
-            Wanted::Maybe => self.visitor.visit_some(Node { inner, place: self.place }),
+            ValueKind::Text => inner.deserialize_string(self.visitor),
+            ValueKind::List => inner.deserialize_seq(self),
+            ValueKind::Map | ValueKind::Fields(_) => inner.deserialize_map(self),
+            ValueKind::Maybe => self.visitor.visit_some(Node { inner, place: self.place }),
         }
     }
 
@@ -247,8 +247,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Inside<'_, A> {
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
         let names = match self.wanted {
-            Wanted::Fields(names) => Some(names),
-            Wanted::Text | Wanted::List | Wanted::Map | Wanted::Maybe => None,
+            ValueKind::Fields(names) => Some(names),
+            ValueKind::Text | ValueKind::List | ValueKind::Map | ValueKind::Maybe => None,
         };
         let Some(name) = self.visitor.next_key_seed(Key { place: self.place, names })? else { return Ok(None) };
         self.place.trail.path.borrow_mut().push(name.clone());

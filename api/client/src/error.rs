@@ -165,11 +165,11 @@ mod tests {
 
     #[test]
     fn a_connection_that_is_cut_off_is_explained() {
-        let told = |kind| {
+        let reported = |kind| {
             let source = io::Error::new(kind, "without close_notify");
             Error::transport("POST /1.0", source).source().unwrap().to_string()
         };
-        assert_eq!(told(io::ErrorKind::UnexpectedEof), "the server closed the connection, possibly for a restart");
-        assert_eq!(told(io::ErrorKind::ConnectionReset), "without close_notify");
+        assert_eq!(reported(io::ErrorKind::UnexpectedEof), "the server closed the connection, possibly for a restart");
+        assert_eq!(reported(io::ErrorKind::ConnectionReset), "without close_notify");
     }
 }

@@ -159,9 +159,9 @@ mod tests {
         std::fs::write(&path, vec![7u8; CHUNK + 5]).unwrap();
         let parts = [("metadata", path.clone()), ("rootfs", path.clone())];
         let seen = std::sync::Arc::new(std::sync::Mutex::new((0, 0)));
-        let told = seen.clone();
+        let reported = seen.clone();
         let body =
-            multipart("b0", &parts).unwrap().finish(Box::new(move |sent, all| *told.lock().unwrap() = (sent, all)));
+            multipart("b0", &parts).unwrap().finish(Box::new(move |sent, all| *reported.lock().unwrap() = (sent, all)));
         let announced = hyper::body::Body::size_hint(&body).exact().unwrap();
         let bytes = body.collect().await.unwrap().to_bytes();
         assert_eq!(bytes.len() as u64, announced);

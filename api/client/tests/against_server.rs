@@ -402,15 +402,15 @@ async fn a_viewer_has_a_websocket_for_each_connection() {
 async fn waiting_survives_lost_requests_and_reports_progress() {
     let (client, _directory) = Server::new().serve();
     let begun: Operation = serde_json::from_value(operation(TASK, 103, json!({}))).unwrap();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     let ended = client
         .wait_with_progress(&begun, |now| {
-            told.extend(now.metadata.as_ref().and_then(|m| m.get("unpack_progress")).cloned());
+            reported.extend(now.metadata.as_ref().and_then(|m| m.get("unpack_progress")).cloned());
         })
         .await
         .unwrap();
     assert!(ended.succeeded());
-    assert_eq!(told, ["40%", "80%"]);
+    assert_eq!(reported, ["40%", "80%"]);
 }
 
 #[tokio::test]
@@ -460,8 +460,8 @@ async fn images_are_uploaded_and_downloaded_unchanged() {
     let properties = BTreeMap::from([("os".to_owned(), "Debian & co".to_owned())]);
     let wanted = ImageUpload { source, public: true, properties };
     let sent = Arc::new(Mutex::new((0, 0)));
-    let told = sent.clone();
-    client.upload_image(&wanted, Box::new(move |done, all| *told.lock().unwrap() = (done, all))).await.unwrap();
+    let reported = sent.clone();
+    client.upload_image(&wanted, Box::new(move |done, all| *reported.lock().unwrap() = (done, all))).await.unwrap();
     let (headers, body) = uploaded.lock().unwrap().clone().unwrap();
     assert_eq!(*sent.lock().unwrap(), (body.len() as u64, body.len() as u64));
     assert_eq!(headers["content-length"], body.len().to_string());

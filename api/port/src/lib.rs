@@ -281,7 +281,7 @@ pub struct HostFacts {
     /// Facts about the kernel and the engines.
     pub features: BTreeMap<String, bool>,
     /// Missing features of the host, each with a remedy.
-    pub lacks: Vec<String>,
+    pub missing_facilities: Vec<String>,
     pub cpus: u32,
     pub memory_total: u64,
 }

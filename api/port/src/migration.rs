@@ -14,7 +14,7 @@ use basalt_types::backup_file::Config;
 use tokio::sync::oneshot;
 
 use crate::error::PortError;
-use crate::remote::Tell;
+use crate::remote::Notify;
 use crate::volumes::IncomingVolume;
 
 /// What is transferred.
@@ -44,7 +44,7 @@ pub struct Peer {
 
 /// The websockets to the other server.
 #[derive(Debug)]
-pub enum Way {
+pub enum Transport {
     /// It connects to an operation of this member, or its client does.
     Awaited { control: oneshot::Receiver<WebSocket>, files: oneshot::Receiver<WebSocket> },
     /// This member connects.
@@ -85,13 +85,18 @@ pub trait Incoming: Send {
     /// configuration, and that of the instance or volume. Nothing in it is checked.
     async fn choose(&mut self, names: &[String], refresh: bool) -> Result<Config, PortError>;
     /// Stores the content as volume `id`, with the selected snapshots. Reports progress.
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume>;
+    fn bring(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume>;
     /// Notifies the other server why the transfer is refused.
     async fn refuse(self: Box<Self>, why: &str);
 }
 
 /// Takes progress texts for as long as a transfer lasts.
-pub type Telling = dyn Fn(String) + Send + Sync;
+pub type ProgressSink = dyn Fn(String) + Send + Sync;
 
 /// Copies between servers. The API calls it only on the volume's owner.
 #[async_trait]
@@ -99,7 +104,7 @@ pub trait Migrations: Send + Sync {
     /// Checks, without connecting, that this member may connect to the server.
     fn check(&self, peer: &Peer) -> Result<(), PortError>;
     /// Sends a volume. Returns once the other server has all of it.
-    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError>;
+    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError>;
     /// Waits for another server that sends something, and for what it says of it.
-    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
+    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError>;
 }

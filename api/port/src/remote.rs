@@ -44,7 +44,7 @@ pub struct Offer {
 }
 
 /// Callback for the progress of a transfer, in the form that clients show: `rootfs: 42% (3.40MB/s)`.
-pub type Tell<'a> = &'a (dyn Fn(String) + Send + Sync);
+pub type Notify<'a> = &'a (dyn Fn(String) + Send + Sync);
 
 /// The server and project to upload an image to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub trait Remotes: Send + Sync {
     /// Looks up an image. Cancel-safe.
     async fn look(&self, wanted: &RemoteImage) -> Result<Offer, PortError>;
     /// Downloads an offered image into this member's store and verifies it. Cancelling removes the data written so far.
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, tell: Tell<'_>) -> Result<ImageFacts, PortError>;
+    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError>;
     /// Uploads an image to another server.
-    async fn push(&self, image: &Image, target: &PushTarget, tell: Tell<'_>) -> Result<(), PortError>;
+    async fn push(&self, image: &Image, target: &PushTarget, notify: Notify<'_>) -> Result<(), PortError>;
 }

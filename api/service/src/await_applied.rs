@@ -56,7 +56,7 @@ impl Late {
     }
 
     /// Names the members in a warning.
-    pub(crate) fn tell(&self, done: Outcome) -> Outcome {
+    pub(crate) fn notify(&self, done: Outcome) -> Outcome {
         let late = || format!("saved, but not yet applied on {}", self.0.join(", "));
         outcome::warned(done, (!self.0.is_empty()).then(late))
     }
@@ -187,7 +187,7 @@ impl Call {
             for (node, errors) in errors {
                 let failed = errors.into_iter().filter(|(network, _)| concerned.contains(network));
                 failures.extend(failed.map(|(_, why)| match part {
-                    HostPart::Networks | HostPart::Zones | HostPart::Guests => told_by(&view, node, &why),
+                    HostPart::Networks | HostPart::Zones | HostPart::Guests => reported_by(&view, node, &why),
                     // The same for all members.
                     HostPart::Northbound => why,
                 }));
@@ -324,7 +324,7 @@ pub(crate) async fn to_the_end<T: Send + 'static>(
 }
 
 /// Names the member in its error, unless it is the only one.
-fn told_by(view: &StateView, node: NodeId, why: &str) -> String {
+fn reported_by(view: &StateView, node: NodeId, why: &str) -> String {
     match view.members.get(&node) {
         Some(member) if view.members.len() > 1 => format!("member {}: {why}", member.name),
         Some(_) | None => why.to_owned(),

@@ -36,9 +36,9 @@ use crate::{instance_resource, render, volume_resource, wait};
 const NAME_TRIES: usize = 20;
 
 /// Most things that a response names one by one, and the length of each. They are headers, and a file may hold any number.
-const TOLD: usize = 20;
+const MAX_LISTED: usize = 20;
 
-const TOLD_CHARS: usize = 300;
+const MAX_LISTED_CHARS: usize = 300;
 
 /// Metadata key in which clients look for progress.
 const PROGRESS: &str = "create_backup_progress";
@@ -268,13 +268,13 @@ fn file_name(of: &str, compression: Compression) -> String {
 }
 
 /// Says what of a foreign configuration was left out.
-pub(crate) fn told(mut left_out: Vec<String>) -> Vec<String> {
+pub(crate) fn reported(mut left_out: Vec<String>) -> Vec<String> {
     left_out.sort();
     left_out.dedup();
-    let more = left_out.len().saturating_sub(TOLD);
-    left_out.truncate(TOLD);
+    let more = left_out.len().saturating_sub(MAX_LISTED);
+    left_out.truncate(MAX_LISTED);
     left_out.extend((more > 0).then(|| format!("{more} more")));
-    let shown = |what: String| format!("left out: {}", what.chars().take(TOLD_CHARS).collect::<String>());
+    let shown = |what: String| format!("left out: {}", what.chars().take(MAX_LISTED_CHARS).collect::<String>());
     left_out.into_iter().map(shown).collect()
 }
 
@@ -289,9 +289,9 @@ mod tests {
 
     #[test]
     fn a_file_cannot_fill_the_headers_of_a_response() {
-        assert_eq!(told(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
-        let many = told((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
-        assert_eq!((many.len(), many[TOLD].as_str()), (TOLD + 1, "left out: 980 more"));
+        assert_eq!(reported(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
+        let many = reported((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
+        assert_eq!((many.len(), many[MAX_LISTED].as_str()), (MAX_LISTED + 1, "left out: 980 more"));
         assert!(many.iter().all(|what| what.len() < 1000));
     }
 }

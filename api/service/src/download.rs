@@ -74,10 +74,10 @@ impl Downloads {
         let (cancel, remotes) = (download.cancel.clone(), remotes.clone());
         let (wanted, offer) = (wanted.clone(), offer.clone());
         spawner.spawn("image download", async move {
-            let tell = |text: String| drop(sender.send_replace(Stage::Running(text)));
+            let notify = |text: String| drop(sender.send_replace(Stage::Running(text)));
             let done = tokio::select! {
                 () = cancel.cancelled() => return,
-                done = remotes.pull(&wanted, &offer, &tell) => done,
+                done = remotes.pull(&wanted, &offer, &notify) => done,
             };
             sender.send_replace(Stage::Done(done.map_err(Error::from)));
         });

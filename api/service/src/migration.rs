@@ -11,7 +11,7 @@ pub(crate) mod receive;
 
 use basalt_model::{SnapshotName, Timestamp};
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Offered, Payload, Peer, Telling, Way};
+use basalt_port::migration::{Incoming, Offered, Payload, Peer, ProgressSink, Transport};
 use basalt_types::operation::Class;
 use basalt_types::volume::Target;
 use serde_json::{Map, json};
@@ -46,12 +46,12 @@ fn peer(call: &Call, field: &str, target: Target) -> Result<Peer, Error> {
 }
 
 /// Lets another server, or its client, connect to an operation that is about to start. Only the response has the secrets.
-fn awaited(handle: &Handle) -> Way {
+fn awaited(handle: &Handle) -> Transport {
     let (secret, control) = handle.socket();
     handle.private(CONTROL, json!(secret));
     let (secret, files) = handle.socket();
     handle.private(FILES, json!(secret));
-    Way::Awaited { control, files }
+    Transport::Awaited { control, files }
 }
 
 /// Does `work` for as long as the caller may ask for it.
@@ -63,7 +63,7 @@ async fn permitted<T>(lease: &Lease, work: impl Future<Output = Result<T, PortEr
 }
 
 /// Shows the progress of a transfer in its operation.
-fn telling(handle: &Handle) -> Box<Telling> {
+fn reporter(handle: &Handle) -> Box<ProgressSink> {
     let handle = handle.clone();
     Box::new(move |text| handle.progress(PROGRESS, text))
 }
@@ -75,12 +75,12 @@ pub(crate) fn send(call: &Call, new: New, target: Option<Target>, payload: Paylo
     let lease = call.lease();
     call.start(New { class, may_cancel: true, ..new }, |call, handle| {
         let way = match peer {
-            Some(peer) => Way::Dialled(peer),
+            Some(peer) => Transport::Dialled(peer),
             None => awaited(&handle),
         };
         async move {
-            let tell = telling(&handle);
-            permitted(&lease, call.ports.migrations.send(way, payload, &*tell)).await?;
+            let notify = reporter(&handle);
+            permitted(&lease, call.ports.migrations.send(way, payload, &*notify)).await?;
             Ok(Map::new())
         }
     })

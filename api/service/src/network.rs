@@ -216,7 +216,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let creation = async move { of.network_created(created, added.version, removal).await };
     let late = call.complete((What::Network, id.to_string()), creation).await?;
     call.happened_in("network-created", path(&id), &id.project);
-    outcome::warned(late.tell(outcome::created(&location)), warnings)
+    outcome::warned(late.notify(outcome::created(&location)), warnings)
 }
 
 /// Adds the parent interface of an uplink if it was set member by member; it must be the same on all members.
@@ -267,7 +267,7 @@ async fn update(call: &Call, present: &Network, description: String, given: basa
     let updated = call.propose(Command::Network(update)).await?;
     call.happened_in("network-updated", path(&present.id()), &present.project);
     let late = call.networks_changed(changed, updated.version).await?;
-    outcome::warned(late.tell(outcome::done()), warnings.into_iter().chain(subnet::left_behind(call, present)))
+    outcome::warned(late.notify(outcome::done()), warnings.into_iter().chain(subnet::left_behind(call, present)))
 }
 
 pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {
@@ -277,7 +277,7 @@ pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {
     let renamed = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to })).await?;
     call.happened_in("network-renamed", path(&fresh), &fresh.project);
     let location = url(&fresh);
-    call.networks_changed([fresh], renamed.version).await?.tell(outcome::created(&location))
+    call.networks_changed([fresh], renamed.version).await?.notify(outcome::created(&location))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
@@ -287,5 +287,5 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let network = call.network(&name)?;
     let deleted = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
     call.happened_in("network-deleted", path(&network.id()), &network.project);
-    call.network_deleted(network.kind, deleted.version).await.tell(outcome::done())
+    call.network_deleted(network.kind, deleted.version).await.notify(outcome::done())
 }

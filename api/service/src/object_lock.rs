@@ -21,12 +21,12 @@ impl Locks {
     /// # Errors
     /// Other changes take too long.
     pub async fn take(&self, what: String) -> Result<OwnedMutexGuard<()>, Error> {
-        let turn = {
+        let lock = {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, turn| Arc::strong_count(turn) > 1);
+            all.retain(|_, lock| Arc::strong_count(lock) > 1);
             all.entry(what).or_default().clone()
         };
         let late = |_| Error::Unavailable("timed out waiting for other changes: try again".into());
-        tokio::time::timeout(TIMEOUT, turn.lock_owned()).await.map_err(late)
+        tokio::time::timeout(TIMEOUT, lock.lock_owned()).await.map_err(late)
     }
 }

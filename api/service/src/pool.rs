@@ -165,7 +165,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let (of, part) = (call.clone(), (What::Pool, name.to_string()));
     let late = call.complete(part, async move { of.pool_created(name).await }).await?;
     call.happened("storage-pool-created", location.clone(), None);
-    outcome::warned(late.tell(outcome::created(&location)), outdated)
+    outcome::warned(late.notify(outcome::created(&location)), outdated)
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {

@@ -121,7 +121,7 @@ async fn update(call: &Call, present: &Profile, changed: Profile) -> Outcome {
     let updated = call.propose(Command::Profile(update)).await?;
     call.happened("profile-updated", format!("/1.0/profiles/{}", present.name), Some(&present.project));
     let late = if concerned { call.profile_changed(present, updated.version).await? } else { Late::default() };
-    late.tell(outcome::warned(outcome::done(), warnings))
+    late.notify(outcome::warned(outcome::done(), warnings))
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

@@ -192,7 +192,7 @@ mod tests {
         let before = seen(&[("user.a", "1"), ("user.b", "2"), ("user.c", "3")], &[("a", "disk"), ("b", "nic")]);
         let after = seen(&[("user.a", "1"), ("user.b", "x"), ("user.d", "4")], &[("b", "disk"), ("c", "nic")]);
         let changes = before.changes(&after);
-        let told: Vec<&Value> = changes.iter().map(|event| &event["metadata"]).collect();
+        let reported: Vec<&Value> = changes.iter().map(|event| &event["metadata"]).collect();
         let expected = [
             json!({ "key": "user.b", "old_value": "2", "value": "x" }),
             json!({ "key": "user.c", "old_value": "3", "value": "" }),
@@ -201,7 +201,7 @@ mod tests {
             json!({ "name": "b", "action": "updated", "config": { "type": "disk" } }),
             json!({ "name": "c", "action": "added", "config": { "type": "nic" } }),
         ];
-        assert_eq!(told, expected.iter().collect::<Vec<_>>());
+        assert_eq!(reported, expected.iter().collect::<Vec<_>>());
         assert_eq!(after.changes(&after), Vec::<Value>::new());
     }
 }

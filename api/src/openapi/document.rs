@@ -313,11 +313,14 @@ fn response(answer: &Answer, schemas: &mut Schemas) -> (&'static str, Value) {
             let _ = schemas.answers.subschema_for::<Operation>();
             let headers = json!({"Location": header("Path of the operation.")});
             let schema = json!({"$ref": format!("{SCHEMAS}Async")});
-            ("202", json!({"description": "It goes on.", "headers": headers, "content": json_content(schema)}))
+            (
+                "202",
+                json!({"description": "The operation continues in the background.", "headers": headers, "content": json_content(schema)}),
+            )
         }
         Answer::Raw(media) => {
             ("200", json!({"description": "The content itself.", "content": {(*media): {"schema": {}}}}))
         }
-        Answer::Upgrade(protocol) => ("101", json!({"description": format!("Goes on as {protocol}.")})),
+        Answer::Upgrade(protocol) => ("101", json!({"description": format!("Switches to {protocol}.")})),
     }
 }

@@ -21,11 +21,11 @@ pub(crate) fn routes() -> Vec<Route> {
         // Restricted clients see and renew only their own certificate.
         Route::get(ONE, Access::Projects, get, "A certificate.").returns_editable::<wire::Certificate>(),
         Route::put(ONE, Access::Projects, update, "Replaces the editable fields of a certificate.")
-            .in_turn("certificates")
+            .serialized("certificates")
             .takes::<wire::Put>()
             .edits(),
         Route::patch(ONE, Access::Projects, update, "Changes a certificate.")
-            .in_turn("certificates")
+            .serialized("certificates")
             .takes::<wire::Put>()
             .edits(),
         Route::delete(ONE, Access::Admin, delete, "Removes a trusted certificate.").returns_nothing(),

@@ -18,10 +18,10 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Image>(),
         Route::get(ONE, Access::Public, get, "An image.").returns_editable::<wire::Image>(),
         Route::put(ONE, OWNER, put, "Replaces the editable fields of an image.")
-            .in_turn("images")
+            .serialized("images")
             .takes::<wire::Put>()
             .edits(),
-        Route::patch(ONE, OWNER, patch, "Changes an image.").in_turn("images").takes::<wire::Put>().edits(),
+        Route::patch(ONE, OWNER, patch, "Changes an image.").serialized("images").takes::<wire::Put>().edits(),
         Route::delete(ONE, OWNER, delete, "Removes an image.").starts_operation(),
         Route::post("/1.0/images/{fingerprint}/refresh", OWNER, refresh, "Updates an image from its source.")
             .starts_operation(),

@@ -124,7 +124,7 @@ fn environment(call: &HttpCall) -> Environment {
         storage_version: versions.join(" | "),
         storage_supported_drivers: storage_drivers(&host),
         basalt_version: call.ports.version.clone(),
-        basalt_lacks: host.lacks,
+        basalt_lacks: host.missing_facilities,
         kernel: host.kernel,
         kernel_architecture: host.kernel_architecture,
         kernel_version: host.kernel_version,
@@ -169,7 +169,7 @@ async fn set_own_keys(call: &HttpCall, own: Map) -> Reply {
     let mut request = request.map_err(|e| Error::Internal(e.to_string()))?;
     request.extensions_mut().insert(Rules {
         access: Access::Admin,
-        consistency: Consistency::InTurn(MEMBERS),
+        consistency: Consistency::Serialized(MEMBERS),
         without_cluster: WithoutCluster::Refused,
     });
     // This member makes the request, even if another member forwarded the original one.
@@ -178,7 +178,7 @@ async fn set_own_keys(call: &HttpCall, own: Map) -> Reply {
         let call = HttpCall::of(&call.api, request).await?;
         reply::done(member::patch(call.into(), name, change).await?)
     };
-    merge::in_turn(&call.api, MEMBERS, request, here).await
+    merge::serialized(&call.api, MEMBERS, request, here).await
 }
 
 async fn update(mut call: HttpCall, replace: bool) -> Reply {

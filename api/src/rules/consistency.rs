@@ -14,5 +14,5 @@ pub(crate) enum Consistency {
     /// that it was based on, and is refused if that generation is outdated.
     Optimistic,
     /// Changes an object whose commands name no generation: the leader runs changes to one collection one at a time.
-    InTurn(&'static str),
+    Serialized(&'static str),
 }

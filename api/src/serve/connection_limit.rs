@@ -46,13 +46,13 @@ pub(super) struct Place {
 struct Inner {
     crowd: Arc<Crowd>,
     makes_way: CancellationToken,
-    turn: Mutex<Turn>,
+    activity: Mutex<Activity>,
     _permit: OwnedSemaphorePermit,
 }
 
 /// Position of a connection among the idle ones, and the number of requests running on it.
 #[derive(Debug)]
-struct Turn {
+struct Activity {
     number: Option<u64>,
     requests: usize,
 }
@@ -83,8 +83,8 @@ impl Crowd {
         };
         let makes_way = CancellationToken::new();
         let number = self.queue(&makes_way);
-        let turn = Mutex::new(Turn { number: Some(number), requests: 0 });
-        Some(Place { inner: Arc::new(Inner { crowd: self.clone(), makes_way, turn, _permit: permit }) })
+        let activity = Mutex::new(Activity { number: Some(number), requests: 0 });
+        Some(Place { inner: Arc::new(Inner { crowd: self.clone(), makes_way, activity, _permit: permit }) })
     }
 
     fn queue(&self, token: &CancellationToken) -> u64 {
@@ -104,9 +104,9 @@ impl Place {
 
     /// Marks the connection as busy until the guard is dropped.
     pub(super) fn busy(&self) -> Busy {
-        let mut turn = lock(&self.inner.turn);
-        turn.requests += 1;
-        if let Some(number) = turn.number.take() {
+        let mut activity = lock(&self.inner.activity);
+        activity.requests += 1;
+        if let Some(number) = activity.number.take() {
             lock(&self.inner.crowd.state).idle.remove(&number);
         }
         Busy { inner: self.inner.clone() }
@@ -115,7 +115,7 @@ impl Place {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if let Some(number) = lock(&self.turn).number {
+        if let Some(number) = lock(&self.activity).number {
             lock(&self.crowd.state).idle.remove(&number);
         }
     }
@@ -129,10 +129,10 @@ pub(super) struct Busy {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut turn = lock(&self.inner.turn);
-        turn.requests -= 1;
-        if turn.requests == 0 {
-            turn.number = Some(self.inner.crowd.queue(&self.inner.makes_way));
+        let mut activity = lock(&self.inner.activity);
+        activity.requests -= 1;
+        if activity.requests == 0 {
+            activity.number = Some(self.inner.crowd.queue(&self.inner.makes_way));
         }
     }
 }

@@ -220,7 +220,7 @@ async fn strangers() {
 }
 
 #[tokio::test]
-async fn a_trusted_proxy_tells_whose_connection_it_is() {
+async fn a_trusted_proxy_reports_whose_connection_it_is() {
     let world = World::of(1).await;
     let secrets = &world.state().secrets;
     let config = tls::public(&secrets.api_certificate, &secrets.api_key).unwrap();

@@ -72,7 +72,7 @@ async fn read_all(stream: &mut UnixStream) -> String {
 }
 
 #[tokio::test]
-async fn the_idle_make_way_and_the_slow_are_told() {
+async fn the_idle_make_way_and_the_slow_are_reported() {
     let world = World::of(1).await;
     let limits = Limits { connections: 3, header: Duration::from_millis(600), ..Limits::default() };
     let (socket, _shutdown) = listen(&world, limits).await;

@@ -132,11 +132,11 @@ async fn a_forward_to_another_member_comes_with_a_warning() {
     let port = |target: &str| json!([{"protocol": "tcp", "listen_port": "80", "target_address": target}]);
     let text =
         |listen: &str, target: &str| format!("traffic to {listen} reaches {target} only if member node2 has {listen}");
-    for (listen, target, is_told) in
+    for (listen, target, is_reported) in
         [("192.0.2.1", "10.9.0.5", true), ("192.0.2.2", "10.9.0.5", false), ("192.0.2.3", "10.9.0.77", false)]
     {
         let made = client.post(forwards, json!({"listen_address": listen, "ports": port(target)})).await;
-        let warning = if is_told { format!("199 basalt \"{}\"", text(listen, target)) } else { String::new() };
+        let warning = if is_reported { format!("199 basalt \"{}\"", text(listen, target)) } else { String::new() };
         assert_eq!((made.code.as_u16(), made.header("warning")), (201, warning.as_str()));
     }
     let edit = async |change: Value| client.patch(&format!("{forwards}/192.0.2.1"), change).await;
@@ -157,13 +157,17 @@ async fn a_forward_at_the_port_of_a_proxy_comes_with_a_warning() {
     let forward = |listen: &str, port: &str| json!({"listen_address": listen, "ports": ports(port)});
     let forwards = "/1.0/networks/lab/forwards";
     let warning = "device web of instance c1 also listens at tcp:0.0.0.0:80";
-    for (listen, port, is_told) in [("192.0.2.1", "81", false), ("192.0.2.2", "80-81", true)] {
+    for (listen, port, is_reported) in [("192.0.2.1", "81", false), ("192.0.2.2", "80-81", true)] {
         let made = client.post(forwards, forward(listen, port)).await;
-        assert_eq!((made.code.as_u16(), made.header("warning").contains(warning)), (201, is_told), "{made:?}");
+        assert_eq!((made.code.as_u16(), made.header("warning").contains(warning)), (201, is_reported), "{made:?}");
     }
-    for (port, is_told) in [("80", true), ("80,82", false)] {
+    for (port, is_reported) in [("80", true), ("80,82", false)] {
         let changed = client.patch(&format!("{forwards}/192.0.2.1"), json!({"ports": ports(port)})).await;
-        assert_eq!((changed.code.as_u16(), changed.header("warning").contains(warning)), (200, is_told), "{changed:?}");
+        assert_eq!(
+            (changed.code.as_u16(), changed.header("warning").contains(warning)),
+            (200, is_reported),
+            "{changed:?}"
+        );
     }
 }
 
@@ -187,10 +191,10 @@ async fn a_new_subnet_comes_with_a_warning_if_it_lacks_fixed_addresses() {
     let devices = json!({"eth0": {"type": "nic", "network": "lab", "ipv4.address": "10.9.0.200"}});
     let body = json!({"name": "c1", "source": {"type": "none"}, "devices": devices});
     client.done(client.post("/1.0/instances", body).await).await;
-    for (subnet, is_told) in [("10.9.0.1/23", false), ("10.9.0.1/25", true), ("10.9.0.1/25", false)] {
+    for (subnet, is_reported) in [("10.9.0.1/23", false), ("10.9.0.1/25", true), ("10.9.0.1/25", false)] {
         let changed = client.patch(LAB, json!({"config": {"ipv4.address": subnet}})).await;
         let is_named = changed.header("warning").contains("/1.0/instances/c1");
-        assert_eq!((changed.code.as_u16(), is_named), (200, is_told), "{subnet}");
+        assert_eq!((changed.code.as_u16(), is_named), (200, is_reported), "{subnet}");
     }
 }
 

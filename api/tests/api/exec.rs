@@ -288,7 +288,10 @@ async fn a_viewer_connects_to_a_screen_several_times() {
         seen.push(viewers[viewer].next().await.unwrap().unwrap().into_data());
     }
     // Either connection may have come first.
-    assert!(seen[0] != seen[1] && seen[0] == seen[2] && seen.iter().all(|told| told.ends_with(b"REDQ")), "{seen:?}");
+    assert!(
+        seen[0] != seen[1] && seen[0] == seen[2] && seen.iter().all(|reported| reported.ends_with(b"REDQ")),
+        "{seen:?}"
+    );
     // Each kind of console has its own session.
     Running::of(client, "console", json!({"type": "console"})).await;
     Running::of(client, "console", json!({"type": "vnc"})).await;

@@ -41,7 +41,7 @@ async fn take_over(world: &World, name: &str) {
 }
 
 /// The new member of an instance, what happens to its guest, and the reason.
-fn told(plans: &Value, name: &str) -> (String, String, String) {
+fn reported(plans: &Value, name: &str) -> (String, String, String) {
     let plan = plans.as_array().unwrap().iter().find(|plan| plan["instance"] == name).unwrap();
     assert_eq!((&plan["project"], &plan["from"]), (&json!("default"), &json!("node2")));
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -64,8 +64,8 @@ async fn others_take_over_from_a_fenced_member() {
     let plans = ask(&world, "plan").await.ok();
     assert_eq!(plans, beforehand, "what would happen can be seen before the member is off");
     let starts = ("node3".to_owned(), "stops".to_owned(), String::new());
-    assert_eq!((told(&plans, "web"), told(&plans, "rests").1.as_str()), (starts.clone(), "down"));
-    let (to, _, why) = told(&plans, "bare");
+    assert_eq!((reported(&plans, "web"), reported(&plans, "rests").1.as_str()), (starts.clone(), "down"));
+    let (to, _, why) = reported(&plans, "bare");
     assert!(to.is_empty() && why.contains("has a copy"), "{why}");
     assert!(!message().await.contains("fenced"), "a plan changes nothing");
 
@@ -79,8 +79,8 @@ async fn others_take_over_from_a_fenced_member() {
     }
     let ended = client.done(fencing).await.metadata.unwrap();
     let plans = &ended["instances"];
-    assert_eq!((told(plans, "web"), told(plans, "rests").0.as_str()), (starts, "node3"));
-    let stays = |name| (told(plans, name).0, told(plans, name).2);
+    assert_eq!((reported(plans, "web"), reported(plans, "rests").0.as_str()), (starts, "node3"));
+    let stays = |name| (reported(plans, name).0, reported(plans, name).2);
     assert_eq!(stays("full1"), (String::new(), "no space".to_owned()), "its copy could not be used");
     assert_eq!(stays("bare"), (String::new(), "no other member has a copy of it".to_owned()));
     let web = client.get("/1.0/instances/web").await.ok();
@@ -114,7 +114,7 @@ async fn the_leader_says_why_nobody_takes_over() {
     let (id, message, at) = (WarningId(uuid::Uuid::new_v4()), "node3: not enough memory".to_owned(), Timestamp(1));
     world.propose(Command::Warning(WarningCommand::Raise { id, cause, message: message.clone(), at })).await;
     let ended = world.client().done(fencing).await.metadata.unwrap();
-    assert_eq!(told(&ended["instances"], "web"), (String::new(), "stops".to_owned(), message));
+    assert_eq!(reported(&ended["instances"], "web"), (String::new(), "stops".to_owned(), message));
 }
 
 #[tokio::test]

@@ -8,8 +8,8 @@
 use async_trait::async_trait;
 use axum::extract::ws::{self, WebSocket};
 use basalt_model::{SnapshotId, Timestamp, VolumeId};
-use basalt_port::migration::{Incoming, Migrations, Offered, Payload, PayloadKind, Peer, Telling, Way};
-use basalt_port::remote::Tell;
+use basalt_port::migration::{Incoming, Migrations, Offered, Payload, PayloadKind, Peer, ProgressSink, Transport};
+use basalt_port::remote::Notify;
 use basalt_port::volumes::IncomingVolume;
 use basalt_port::{PortError, clock};
 use basalt_types::backup_file::Config;
@@ -59,13 +59,13 @@ impl Link {
     }
 }
 
-async fn connect(way: Way) -> Result<(Link, Link), PortError> {
+async fn connect(way: Transport) -> Result<(Link, Link), PortError> {
     match way {
-        Way::Awaited { control, files } => {
+        Transport::Awaited { control, files } => {
             let (control, files) = (control.await.map_err(gone)?, files.await.map_err(gone)?);
             Ok((Link::Served(Box::new(control)), Link::Served(Box::new(files))))
         }
-        Way::Dialled(peer) => {
+        Transport::Dialled(peer) => {
             let (socket, operation) = peer.operation.split_once(',').unwrap();
             let client = Client::new(socket.as_ref());
             Ok((dial(&client, operation, &peer.control).await?, dial(&client, operation, &peer.files).await?))
@@ -99,7 +99,7 @@ impl Migrations for FakeMigrations {
         }
     }
 
-    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError> {
+    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError> {
         let (mut control, mut files) = connect(way).await?;
         let offered = snapshots(&payload.config);
         assert_eq!(offered.len(), payload.snapshots.len());
@@ -113,14 +113,14 @@ impl Migrations for FakeMigrations {
             files.send(name.clone()).await?;
         }
         files.send(json!("")).await?;
-        tell("rootfs: all of it".into());
+        notify("rootfs: all of it".into());
         match control.receive().await?["why"].as_str() {
             Some(why) => Err(PortError::Unavailable(why.into())),
             None => Ok(()),
         }
     }
 
-    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
+    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
         let (mut control, files) = connect(way).await?;
         let offer = control.receive().await?;
         if offer["cargo"] != format!("{payload_kind:?}") {
@@ -153,9 +153,14 @@ impl Incoming for Crate {
         serde_json::from_value(self.files.receive().await?).map_err(gone)
     }
 
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume> {
+    fn bring(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume> {
         assert_eq!(snapshots.len(), self.names.len(), "each needs an id");
-        tell("rootfs: none of it".into());
+        notify("rootfs: none of it".into());
         Box::new(Content(id, *self))
     }
 

@@ -67,7 +67,7 @@ async fn a_container_reads_only_what_is_meant_for_it() {
 }
 
 #[tokio::test]
-async fn a_guest_tells_that_it_is_ready() {
+async fn a_guest_reports_that_it_is_ready() {
     let world = World::of(1).await;
     world.create("a", true).await;
     let guest = serve(&world, "a", 4);

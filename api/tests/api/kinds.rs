@@ -79,14 +79,14 @@ async fn keys_without_effect_come_with_a_warning() {
     let world = World::of(1).await;
     let client = world.client();
     for (name, kind) in BOTH {
-        let is_told = |warning: &str| warning.contains("without effect on virtual machines: raw.idmap");
+        let is_reported = |warning: &str| warning.contains("without effect on virtual machines: raw.idmap");
         let made = client.post("/1.0/instances", wanted(name, kind, json!({"raw.idmap": "both 1000 1000"}))).await;
-        assert_eq!(is_told(made.header("warning")), kind == "virtual-machine", "{made:?}");
+        assert_eq!(is_reported(made.header("warning")), kind == "virtual-machine", "{made:?}");
         client.done(made).await;
         let url = format!("/1.0/instances/{name}");
         let changed = client.patch(&url, json!({"config": {"raw.idmap": "uid 1000 1000"}})).await;
-        assert_eq!(is_told(changed.header("warning")), kind == "virtual-machine", "{changed:?}");
+        assert_eq!(is_reported(changed.header("warning")), kind == "virtual-machine", "{changed:?}");
         let other = client.patch(&url, json!({"config": {"user.a": "1"}})).await;
-        assert!(!is_told(other.header("warning")), "it was there before");
+        assert!(!is_reported(other.header("warning")), "it was there before");
     }
 }

@@ -223,9 +223,9 @@ async fn the_way_through_a_network() {
         let refused = client.get(&trace(query)).await.error(code);
         assert!(refused.contains(part), "{query}: {refused}");
     }
-    let told = client.get(&trace("instance=c1&address=10.9.0.1&protocol=tcp&port=80")).await.ok();
-    assert_eq!(told["end"], "Tcp(80) to 10.9.0.1 from eth0 of c1 on node1");
-    assert_eq!((&told["location"], &told["raw"]), (&json!("node1"), &json!("raw")));
+    let reported = client.get(&trace("instance=c1&address=10.9.0.1&protocol=tcp&port=80")).await.ok();
+    assert_eq!(reported["end"], "Tcp(80) to 10.9.0.1 from eth0 of c1 on node1");
+    assert_eq!((&reported["location"], &reported["raw"]), (&json!("node1"), &json!("raw")));
 }
 
 #[tokio::test]
@@ -446,7 +446,7 @@ async fn forwards_and_load_balancers() {
 }
 
 #[tokio::test]
-async fn what_is_thought_of_backends_is_told() {
+async fn what_is_thought_of_backends_is_reported() {
     let world = world().await;
     let client = world.client();
     let net = json!({"name": "net0", "type": "ovn", "config": {"network": "up0", "ipv4.address": "10.3.0.1/24"}});

@@ -212,7 +212,7 @@ async fn a_hidden_project_is_as_good_as_none() {
     let world = World::of(1).await;
     let guest = guest(&world, listen(&world, 0).await).await;
     secrets(&world).await;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (path, method, allowed) in routes() {
         if !allowed.contains('r') {
             continue;
@@ -228,8 +228,8 @@ async fn a_hidden_project_is_as_good_as_none() {
         // or in an error text.
         let same = hidden.0 == absent.0 && (hidden.0.is_success() || hidden.1 == absent.1);
         if !same {
-            told.push(format!("{method} {path}: {hidden:?} but {absent:?}"));
+            reported.push(format!("{method} {path}: {hidden:?} but {absent:?}"));
         }
     }
-    assert!(told.is_empty(), "{}", told.join("\n"));
+    assert!(reported.is_empty(), "{}", reported.join("\n"));
 }

@@ -54,7 +54,7 @@ async fn events_of_all_members_reach_every_listener_in_order() {
 
 /// Clients wait for the end of an operation, however long it takes.
 #[tokio::test]
-async fn the_end_of_an_operation_is_told_after_a_cut() {
+async fn the_end_of_an_operation_is_reported_after_a_cut() {
     let world = World::of(3).await;
     let router = world.peers.cut_off(NodeId(1));
     let mut listener = world.nodes[2].client.websocket("/1.0/events?type=operation").await.unwrap();
@@ -232,7 +232,7 @@ async fn join_tokens() {
 }
 
 /// Acts as the leader: performs one step in the evacuation of an instance of the second member.
-pub(crate) async fn travel(world: &World, name: &str, stage: Stage, failed: Option<&str>) {
+pub(crate) async fn migration(world: &World, name: &str, stage: Stage, failed: Option<&str>) {
     let view = world.state();
     let instance = view.instances.values().find(|i| i.name.as_str() == name).unwrap();
     let order = view.members.get(&NodeId(2)).unwrap().order.unwrap().at;
@@ -266,7 +266,7 @@ async fn evacuation_is_an_order_that_an_operation_looks_at() {
     assert_eq!(client.get("/1.0/cluster/members/node2").await.ok()["status"], "Evacuated");
     let order = world.state().members.get(&NodeId(2)).unwrap().order.unwrap();
     assert_eq!(order.task, Task::Evacuate(Mode::Migrate));
-    travel(&world, "runs", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
+    migration(&world, "runs", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
     let operation = format!("/1.0/operations/{}", started.json()["metadata"]["id"].as_str().unwrap());
     eventually("it tells how far it is", async || {
         let shown = client.get(&operation).await.ok()["metadata"]["evacuation_progress"].clone();
@@ -275,7 +275,7 @@ async fn evacuation_is_an_order_that_an_operation_looks_at() {
     .await;
     let shown = client.get("/1.0/instances/runs").await.ok();
     assert_eq!(shown["config"]["volatile.evacuate.origin"], "node2");
-    travel(&world, "runs", Stage::Idle, Some("no space")).await;
+    migration(&world, "runs", Stage::Idle, Some("no space")).await;
     done(&world).await;
     let said = client.fails(started).await;
     assert!(said.contains("runs: no space"), "{said}");
@@ -285,7 +285,7 @@ async fn evacuation_is_an_order_that_an_operation_looks_at() {
     assert!(client.fails(evacuating).await.contains("replaced by a later"));
     assert_eq!(client.get("/1.0/cluster/members/node2").await.ok()["status"], "Online");
     let absence = "it is on node1, which is offline";
-    travel(&world, "runs", Stage::Idle, Some(absence)).await;
+    migration(&world, "runs", Stage::Idle, Some(absence)).await;
     done(&world).await;
     assert_eq!(client.fails(restoring).await, format!("runs: {absence}. Once that is solved, restore node2 again"));
     // The member fails in the middle: the order remains.

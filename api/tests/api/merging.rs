@@ -127,7 +127,7 @@ async fn fields_beside_each_other_all_count() {
 }
 
 #[tokio::test]
-async fn whoever_names_a_version_is_told_that_it_is_gone() {
+async fn whoever_names_a_version_sees_that_it_is_gone() {
     let (world, objects) = full_world().await;
     let client = world.client();
     for (path, field) in objects {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::access::{listen, tenant};
 use crate::client::Answer;
-use crate::members::travel;
+use crate::members::migration;
 use crate::world::{World, eventually, offline};
 
 const MOVE: &str = "/1.0/migrations/heavy1";
@@ -51,7 +51,7 @@ async fn a_move_can_be_cancelled_by_others_than_its_client() {
 }
 
 #[tokio::test]
-async fn a_move_cannot_be_cancelled_once_the_guest_is_told_to_stop() {
+async fn a_move_cannot_be_cancelled_once_the_guest_is_asked_to_stop() {
     let world = World::of(2).await;
     begun(&world).await;
     let state = world.state();
@@ -88,7 +88,7 @@ async fn only_administrators_cancel_what_an_evacuation_moves() {
     let tenant = tenant(&world, listen(&world, 0).await, "default").await;
     world.create_on("heavy1", true, "?target=node2").await;
     client.post("/1.0/cluster/members/node2/state", json!({"action": "evacuate"})).await.ok();
-    travel(&world, "heavy1", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
+    migration(&world, "heavy1", Stage::Leaving { from: NodeId(2), moves: true }, None).await;
     client.post("/1.0/instances/heavy1?target=node1", json!({"migration": true})).await.ok();
     assert!(tenant.send(Method::DELETE, MOVE, json!(null)).await.error(403).contains("evacuated"));
     client.delete(MOVE).await.ok();

@@ -29,7 +29,7 @@ use basalt_port::files::{
 };
 use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, Publish};
 use basalt_port::parts::ImageParts;
-use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, Tell};
+use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes};
 use basalt_port::transfer::{Rounds, Transfer, Transfers};
 use basalt_port::{Bootstrap, HostFacts, HostPart, JoinTicket, LiveState, Membership, PortError, Telemetry, secret};
 use basalt_service::identity::PeerCertificate;
@@ -407,10 +407,10 @@ impl Remotes for FakeRemotes {
         Ok(Offer { fingerprint, filename: "far.tar".into(), public: true, ..Offer::default() })
     }
 
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, tell: Tell<'_>) -> Result<ImageFacts, PortError> {
+    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
         let _over = Over(self.over.clone());
         self.pulls.lock().unwrap().push(wanted.name.clone());
-        tell("rootfs: 50% (1.00MB/s)".into());
+        notify("rootfs: 50% (1.00MB/s)".into());
         let _go = self.hold.read().await;
         let content = self.images.lock().unwrap()[&place(wanted)];
         let mut upload = DiskImages(self.directory.clone()).begin().await?;
@@ -420,7 +420,7 @@ impl Remotes for FakeRemotes {
         Ok(facts)
     }
 
-    async fn push(&self, image: &Image, target: &PushTarget, _: Tell<'_>) -> Result<(), PortError> {
+    async fn push(&self, image: &Image, target: &PushTarget, _: Notify<'_>) -> Result<(), PortError> {
         let project = if target.project.is_empty() { String::new() } else { format!(" in {}", target.project) };
         let to = format!("{} to {} with {}{project}", image.fingerprint, target.server, target.secret);
         self.pulls.lock().unwrap().push(to);

@@ -17,7 +17,7 @@ fn instance(name: &str, config: Value) -> Value {
 }
 
 #[tokio::test]
-async fn limits_are_told_and_held() {
+async fn limits_are_reported_and_held() {
     let world = World::of(1).await;
     let client = world.client();
     project(&world, json!({"limits.memory": "1GiB", "limits.instances": "3", "limits.disk.pool.default": "5GiB"}))

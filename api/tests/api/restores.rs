@@ -69,11 +69,11 @@ async fn a_new_name_gets_no_volume_of_the_original() {
     let restored = client.post(&stored, json!({"name": "restored"})).await;
     let imported = upload(client, INSTANCES, &[("x-lxd-name", "imported")], Body::from(file)).await;
     for (name, answer) in [("restored", restored), ("imported", imported)] {
-        let told = warnings(&answer);
+        let reported = warnings(&answer);
         client.done(answer).await;
         assert_eq!(volumes(client, name).await, [""; 0], "{name}");
         for left_out in ["device data: storage volume default/pgdata", "device logs: storage volume default/logs"] {
-            assert!(told.contains(left_out), "{name}: {told}");
+            assert!(reported.contains(left_out), "{name}: {reported}");
         }
     }
     assert_eq!(volumes(client, "imported/snapshots/s0").await, [""; 0], "restoring it would attach them again");
@@ -95,10 +95,13 @@ async fn the_old_name_gets_its_volumes_only_in_place_of_the_original() {
     let body = json!({"name": "web", "source": {"type": "none"}, "profiles": ["default", "logging"]});
     client.done(client.post(INSTANCES, body).await).await;
     let answer = client.post(&stored, json!({})).await;
-    let told = warnings(&answer);
+    let reported = warnings(&answer);
     client.done(answer).await;
     assert_eq!(volumes(client, "db").await, ["pgdata", "logs"]);
-    assert!(told.contains("db shares storage volume default/logs with web") && !told.contains("pgdata"), "{told}");
+    assert!(
+        reported.contains("db shares storage volume default/logs with web") && !reported.contains("pgdata"),
+        "{reported}"
+    );
 }
 
 #[tokio::test]
@@ -140,10 +143,10 @@ async fn a_copy_says_which_volumes_it_shares() {
     let client = world.client();
     for (name, source) in [("second", "db"), ("third", "db/s0")] {
         let answer = client.post(INSTANCES, json!({"name": name, "source": {"type": "copy", "source": source}})).await;
-        let told = warnings(&answer);
+        let reported = warnings(&answer);
         client.done(answer).await;
         for volume in ["pgdata", "logs"] {
-            assert!(told.contains(&format!("{name} shares storage volume default/{volume} with db")), "{told}");
+            assert!(reported.contains(&format!("{name} shares storage volume default/{volume} with db")), "{reported}");
         }
     }
 }

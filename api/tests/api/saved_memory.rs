@@ -39,8 +39,8 @@ async fn only_vms_that_are_set_up_for_it_have_their_memory_saved() {
             client.put(&format!("{url}/state"), stop).await,
             client.post(&format!("{url}/snapshots"), json!({"stateful": true})).await,
         ] {
-            let told = refused.error(400);
-            assert!(told.starts_with(&format!("stateful: {why}")), "{told}");
+            let reported = refused.error(400);
+            assert!(reported.starts_with(&format!("stateful: {why}")), "{reported}");
         }
     }
 }

@@ -108,8 +108,8 @@ async fn a_snapshot_outlives_what_it_refers_to() {
         let source = json!({"type": "copy", "source": "c1/s"});
         let copy = json!({"name": name, "source": source, "devices": devices, "profiles": profiles});
         let copied = client.post("/1.0/instances", copy).await;
-        let told = "profile web; device eth1, which needs network lab";
-        assert!(copied.header("warning").contains(told), "{copied:?}");
+        let reported = "profile web; device eth1, which needs network lab";
+        assert!(copied.header("warning").contains(reported), "{copied:?}");
         client.done(copied).await;
         let devices = client.get(&format!("/1.0/instances/{name}")).await.ok()["devices"].clone();
         let devices: Vec<&String> = devices.as_object().unwrap().keys().collect();

@@ -514,7 +514,7 @@ pub(crate) fn unrecorded(view: &StateView) -> Vec<WarningCommand> {
     let at = basalt_port::clock::now();
     let found = warning::causes(view, &voters, at);
     let fresh = || basalt_model::WarningId(uuid::Uuid::new_v4());
-    warning::updates(view, &found, |cause| !cause.told_by_member(), at, fresh)
+    warning::updates(view, &found, |cause| !cause.reported_by_member(), at, fresh)
 }
 
 /// Repeats a check until it succeeds; fails after ten seconds.

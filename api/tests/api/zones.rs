@@ -135,7 +135,7 @@ async fn projects_share_zones_or_have_their_own() {
 }
 
 #[tokio::test]
-async fn each_member_gives_zones_where_it_is_told_to() {
+async fn each_member_gives_zones_where_it_is_asked_to() {
     let world = World::of(2).await;
     let client = world.client();
     let set = |value: &str| json!({"config": {"core.dns_address": value}});

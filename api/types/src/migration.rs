@@ -18,7 +18,7 @@ pub struct Migration {
     /// How far the copy is, as the operation of the move shows it; empty if that is not known.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub progress: String,
-    /// When this copy began; empty if that is not known. What a running instance has changed meanwhile is copied anew.
+    /// When this copy began; empty if that is not known. What a running instance has changed meanwhile is copied again.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub since: String,
 }

@@ -69,7 +69,7 @@ pub struct State {
     pub ovn: Option<Ovn>,
     /// The path through a logical network. LXD and Incus do not have this field.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub basalt_path: Option<Way>,
+    pub basalt_path: Option<PacketPath>,
 }
 
 /// Properties of a bridge.
@@ -102,12 +102,12 @@ pub struct Ovn {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkWay"))]
 #[serde(default)]
-pub struct Way {
+pub struct PacketPath {
     /// The uplink network; empty for an isolated network.
     pub uplink: String,
     /// Gateways for outgoing traffic, by priority, highest first.
     pub gateways: Vec<Gateway>,
-    pub ports: Vec<WayPort>,
+    pub ports: Vec<PathPort>,
     /// Reason why the places of ports and the active gateway are unknown; empty when they are known.
     pub lacking: String,
 }
@@ -126,7 +126,7 @@ pub struct Gateway {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "NetworkWayPort"))]
 #[serde(default)]
-pub struct WayPort {
+pub struct PathPort {
     pub instance: String,
     pub project: String,
     pub device: String,

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Migrations, Payload, PayloadKind, Peer, Way};
-use basalt_port::remote::Tell;
+use basalt_port::migration::{Incoming, Migrations, Payload, PayloadKind, Peer, Transport};
+use basalt_port::remote::Notify;
 use basalt_remote::NodeRemotes;
 use basalt_remote::meter::Meter;
 use basalt_runtime::{ExecError, chain};
@@ -50,12 +50,12 @@ impl Migrations for NodeMigrations {
         self.remotes.judge(&link::url(peer, "")?)
     }
 
-    async fn send(&self, way: Way, payload: Payload, tell: Tell<'_>) -> Result<(), PortError> {
+    async fn send(&self, way: Transport, payload: Payload, notify: Notify<'_>) -> Result<(), PortError> {
         let sockets = self.connect(way).await?;
-        send::send(self, sockets, &payload, tell).await
+        send::send(self, sockets, &payload, notify).await
     }
 
-    async fn open(&self, way: Way, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
+    async fn open(&self, way: Transport, payload_kind: PayloadKind) -> Result<Box<dyn Incoming>, PortError> {
         let sockets = self.connect(way).await?;
         receive::open(self, sockets, payload_kind).await
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::extract::ws;
 use basalt_port::PortError;
-use basalt_port::migration::{Peer, Way};
+use basalt_port::migration::{Peer, Transport};
 use basalt_remote::error::Error;
 use basalt_remote::server::query;
 use basalt_remote::url::Url;
@@ -40,9 +40,9 @@ pub(super) fn url(peer: &Peer, secret: &str) -> Result<Url, Error> {
 
 impl NodeMigrations {
     /// Connects to the other server, or waits until it has connected.
-    pub(super) async fn connect(&self, way: Way) -> Result<Sockets, PortError> {
+    pub(super) async fn connect(&self, way: Transport) -> Result<Sockets, PortError> {
         match way {
-            Way::Awaited { control, files } => {
+            Transport::Awaited { control, files } => {
                 let both = async { Some((control.await.ok()?, files.await.ok()?)) };
                 let (control, files) = tokio::time::timeout(ATTACH, both)
                     .await
@@ -51,7 +51,7 @@ impl NodeMigrations {
                     .ok_or_else(|| PortError::Unavailable("the other server did not connect in time".into()))?;
                 Ok(Sockets { control: served(control), files: served(files) })
             }
-            Way::Dialled(peer) => {
+            Transport::Dialled(peer) => {
                 let access = self.remotes.access(&peer.certificate).await?;
                 let open = |secret: String| {
                     let (peer, access) = (&peer, &access);

@@ -15,7 +15,7 @@ use basalt_backup::archive::owners;
 use basalt_model::keys::volume;
 use basalt_model::{Epoch, SnapshotId, Timestamp, VolumeId};
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, Offered, PayloadKind, Telling};
+use basalt_port::migration::{Incoming, Offered, PayloadKind, ProgressSink};
 use basalt_port::volumes::IncomingVolume;
 use basalt_remote::meter::Meter;
 use basalt_step::StepError;
@@ -24,7 +24,7 @@ use basalt_step::user_error::answer;
 use basalt_storage::shift::Ids;
 use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_transfer::{Connection, FetchOptions, Link, Scratch, Target, Way, fetch};
+use basalt_transfer::{Connection, FetchOptions, Link, Scratch, Target, Transport, fetch};
 use basalt_types::backup_file::{Config, Index};
 use tokio::fs::File;
 use tokio::io::DuplexStream;
@@ -118,8 +118,13 @@ impl Incoming for Transfer {
         Ok(self.config.clone())
     }
 
-    fn bring(self: Box<Self>, id: VolumeId, snapshots: Vec<SnapshotId>, tell: Box<Telling>) -> Box<dyn IncomingVolume> {
-        Box::new(Landing { transfer: *self, id, snapshots, tell })
+    fn bring(
+        self: Box<Self>,
+        id: VolumeId,
+        snapshots: Vec<SnapshotId>,
+        notify: Box<ProgressSink>,
+    ) -> Box<dyn IncomingVolume> {
+        Box::new(Landing { transfer: *self, id, snapshots, notify })
     }
 
     async fn refuse(mut self: Box<Self>, why: &str) {
@@ -155,7 +160,7 @@ struct Landing {
     transfer: Transfer,
     id: VolumeId,
     snapshots: Vec<SnapshotId>,
-    tell: Box<Telling>,
+    notify: Box<ProgressSink>,
 }
 
 impl std::fmt::Debug for Landing {
@@ -189,7 +194,7 @@ impl Landing {
     async fn receive(&mut self, store: &Store, to: &NewVolume) -> Result<(), StepError> {
         let refresh = self.transfer.answer.refresh == Some(true);
         let scratch = self.transfer.scratch.clone();
-        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: Way::Any };
+        let target = Target { store, place: PLACE, to, refresh, scratch: &scratch, way: Transport::Any };
         if let Some(session) = self.transfer.answer.session.clone() {
             return self.session(target, &session).await;
         }
@@ -225,7 +230,7 @@ impl Landing {
         let (near, far) = tokio::io::duplex(BUFFER);
         let (from, to) = tokio::io::split(near);
         let link = Once(Mutex::new(Some(far)));
-        let meter = Mutex::new(Meter::new("volume", None, &*self.tell));
+        let meter = Mutex::new(Meter::new("volume", None, &*self.notify));
         let Sockets { control, files } = &mut self.transfer.sockets;
         let Socket { out, input } = files;
         let count = |bytes| add(&meter, bytes);
@@ -283,7 +288,7 @@ impl Landing {
         let attached = build.state(keep && form == Form::Files, size).await?;
         let features = self.transfer.answer.features(form);
         let files = &mut self.transfer.sockets.files;
-        let meter = Mutex::new(Meter::new("files", None, &*self.tell));
+        let meter = Mutex::new(Meter::new("files", None, &*self.notify));
         let count = |bytes| add(&meter, bytes);
         if self.transfer.payload_kind != PayloadKind::Disk {
             for _ in 0..times {

@@ -9,7 +9,7 @@ use basalt_model::keys::pool::transfer_rate;
 use basalt_model::{Epoch, Timestamp};
 use basalt_port::PortError;
 use basalt_port::migration::{Payload, PayloadKind};
-use basalt_port::remote::Tell;
+use basalt_port::remote::Notify;
 use basalt_remote::meter::Meter;
 use basalt_runtime::spawn_blocking;
 use basalt_step::port_error::{error, refused};
@@ -40,10 +40,10 @@ pub(super) async fn send(
     node: &NodeMigrations,
     sockets: Sockets,
     payload: &Payload,
-    tell: Tell<'_>,
+    notify: Notify<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let sent = Source { node, payload, tell }.send(&mut control, &mut files).await;
+    let sent = Source { node, payload, notify }.send(&mut control, &mut files).await;
     if let Err(error) = &sent {
         // It may have gone.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -55,7 +55,7 @@ pub(super) async fn send(
 struct Source<'a> {
     node: &'a NodeMigrations,
     payload: &'a Payload,
-    tell: Tell<'a>,
+    notify: Notify<'a>,
 }
 
 impl Source<'_> {
@@ -116,7 +116,7 @@ impl Source<'_> {
         let (near, far) = tokio::io::duplex(BUFFER);
         sessions.accept(Box::new(far));
         let (from, to) = tokio::io::split(near);
-        let meter = Mutex::new(Meter::new("volume", None, self.tell));
+        let meter = Mutex::new(Meter::new("volume", None, self.notify));
         let count = |bytes: u64| add(&meter, bytes);
         let Socket { out, input } = files;
         tokio::try_join!(pass_out(from, out, &count), pass_in(input, to, &|_| ())).map(drop).map_err(lost)
@@ -178,7 +178,7 @@ impl Source<'_> {
         if form == Form::Disk {
             let disk = disk_of(view).map_err(lost)?.ok_or_else(|| PortError::Internal("it has no disk".into()))?;
             let disk = File::open(disk).await.map_err(lost)?;
-            let meter = Mutex::new(Meter::new("disk", None, self.tell));
+            let meter = Mutex::new(Meter::new("disk", None, self.notify));
             block::send(files, disk, &|bytes| add(&meter, bytes)).await.map_err(lost)?;
         }
         Ok(())
@@ -202,7 +202,7 @@ impl Source<'_> {
         let mut rsync = self.node.rsync.start(&job).await.map_err(|error| failed(rsync_failed(&error)))?;
         let ends = rsync.stdout.take().zip(rsync.stdin.take());
         let ends = ends.ok_or_else(|| failed("rsync has no input or output".into()))?;
-        let meter = Mutex::new(Meter::new("files", None, self.tell));
+        let meter = Mutex::new(Meter::new("files", None, self.notify));
         let joined = files::connect(files, ends, true, &|bytes| add(&meter, bytes)).await;
         let ended = rsync.wait().await;
         joined.map_err(lost)?;

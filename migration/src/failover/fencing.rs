@@ -83,7 +83,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
         }
         // Before that, an old state may not show them yet.
         if let Some(killed_at) = ctx.leases.killed_at().filter(|_| has_begun || !bound.is_empty()) {
-            match ctx.guard.tell(killed_at, &bound).await {
+            match ctx.guard.notify(killed_at, &bound).await {
                 Ok(()) => {
                     ctx.guarded.set(bound.clone());
                     fault = None;
@@ -108,8 +108,8 @@ pub async fn run(agent: Arc<dyn Agent>) {
 }
 
 /// Reports to the cluster which guests are killed when the lease expires. Ends at shutdown.
-pub async fn tell(agent: Arc<dyn Agent>) {
-    let (ctx, mut told, mut ran) = (agent.migration(), None, false);
+pub async fn notify(agent: Arc<dyn Agent>) {
+    let (ctx, mut reported, mut ran) = (agent.migration(), None, false);
     loop {
         tokio::select! {
             () = ctx.supervisor.shutdown().cancelled() => return,
@@ -121,7 +121,7 @@ pub async fn tell(agent: Arc<dyn Agent>) {
             continue;
         }
         let view = ctx.cluster.view();
-        if told == Some(view.version) {
+        if reported == Some(view.version) {
             continue;
         }
         let changes = view.assigned_to(ctx.me).filter_map(|instance| {
@@ -130,7 +130,7 @@ pub async fn tell(agent: Arc<dyn Agent>) {
             (on != instance.is_guarded()).then_some((instance.id, epoch, on))
         });
         let changes: Vec<_> = changes.collect();
-        told = changes.is_empty().then_some(view.version);
+        reported = changes.is_empty().then_some(view.version);
         // The guard has to know a guest first.
         for (id, epoch, on) in changes.into_iter().filter(|(id, _, on)| !on || ctx.guarded.contains(*id)) {
             if ctx.supervisor.shutdown().is_cancelled() {

@@ -90,7 +90,7 @@ impl Guard {
     ///
     /// # Errors
     /// There is no such process, and none can be started.
-    pub(crate) async fn tell(&self, kill_at: Duration, guests: &BTreeSet<InstanceId>) -> io::Result<()> {
+    pub(crate) async fn notify(&self, kill_at: Duration, guests: &BTreeSet<InstanceId>) -> io::Result<()> {
         let kill_at = u64::try_from(kill_at.as_millis()).unwrap_or(u64::MAX);
         let mut order = serde_json::to_vec(&Order { kill_at, guests: guests.clone() })?;
         order.push(b'\n');
@@ -118,13 +118,13 @@ impl Guard {
 
     async fn start(&self, order: &[u8]) -> io::Result<pipe::Sender> {
         let log = File::options().create(true).append(true).open(self.settings.state_dir.join("guard.log"))?;
-        let ((reader, writer), (answer, told)) = (io::pipe()?, io::pipe()?);
+        let ((reader, writer), (answer, reported)) = (io::pipe()?, io::pipe()?);
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &serde_json::to_string(&self.settings)?])
             .directory("/");
-        let started = self.runner.attach(invocation, [reader.into(), told.into(), log.into()]).await;
+        let started = self.runner.attach(invocation, [reader.into(), reported.into(), log.into()]).await;
         started.map_err(io::Error::other)?.wait().await.map_err(io::Error::other)?;
         let mut sender = pipe::Sender::from_owned_fd(writer.into())?;
         sender.write_all(order).await?;

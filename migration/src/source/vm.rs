@@ -3,7 +3,7 @@
 //! ```text
 //!   Copying   the VM runs; its target has copied its disks, and connects
 //!             what has changed on the disks is copied, round by round, until little is left
-//!             the memory is sent, and the rounds go on beside that
+//!             the memory is sent, and the rounds continue beside that
 //!   Paused    the last changes of the disks, then the rest of the memory
 //!   Sent      the VM stays paused, whatever happens here: its target may resume it
 //! ```
@@ -111,7 +111,7 @@ pub fn depart(agent: Arc<dyn Agent>, migration_id: OutgoingId, line: Line, strea
 async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
     let ctx = agent.migration();
     // Its own task leaves it alone meanwhile: it would report that somebody has paused the VM.
-    let turn = ctx.paused.turn(migration_id.id).await;
+    let lock = ctx.paused.lock(migration_id.id).await;
     let sent = tokio::select! {
         sent = send(ctx, migration_id, lines) => sent,
         () = over(ctx, migration_id.id, migration_id.target_epoch) => Err(Unsent::Over),
@@ -133,7 +133,7 @@ async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, lines: Lines) {
             tokio::join!(stay(ctx, migration_id.id), abort(ctx, migration_id, &why));
         }
     }
-    drop(turn);
+    drop(lock);
     Arc::clone(&agent).wake(migration_id.id);
 }
 

@@ -18,7 +18,7 @@ use basalt_pools::standby_copies::Unfit;
 use basalt_step::StepError;
 use basalt_storage::{ErrorKind, FoundVolume, NewVolume, Progress, Store};
 use basalt_transfer::volume::{self, Source};
-use basalt_transfer::{Error, Way};
+use basalt_transfer::{Error, StreamFormat};
 
 use super::rewind::noted;
 use crate::context::Context;
@@ -70,20 +70,20 @@ impl Receiving<'_> {
         let (epoch, refresh) = (self.to.epoch, self.found.is_some());
         let is_zfs = ctx.cluster.view().pools.get(pool).is_some_and(|pool| pool.kind == PoolKind::Zfs);
         if !is_zfs || store.native.is_none() {
-            self.fetch(ctx, (epoch, refresh), Way::Any).await?;
+            self.fetch(ctx, (epoch, refresh), StreamFormat::Any).await?;
             return Ok(None);
         }
         let since = ctx.clock.now();
         let last = last.filter(|last| last.lasts(since, self.snapshots));
         if last.as_ref().is_some_and(|last| last.is_compared) {
-            self.fetch(ctx, (epoch, refresh), Way::Changes).await?;
+            self.fetch(ctx, (epoch, refresh), StreamFormat::Changes).await?;
             return Ok(last);
         }
         match self.stream(ctx, last.is_none()).await? {
             Some(Sent::Changes) => Ok(last),
             Some(Sent::Again) => Ok(Some(Unfit { since, is_compared: false, snapshots: BTreeSet::new() })),
             None => {
-                self.fetch(ctx, (epoch, refresh), Way::Changes).await?;
+                self.fetch(ctx, (epoch, refresh), StreamFormat::Changes).await?;
                 Ok(Some(Unfit { since, is_compared: true, snapshots: self.snapshots.clone() }))
             }
         }
@@ -96,7 +96,7 @@ impl Receiving<'_> {
             if sent == Sent::Again && !self.has_space().await? {
                 continue;
             }
-            match self.fetch(ctx, (epoch, refresh), Way::Native).await {
+            match self.fetch(ctx, (epoch, refresh), StreamFormat::Native).await {
                 Ok(()) => return Ok(Some(sent)),
                 Err(Error::Unfit) => tokio::time::sleep(PAUSE).await,
                 // Others have needed the space in the meantime.
@@ -107,11 +107,11 @@ impl Receiving<'_> {
         Ok(None)
     }
 
-    async fn fetch(&self, ctx: &Context, (epoch, refresh): (Epoch, bool), way: Way) -> Result<(), Error> {
+    async fn fetch(&self, ctx: &Context, (epoch, refresh): (Epoch, bool), way: StreamFormat) -> Result<(), Error> {
         let ((store, pool), to) = (self.place, NewVolume { epoch, ..*self.to });
         let store = match way {
-            Way::Native => noted(ctx, InstanceId(self.source.volume.0), store),
-            Way::Any | Way::Changes => store.clone(),
+            StreamFormat::Native => noted(ctx, InstanceId(self.source.volume.0), store),
+            StreamFormat::Any | StreamFormat::Changes => store.clone(),
         };
         volume::fetch(&ctx.transfers, self.source, (&store, pool), (&to, refresh, way), &Progress::new())
             .await

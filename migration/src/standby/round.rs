@@ -64,10 +64,10 @@ async fn refresh(
     let stamp = found.as_ref().map_or(history, |found| found.epoch);
     let to = NewVolume::custom(id, stamp, layout::content(instance.spec.kind), None);
     let to = NewVolume { replaces: true, follows: true, ..to };
-    let coming =
+    let incoming =
         Receiving { source: &source, place: (&store, &pool), to: &to, found: found.as_ref(), snapshots: &kept };
     let unfit = ctx.pools.copies.unfit(instance.id).filter(|_| found.is_some());
-    let unfit = coming.bring(ctx, unfit).await?;
+    let unfit = incoming.bring(ctx, unfit).await?;
     ctx.pools.copies.set(instance.id, (Disk::of(instance), moment), unfit).await;
     let last = last.filter(|_| lacks_any(&ctx.cluster.view(), instance.id, &kept));
     for snapshot in store.snapshots.list(id).await? {

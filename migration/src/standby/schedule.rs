@@ -47,7 +47,7 @@ pub async fn run(agent: Arc<dyn Agent>) {
                 for id in keeper.due(ctx, &view) {
                     rounds.push(async move { (id, round::run(ctx, id).await) });
                 }
-                keeper.tell(ctx, &view);
+                keeper.notify(ctx, &view);
             }
         }
     }
@@ -174,7 +174,7 @@ impl Keeper {
     }
 
     /// Publishes how old the copies are, and which are late.
-    fn tell(&self, ctx: &Context, view: &ClusterState) {
+    fn notify(&self, ctx: &Context, view: &ClusterState) {
         let (ages, mut late) = (ctx.pools.copies.ages(view, Moment::now(&ctx.clock)), BTreeMap::new());
         ctx.metrics.set_standby_ages(view, &ages);
         for (id, copy) in &self.0 {
@@ -192,7 +192,7 @@ impl Keeper {
             };
             late.insert(*id, format!("{what}: {why}"));
         }
-        ctx.pools.copies.tell_late(late);
+        ctx.pools.copies.report_late(late);
     }
 }
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_gets_another_copy_as_soon_as_there_is_room() {
+    fn a_full_pool_gets_another_copy_as_soon_as_there_is_space() {
         let begun = Instant::now();
         for (why, more) in [(StepError::NoSpace("full".into()), true), (StepError::Host("broken".into()), false)] {
             let mut copy = Kept { free: 50, ..copy(begun) };

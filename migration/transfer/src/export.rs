@@ -16,7 +16,7 @@ use crate::pack::Packing;
 use crate::pipe::{Input, Output, SectionWriter};
 use crate::request::{Answer, Head, Refusal, Request};
 use crate::scratch::Scratch;
-use plan::{Plan, Wanted, is_described};
+use plan::{Plan, StateToSend, is_described};
 pub(crate) use plan::{keep_checksums, remember, state};
 
 /// The volumes that this member sends.
@@ -165,7 +165,7 @@ impl Source<'_> {
     /// Sends the states in the format of the pool's file system.
     async fn native(&self, native: &dyn Native, plan: &Plan, output: &mut Output) -> Result<(), Error> {
         let mut before = plan.known.map(|(snapshot, _)| snapshot);
-        for Wanted { point, snapshot, guid } in &plan.states {
+        for StateToSend { point, snapshot, guid } in &plan.states {
             let Point::Snapshot(taken) = *point else { continue };
             let snapshot = Some(snapshot.unwrap_or(self.request.last));
             output.message(&Head { snapshot, guid: *guid, disk: None }).await?;
@@ -184,7 +184,7 @@ impl Source<'_> {
             (None, true) => Before::Described(input),
             (None, false) => Before::Nothing,
         };
-        for Wanted { point, snapshot, guid } in &plan.states {
+        for StateToSend { point, snapshot, guid } in &plan.states {
             let opened = self.open(*point).await;
             let disk = opened.as_ref().ok().and_then(|(_, disk)| *disk);
             output.message(&Head { snapshot: *snapshot, guid: *guid, disk }).await?;

@@ -3,7 +3,7 @@
 //! ```text
 //!  fetch --attempt--> finish: it is the volume, at once
 //!          |  ^
-//!          |  +-- the sender has ended the transfer, or is not ready: describe what has come so far, and go on
+//!          |  +-- the sender has ended the transfer, or is not ready: describe what has come so far, and continue
 //!          |  +-- the pool is busy: begin again
 //!          |  +-- a native stream does not fit: compare trees instead, unless that is not wanted
 //!          '----> error: nothing of it was ever visible
@@ -45,12 +45,12 @@ pub struct Target<'a> {
     /// Notes the snapshots that this takes.
     pub scratch: &'a Scratch,
     /// How its states may come.
-    pub way: Way,
+    pub way: StreamFormat,
 }
 
 /// How the states of a volume may come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum StreamFormat {
     /// As streams of the file system if possible, or else as changes between trees.
     Any,
     /// Only as streams of the file system. If they do not fit, that is [`Error::Unfit`].

@@ -46,7 +46,7 @@ mod window;
 
 pub use error::Error;
 pub use export::{Freeze, Library, VolumeExport};
-pub use fetch::{Target, Way, fetch};
+pub use fetch::{StreamFormat, Target, fetch};
 pub use link::{Connection, Link};
 pub use request::{FetchOptions, Refusal, Request};
 pub use scratch::Scratch;

@@ -82,11 +82,11 @@ impl Session {
     }
 
     async fn send(&self, out: &mut (impl AsyncWrite + Unpin), theirs: Hello) -> io::Result<()> {
-        let (mut next, mut told) = (theirs.next, 0);
+        let (mut next, mut reported) = (theirs.next, 0);
         loop {
-            match self.window.due(next, told)? {
+            match self.window.due(next, reported)? {
                 Due::Seen(upto) => {
-                    told = upto;
+                    reported = upto;
                     frame::write(out, &Frame::Seen(upto)).await?;
                 }
                 Due::Chunk(bytes) => {

@@ -1,7 +1,7 @@
 //! The sessions in which this member sends volumes.
 //!
 //! ```text
-//!  connection --Hello--> known session: goes on there, in place of the connection that it had
+//!  connection --Hello--> known session: continues there, in place of the connection that it had
 //!                        new one:       a task that sends the volume, whatever becomes of the connection
 //!                        lost one:      Unknown: this program has been restarted, or the other end was away for too long
 //! ```

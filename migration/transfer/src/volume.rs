@@ -32,7 +32,7 @@ use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 use tokio::io::AsyncRead;
 
-use crate::{FetchOptions, Here, Link, Target, Way};
+use crate::{FetchOptions, Here, Link, StreamFormat, Target};
 
 pub use request::VolumeRequest;
 pub use sender::VolumeSender;
@@ -106,7 +106,7 @@ pub async fn bring(
     if view.feature_level < LEVEL_9 {
         return whole(ctx, source.node, ask, (store, to), progress).await;
     }
-    Ok(fetch(ctx, source, (store, pool), (to, refresh, Way::Any), progress).await?)
+    Ok(fetch(ctx, source, (store, pool), (to, refresh, StreamFormat::Any), progress).await?)
 }
 
 /// Fetches a volume, or with `refresh` what it is missing, in a session with its owner; level 9.
@@ -114,7 +114,7 @@ pub async fn fetch(
     ctx: &Context,
     source: &Source,
     (store, pool): (&Store, &PoolName),
-    (to, refresh, way): (&NewVolume, bool, Way),
+    (to, refresh, way): (&NewVolume, bool, StreamFormat),
     progress: &Progress,
 ) -> Result<Attached, crate::Error> {
     let link: Box<dyn Link> = if source.node == ctx.me {

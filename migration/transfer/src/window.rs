@@ -149,13 +149,13 @@ impl Window {
         }
     }
 
-    /// What to send on a connection that has had the chunks below `next`, and the confirmation of those below `told`.
-    pub(crate) fn due(&self, next: u64, told: u64) -> io::Result<Due> {
+    /// What to send on a connection that has had the chunks below `next`, and the confirmation of those below `reported`.
+    pub(crate) fn due(&self, next: u64, reported: u64) -> io::Result<Due> {
         let state = self.lock();
         let place = next.checked_sub(state.first).ok_or_else(|| bad("acknowledges data that was never sent"))?;
         let chunk = usize::try_from(place).ok().and_then(|place| state.kept.get(place));
         Ok(match chunk {
-            _ if state.used > told => Due::Seen(state.used),
+            _ if state.used > reported => Due::Seen(state.used),
             Some(chunk) => Due::Chunk(chunk.clone()),
             None if state.is_done => Due::Done,
             None => Due::Nothing,

@@ -15,7 +15,7 @@ use basalt_storage::fake::FakeStore;
 use basalt_storage::{
     Attached, Content, ErrorKind, Guid, NewVolume, Point, Progress, Selection, StorageHost, Store, open_pool,
 };
-use basalt_transfer::{Connection, Error, FetchOptions, Link, Scratch, Target, Way, fetch};
+use basalt_transfer::{Connection, Error, FetchOptions, Link, Scratch, StreamFormat, Target, fetch};
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use uuid::Uuid;
@@ -56,7 +56,7 @@ impl Member {
             to: &order.to,
             refresh: order.refresh,
             scratch: &self.scratch,
-            way: Way::Any,
+            way: StreamFormat::Any,
         };
         fetch(link, target, &order.options, progress).await
     }

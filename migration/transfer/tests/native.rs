@@ -11,7 +11,8 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, Target, VolumeExport, Way, fetch,
+    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
+    VolumeExport, fetch,
 };
 use uuid::Uuid;
 
@@ -64,7 +65,7 @@ impl Bench {
     }
 
     /// Changes the volume, and brings that to its copy.
-    async fn follow(&self, epoch: u64, refresh: bool, way: Way) -> Result<(), Error> {
+    async fn follow(&self, epoch: u64, refresh: bool, way: StreamFormat) -> Result<(), Error> {
         let state = SnapshotId(Uuid::new_v4());
         std::fs::write(self.root.join("file"), state.to_string()).unwrap();
         self.near.snapshots.take(self.source, state).await.unwrap();
@@ -82,27 +83,27 @@ impl Bench {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_was_compared_is_followed_by_streams_once_all_of_it_has_come_again() {
     let bench = Bench::new().await;
-    bench.follow(1, false, Way::Native).await.unwrap();
-    bench.follow(1, true, Way::Native).await.unwrap();
-    bench.follow(1, true, Way::Changes).await.unwrap();
-    let unfit = bench.follow(1, true, Way::Native).await;
+    bench.follow(1, false, StreamFormat::Native).await.unwrap();
+    bench.follow(1, true, StreamFormat::Native).await.unwrap();
+    bench.follow(1, true, StreamFormat::Changes).await.unwrap();
+    let unfit = bench.follow(1, true, StreamFormat::Native).await;
     assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
     assert_eq!(bench.far.volumes.find(bench.copy).await.unwrap().unwrap().epoch, Epoch(1), "it is as it was");
     let states = bench.far.snapshots.guids(bench.copy).await.unwrap();
-    bench.follow(2, false, Way::Native).await.unwrap();
+    bench.follow(2, false, StreamFormat::Native).await.unwrap();
     let replaced = bench.exporter.replaced.lock().unwrap().clone();
     assert_eq!(replaced, states.into_iter().map(|(_, guid)| guid).collect::<Vec<_>>(), "they are kept until then");
-    bench.follow(2, true, Way::Native).await.unwrap();
+    bench.follow(2, true, StreamFormat::Native).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_need_a_state_that_both_have() {
     let bench = Bench::new().await;
-    bench.follow(1, false, Way::Native).await.unwrap();
+    bench.follow(1, false, StreamFormat::Native).await.unwrap();
     for state in bench.near.snapshots.list(bench.source).await.unwrap() {
         bench.near.snapshots.remove(bench.source, state).await.unwrap();
     }
-    let unfit = bench.follow(1, true, Way::Native).await;
+    let unfit = bench.follow(1, true, StreamFormat::Native).await;
     assert!(matches!(unfit, Err(Error::Unfit)), "{unfit:?}");
-    bench.follow(1, true, Way::Any).await.unwrap();
+    bench.follow(1, true, StreamFormat::Any).await.unwrap();
 }

@@ -11,7 +11,8 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, Target, VolumeExport, Way, fetch,
+    Error, FetchOptions, Freeze, Here, Library, Refusal, Request, Scratch, Sessions, StreamFormat, Target,
+    VolumeExport, fetch,
 };
 use tokio::sync::{Mutex, Notify};
 use uuid::Uuid;
@@ -69,7 +70,7 @@ impl Bench {
     }
 
     async fn fetch(&self, link: &Here, to: &NewVolume, progress: &Progress) -> Result<Attached, Error> {
-        let (store, scratch, way) = (&self.far, &self.scratch, Way::Any);
+        let (store, scratch, way) = (&self.far, &self.scratch, StreamFormat::Any);
         let target = Target { store, place: "pool far", to, refresh: false, scratch, way };
         let selection = Selection::of(Point::Now);
         let options = FetchOptions { source: self.source, epoch: Epoch(1), target_epoch: None, selection, rate: None };

@@ -124,13 +124,13 @@ impl Agent {
     /// continues in its task; the pools are checked again when it ends.
     pub(super) async fn pools_pass(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
         let looks = self.ctx.pools.concerned(view).into_iter().filter_map(|name| {
-            let turn = self.ctx.pools.turn(&name)?;
+            let try_lock_pool = self.ctx.pools.try_lock_pool(&name)?;
             let (agent, view) = (Arc::clone(self), view.clone());
             let (done, ended) = oneshot::channel();
             self.ctx.supervisor.spawn("storage pool", OnExit::Log, async move {
                 let ctx = &agent.ctx;
                 ctx.pools.look(&*ctx.cluster, ctx.me, &view, &name).await;
-                drop(turn);
+                drop(try_lock_pool);
                 agent.background.looked.send_replace(());
                 if done.send(()).is_err() {
                     // The pass no longer waited for this check, and the pool's definition may have changed: check

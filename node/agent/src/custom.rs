@@ -161,11 +161,11 @@ impl Agent {
             .into_iter()
             .map(|(id, pool)| {
                 // One that is being removed is not here at the next pass.
-                let told = unknown.get(&id).copied();
-                if told == Some(false) {
+                let reported = unknown.get(&id).copied();
+                if reported == Some(false) {
                     tracing::warn!(volume = %id, %pool, "the cluster does not know this volume; keeping it");
                 }
-                (id, told.is_some())
+                (id, reported.is_some())
             })
             .collect();
         *unknown = strangers;

@@ -26,11 +26,11 @@ pub(super) struct GuestDevices {
     pub(super) proxies: Vec<Proxy>,
     /// What of its storage volumes are files.
     pub(super) volumes: Vec<volume::Files>,
-    pub(super) lacking: Lacking,
+    pub(super) missing: MissingDevices,
 }
 
 /// Devices that this host cannot provide, and why.
-pub(super) type Lacking = Vec<(String, StepError)>;
+pub(super) type MissingDevices = Vec<(String, StepError)>;
 
 /// Builds the devices of an instance. Containers and virtual machines share profiles, so a profile's device is left out,
 /// as in Incus, if only the engine does not support it. An instance that `runs` keeps the names of its interfaces, and what
@@ -50,7 +50,7 @@ pub(super) async fn build(
     let mounts = instance.spec.default_engine().abilities().contains(&Ability::Mounts);
     let mut devices = view.parsed_devices(&instance.project, &instance.spec);
     if runs {
-        built.lacking = nic::take_blocked(&mut devices, instance);
+        built.missing = nic::take_blocked(&mut devices, instance);
     }
     let mut interfaces = nic::names(&devices, drawn);
     for (name, device) in devices {
@@ -105,7 +105,7 @@ pub(super) async fn build(
             // The root disk is a volume and part of the guest itself, as is a VM's hardware.
             Device::Root(_) | Device::Tpm | Device::Passthrough(_) | Device::None => Ok(()),
         };
-        built.lacking.extend(added.err().map(|error| (name, error)));
+        built.missing.extend(added.err().map(|error| (name, error)));
     }
     Ok(built)
 }

@@ -158,7 +158,7 @@ impl Agent {
         let queue = autostart::queue(&self, &view).await;
         self.ctx.supervisor.spawn("start after boot", OnExit::Log, autostart::run(Arc::clone(&self), queue));
         self.migration.guarded.begin();
-        self.ctx.supervisor.spawn(instance::shutdown::TELLS, OnExit::Log, fencing::tell(self.for_migration()));
+        self.ctx.supervisor.spawn(instance::shutdown::REPORT_TASK, OnExit::Log, fencing::notify(self.for_migration()));
         // Their configuration may have changed while this program was down.
         let all: Vec<InstanceId> = view.concerning(self.ctx.me).map(|instance| instance.id).collect();
         self.guests.changed(&StateView::default(), &view, &all);

@@ -22,10 +22,10 @@ pub(super) async fn while_paused<T>(
     vms: &[&Instance],
     work: impl Future<Output = Result<T, StepError>>,
 ) -> Result<T, StepError> {
-    let mut turns = Vec::new();
+    let mut locks = Vec::new();
     // All callers have them in the order of their ids, so nobody waits in a circle.
     for vm in vms {
-        turns.push(agent.migration.paused.turn(vm.id).await);
+        locks.push(agent.migration.paused.lock(vm.id).await);
     }
     let (mut running, mut failed) = (Vec::new(), None);
     for vm in vms {
@@ -41,7 +41,7 @@ pub(super) async fn while_paused<T>(
     for id in running {
         resume(&agent.ctx, id).await;
     }
-    drop(turns);
+    drop(locks);
     vms.iter().for_each(|vm| agent.wake(vm.id));
     done
 }

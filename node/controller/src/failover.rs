@@ -73,8 +73,8 @@ impl Controller for Failover {
             let view = self.cluster.view();
             self.takeovers.follow(&view, &self.heartbeats);
             let (lost, stranded) = (self.lost(&view), stranded::unguarded(&view, self.clock.now()));
-            let is_told = || view.warnings.values().any(|told| told.cause.kind == Kind::Failover);
-            if !lost.is_empty() || !stranded.is_empty() || is_told() {
+            let is_reported = || view.warnings.values().any(|reported| reported.cause.kind == Kind::Failover);
+            if !lost.is_empty() || !stranded.is_empty() || is_reported() {
                 self.take_over(&view, &lost, stranded).await;
             }
         }

@@ -41,9 +41,9 @@ pub(super) fn causes(view: &StateView, at: Timestamp) -> BTreeMap<Cause, String>
             found.insert(of_backups, format!("Scheduled backups are not created: {why}"));
         }
         if SNAPSHOTS_SCHEDULE.of(&owner.config).is_some_and(|schedule| schedule.has_times() || schedule.at_start) {
-            let told = owner.no_snapshots(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
-            let told = told.or_else(|| owner.failed_snapshot(view, open.get(&of_snapshots).copied()));
-            found.extend(told.map(|told| (of_snapshots, told)));
+            let reported = owner.no_snapshots(view, at).map(|why| format!("Scheduled snapshots are not taken: {why}"));
+            let reported = reported.or_else(|| owner.failed_snapshot(view, open.get(&of_snapshots).copied()));
+            found.extend(reported.map(|reported| (of_snapshots, reported)));
         }
     }
     found
@@ -146,8 +146,8 @@ impl Owner<'_> {
             Stage::Failed { reason } => Some((created_at, Some(format!("{FAILED}: {reason}")))),
             Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Former => None,
         });
-        let told = open.filter(|open| open.message.starts_with(FAILED));
-        let told = told.map(|open| (open.last_seen, Some(open.message.clone())));
-        outcomes.chain(told).max_by_key(|(at, _)| *at)?.1
+        let reported = open.filter(|open| open.message.starts_with(FAILED));
+        let reported = reported.map(|open| (open.last_seen, Some(open.message.clone())));
+        outcomes.chain(reported).max_by_key(|(at, _)| *at)?.1
     }
 }

@@ -47,20 +47,21 @@ impl Controller for StandbyCopies {
 }
 
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
-    let (mut commands, mut lacking) = (Vec::new(), BTreeMap::new());
-    let told: BTreeMap<&Cause, &str> = view.warnings.values().map(|told| (&told.cause, &*told.message)).collect();
+    let (mut commands, mut missing) = (Vec::new(), BTreeMap::new());
+    let reported: BTreeMap<&Cause, &str> =
+        view.warnings.values().map(|reported| (&reported.cause, &*reported.message)).collect();
     let mut begun = BTreeSet::new();
     for plan in basalt_scheduler::standbys(view, heartbeats, clock.now()) {
         let Some(instance) = view.instances.get(&plan.id) else { continue };
         if let Some(why) = plan.refused {
             let cause = cause(instance);
             let message = format!("It has fewer copies than replication.targets specifies: {why}");
-            let message = match told.get(&cause) {
+            let message = match reported.get(&cause) {
                 // Figures change all the time, such as free space: that is no news.
                 Some(known) if words(known).eq(words(&message)) => (*known).to_owned(),
                 Some(_) | None => message,
             };
-            lacking.insert(cause, message);
+            missing.insert(cause, message);
         }
         if !plan.nodes.is_empty() {
             begun.insert(plan.id);
@@ -72,14 +73,14 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     let in_vain = |i: &&Instance| i.made() && !begun.contains(&i.id) && view.wants_failover(i);
     for instance in view.instances.values().filter(in_vain) {
         if let Some(why) = view.stays_with_member(instance) {
-            lacking.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
+            missing.entry(cause(instance)).or_insert_with(|| format!("replication.failover has no effect: {why}"));
         }
     }
-    lacking.extend(without_space(view));
+    missing.extend(without_space(view));
     let is_own = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
     let ours = |cause: &Cause| is_own(cause) || cause.kind == Kind::FailoverMemory;
     let fresh = || WarningId(uuid::Uuid::new_v4());
-    commands.extend(warning::updates(view, &lacking, ours, clock.now(), fresh).into_iter().map(Command::Warning));
+    commands.extend(warning::updates(view, &missing, ours, clock.now(), fresh).into_iter().map(Command::Warning));
     commands
 }
 
@@ -154,9 +155,12 @@ mod tests {
         commands.len()
     }
 
-    fn told(state: &ClusterState, kind: Kind) -> Vec<&str> {
-        let open = state.warnings.values().filter(|told| told.cause.kind == kind && told.status != Status::Resolved);
-        open.map(|told| told.message.as_str()).collect()
+    fn reported(state: &ClusterState, kind: Kind) -> Vec<&str> {
+        let open = state
+            .warnings
+            .values()
+            .filter(|reported| reported.cause.kind == kind && reported.status != Status::Resolved);
+        open.map(|reported| reported.message.as_str()).collect()
     }
 
     #[test]
@@ -172,8 +176,12 @@ mod tests {
         for (targets, is_vain) in [("0", true), ("1", false)] {
             let mut state = cluster(&["web"], &[("replication.failover", "true"), ("replication.targets", targets)]);
             pass(&mut state, 20 << 30);
-            let told = told(&state, Kind::StandbyCopy);
-            assert_eq!(told.iter().any(|why| why.contains("replication.failover has no effect")), is_vain, "{told:?}");
+            let reported = reported(&state, Kind::StandbyCopy);
+            assert_eq!(
+                reported.iter().any(|why| why.contains("replication.failover has no effect")),
+                is_vain,
+                "{reported:?}"
+            );
         }
     }
 
@@ -182,13 +190,16 @@ mod tests {
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
         let mut state = cluster(&names, &[("replication.targets", "1"), ("limits.memory", "3GiB")]);
         pass(&mut state, 200 << 30);
-        assert!(told(&state, Kind::FailoverMemory).is_empty(), "nobody takes them over");
+        assert!(reported(&state, Kind::FailoverMemory).is_empty(), "nobody takes them over");
         for name in names {
             let mut instance = state.instances.get_mut(&testing::instance(name).id).unwrap();
             (instance.pending.guarded, instance.run.intent) = (Some(Epoch(1)), Intent::Running);
         }
         pass(&mut state, 200 << 30);
-        let told = told(&state, Kind::FailoverMemory);
-        assert!(told[0].contains("member node1") && told[0].contains("for b, c, d, e, f, 2 more: "), "{told:?}");
+        let reported = reported(&state, Kind::FailoverMemory);
+        assert!(
+            reported[0].contains("member node1") && reported[0].contains("for b, c, d, e, f, 2 more: "),
+            "{reported:?}"
+        );
     }
 }

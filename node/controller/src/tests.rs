@@ -171,7 +171,7 @@ async fn a_change_does_not_end_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_leader_passes_and_each_term_begins_anew() {
+async fn only_the_leader_passes_and_each_term_begins_again() {
     let bed = Bed::new(0, Wake::on_change(Duration::from_secs(60)), 0);
     bed.replica.change();
     bed.until(1100).await;

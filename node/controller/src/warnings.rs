@@ -38,7 +38,7 @@ impl Controller for ClusterWarnings {
             found.extend(self.networks.borrow().clone());
             // A removed member can no longer resolve its own warnings.
             let removed = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
-            let ours = |cause: &Cause| !cause.told_by_member() || removed(cause);
+            let ours = |cause: &Cause| !cause.reported_by_member() || removed(cause);
             for command in warning::updates(view, &found, ours, at, || WarningId(uuid::Uuid::new_v4())) {
                 if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
                     tracing::debug!(%error, "cannot record a warning yet");

@@ -33,7 +33,7 @@ pub trait GuestCalls: Send + Sync {
     }
 
     /// Notifies a VM of an event. Containers wait for theirs in a call.
-    async fn tell(&self, _id: InstanceId, _event: Value) -> Result<(), Error> {
+    async fn notify(&self, _id: InstanceId, _event: Value) -> Result<(), Error> {
         Ok(())
     }
 }

@@ -49,11 +49,11 @@ impl Error {
         if failed.len() < 2 {
             return failed.pop();
         }
-        let told = |error: &Error| match error {
+        let reported = |error: &Error| match error {
             Error::Step { doing, detail, .. } if *doing == CHANGE => detail.clone(),
             other => other.user_message(),
         };
-        let detail = failed.iter().map(told).collect::<Vec<_>>().join("; ");
+        let detail = failed.iter().map(reported).collect::<Vec<_>>().join("; ");
         Some(if failed.iter().any(|error| matches!(error, Error::Unsupported(_))) {
             Error::Unsupported(detail)
         } else if failed.iter().any(|error| matches!(error, Error::Host(_))) {
@@ -83,14 +83,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_failed_changes_are_told() {
+    fn all_failed_changes_are_reported() {
         let id = InstanceId(uuid::Uuid::nil());
         let step = |doing, detail: &str| Error::Step { id, doing, detail: detail.into(), source: None };
-        let told = |failed| Error::of_changes(id, failed).map(|error| error.user_message());
-        assert_eq!(told(Vec::new()), None);
+        let reported = |failed| Error::of_changes(id, failed).map(|error| error.user_message());
+        assert_eq!(reported(Vec::new()), None);
         let waits = || step(CHANGE, "device a: at its next start");
-        assert_eq!(told(vec![waits()]).unwrap(), "could not change the running instance: device a: at its next start");
-        let both = told(vec![step("apply limits.memory", "no"), waits()]).unwrap();
+        assert_eq!(
+            reported(vec![waits()]).unwrap(),
+            "could not change the running instance: device a: at its next start"
+        );
+        let both = reported(vec![step("apply limits.memory", "no"), waits()]).unwrap();
         let expected =
             "could not change the running instance: could not apply limits.memory: no; device a: at its next start";
         assert_eq!(both, expected);

@@ -106,7 +106,7 @@ fn update(guest: &mut Option<Guest>, spec: &GuestSpec, boot: u64) -> Result<(), 
         return Err(Error::Epoch { id: spec.id, found: old.epoch, given: spec.epoch });
     }
     old.epoch = spec.epoch;
-    old.generation = if spec.lacking.is_empty() { spec.generation } else { Generation::default() };
+    old.generation = if spec.missing.is_empty() { spec.generation } else { Generation::default() };
     old.name.clone_from(&spec.hostname);
     old.memory = spec.limits.memory;
     old.directory = spec.vm().ok().map(|vm| vm.state.clone());
@@ -142,7 +142,7 @@ impl InstanceDriver for FakeDriver {
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
         let boot = self.host.boot()?;
         self.step(guest.id, Op::Prepare, |slot| update(slot, guest, boot)).await?;
-        guest.lacking.values().next().map_or(Ok(()), |why| Err(Error::Unsupported(why.clone())))
+        guest.missing.values().next().map_or(Ok(()), |why| Err(Error::Unsupported(why.clone())))
     }
 
     async fn start(&self, spec: &GuestSpec) -> Result<(), Error> {

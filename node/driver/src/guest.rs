@@ -334,7 +334,7 @@ pub struct GuestSpec {
     pub proxies: Vec<Proxy>,
     /// Devices that this host cannot provide now, with the reasons. A running container keeps what it has of them, and
     /// `prepare` fails after it has done the rest. Only running containers have any.
-    pub lacking: BTreeMap<String, String>,
+    pub missing: BTreeMap<String, String>,
     pub guest: Guest,
 }
 

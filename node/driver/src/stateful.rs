@@ -1,7 +1,7 @@
 //! Guests that can save their memory and resume from it.
 //!
 //! ```text
-//!   save --> paused, memory on its volume --+--> resume   the guest goes on, and the memory is deleted
+//!   save --> paused, memory on its volume --+--> resume   the guest continues, and the memory is deleted
 //!                                           '--> stop     it is used by the next start, wherever the volume is then
 //! ```
 //! **Invariants.** A guest that runs has no saved memory: it would not match the disks any more. So nothing is ever used

@@ -61,7 +61,7 @@ pub fn spec(id: InstanceId, hostname: &str, guest: Guest) -> GuestSpec {
         disks: Vec::new(),
         device_files: Vec::new(),
         proxies: Vec::new(),
-        lacking: Default::default(),
+        missing: Default::default(),
         guest,
     }
 }

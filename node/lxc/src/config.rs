@@ -265,8 +265,8 @@ fn devices(out: &mut Config, guest: &GuestSpec, container: &Container, context: 
             out.set(&format!("{PROXY}{device}"), &settings)
         });
     }
-    let lacking = guest.lacking.iter().map(|(name, why)| (Section::Device(name.clone()), Error::Host(why.clone())));
-    out.refused.extend(lacking);
+    let missing = guest.missing.iter().map(|(name, why)| (Section::Device(name.clone()), Error::Host(why.clone())));
+    out.refused.extend(missing);
 }
 
 /// Sets the weights, on a group for which LXC has no limits, each time the guest starts. The hook follows the interfaces:

@@ -131,14 +131,14 @@ impl Listener {
             self.sockets = listen::in_guest(init, self.proxy.settings()?).await?;
         }
         let log = File::options().create(true).append(true).open(directory.join("proxy.log"))?;
-        let (answer, told) = io::pipe()?;
+        let (answer, reported) = io::pipe()?;
         // The program that runs now, even if an upgrade has replaced its file.
         let program = format!("/proc/{}/exe", std::process::id());
         let invocation = Invocation::new("setsid")
             .args(["--fork", &program, COMMAND, &directory.to_string_lossy(), &self.proxy.device])
             .args([serde_json::to_string(&init)?, self.proxy.settings.clone()])
             .directory("/");
-        let stdio = [hand_over::send(&self.sockets)?.into(), told.into(), log.into()];
+        let stdio = [hand_over::send(&self.sockets)?.into(), reported.into(), log.into()];
         let started = runner.attach(invocation, stdio).await.map_err(io::Error::other)?;
         started.wait().await.map_err(io::Error::other)?;
         let mut answer = BufReader::new(pipe::Receiver::from_owned_fd(answer.into())?).lines();

@@ -112,7 +112,7 @@ impl MicroDriver {
             // A paused guest would not react.
             let pressed = async {
                 self.resume_guest(id).await?;
-                self.host.monitor(id).tell("press the power button", Request::PressPowerButton).await
+                self.host.monitor(id).notify("press the power button", Request::PressPowerButton).await
             };
             let pressed = pressed.await;
             if process.ended_within(POWER_BUTTON_INTERVAL).await.map_err(step(id, "stop"))? {
@@ -190,7 +190,7 @@ impl InstanceDriver for MicroDriver {
 
     async fn pause(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
-        self.host.monitor(id).tell("pause", Request::Pause).await
+        self.host.monitor(id).notify("pause", Request::Pause).await
     }
 
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {

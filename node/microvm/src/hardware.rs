@@ -115,9 +115,9 @@ impl Hardware {
         })
     }
 
-    /// Names the devices that a guest with this hardware would gain, lose or get anew with the `wanted` one.
+    /// Names the devices that a guest with this hardware would gain, lose or get again with the `wanted` one.
     pub(crate) fn changed_devices<'a>(&'a self, wanted: &'a Hardware) -> Vec<&'a str> {
-        let lacking = |one: &'a Hardware, other: &'a Hardware| {
+        let missing = |one: &'a Hardware, other: &'a Hardware| {
             let is_same = |a: &Disk, b: &Disk| {
                 a.name == b.name && (a.name == ROOT || (&a.path, a.readonly) == (&b.path, b.readonly))
             };
@@ -126,7 +126,7 @@ impl Hardware {
                 one.cards.iter().filter(|card| !other.cards.iter().any(|it| it.name == card.name && it.is_same(card)));
             disks.map(|disk| disk.name.as_str()).chain(cards.map(|card| card.name.as_str()))
         };
-        let mut names: Vec<&str> = lacking(self, wanted).chain(lacking(wanted, self)).collect();
+        let mut names: Vec<&str> = missing(self, wanted).chain(missing(wanted, self)).collect();
         names.sort_unstable();
         names.dedup();
         names

@@ -116,7 +116,7 @@ impl Monitor {
     }
 
     /// Sends a request that is only confirmed.
-    pub(crate) async fn tell(&self, doing: &'static str, request: Request) -> Result<(), Error> {
+    pub(crate) async fn notify(&self, doing: &'static str, request: Request) -> Result<(), Error> {
         self.ask(doing, request).await
     }
 

@@ -197,7 +197,7 @@ impl QemuDriver {
         let last = seen.last.as_ref();
         let failure = match last {
             Some(last) if state == State::Stopped => self.failure(stamp.id, last).await?,
-            Some(_) => problem.map(str::to_owned).or_else(|| crash::told(&self.directory(stamp.id))),
+            Some(_) => problem.map(str::to_owned).or_else(|| crash::reported(&self.directory(stamp.id))),
             None => problem.map(str::to_owned),
         };
         Ok(GuestStatus {

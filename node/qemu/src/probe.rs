@@ -195,9 +195,9 @@ mod tests {
     #[tokio::test]
     async fn qemu_says_whether_it_has_spice() {
         let runner = ScriptedRunner::new();
-        let lacking = "qemu: -spice help: There is no option group 'spice'";
+        let missing = "qemu: -spice help: There is no option group 'spice'";
         runner.on(&["with", "-spice", "help"], Answer::fail(1, ""));
-        runner.on(&["without", "-spice", "help"], Answer::fail(1, lacking));
+        runner.on(&["without", "-spice", "help"], Answer::fail(1, missing));
         let mut found = Vec::new();
         for program in ["with", "without", "missing"] {
             found.push(has_spice(&runner, Path::new(program)).await);

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_without_a_server_is_told_from_other_refusals() {
+    fn a_socket_without_a_server_is_distinguished_from_other_refusals() {
         let refused = |text: &str| QmpError::Refused { command: ChardevAdd::NAME, text: text.to_owned() };
         assert!(refused("Failed to add chardev 'vsock': Failed to connect to '/x': Connection refused").is_unserved());
         assert!(!refused("Chardev with id 'vsock' already exists").is_unserved());

@@ -141,10 +141,10 @@ async fn check_terminal_sizes(guest: &dyn GuestAccess, id: InstanceId) {
     let GuestIo::Terminal(terminal) = io else { panic!("a terminal was asked for") };
     // Users keep their terminal open until the process has ended.
     let _open = terminal.try_clone().unwrap();
-    let (tell, mut lines) = tokio::sync::mpsc::channel(8);
+    let (notify, mut lines) = tokio::sync::mpsc::channel(8);
     std::thread::spawn(move || {
         let output = BufReader::new(std::fs::File::from(terminal)).lines();
-        output.map_while(Result::ok).try_for_each(|line| tell.blocking_send(line))
+        output.map_while(Result::ok).try_for_each(|line| notify.blocking_send(line))
     });
     assert_eq!(lines.recv().await.unwrap().trim(), "30 100");
     process.resize(120, 40).unwrap();

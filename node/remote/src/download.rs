@@ -3,7 +3,7 @@
 
 use axum::extract::{FromRequest, Multipart};
 use basalt_model::Fingerprint;
-use basalt_port::remote::{Offer, OfferedFile, Tell};
+use basalt_port::remote::{Notify, Offer, OfferedFile};
 use basalt_storage::image::{ImageInfo, Import};
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
@@ -18,13 +18,13 @@ use crate::url::Url;
 pub(super) struct Download<'a> {
     import: Import,
     limit: u64,
-    tell: Tell<'a>,
+    notify: Notify<'a>,
 }
 
 impl<'a> Download<'a> {
     /// Writes at most `limit` bytes to `import`.
-    pub(super) fn new(import: Import, limit: u64, tell: Tell<'a>) -> Self {
-        Download { import, limit, tell }
+    pub(super) fn new(import: Import, limit: u64, notify: Notify<'a>) -> Self {
+        Download { import, limit, notify }
     }
 
     /// Downloads all files of the offer, in the order that the fingerprint covers them.
@@ -61,7 +61,7 @@ impl<'a> Download<'a> {
     async fn file(&mut self, mut answer: Answer, file: &OfferedFile, what: &'static str) -> Result<(), Error> {
         let total = file.size.or(answer.length());
         self.fits(&answer.url, total.unwrap_or(0))?;
-        let mut meter = Meter::new(what, total, self.tell);
+        let mut meter = Meter::new(what, total, self.notify);
         let (mut hash, mut count) = (Sha256::new(), 0u64);
         while let Some(bytes) = answer.chunk().await? {
             count += bytes.len() as u64;
@@ -97,7 +97,7 @@ impl<'a> Download<'a> {
         let bad = |e: axum::extract::multipart::MultipartError| {
             Error::broken(&url, format!("ended early: {}", e.body_text()))
         };
-        let mut meter = Meter::new("rootfs", total, self.tell);
+        let mut meter = Meter::new("rootfs", total, self.notify);
         let mut seen = 0;
         while let Some(mut field) = form.next_field().await.map_err(bad)? {
             match (field.name().unwrap_or_default(), seen) {

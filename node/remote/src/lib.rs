@@ -39,7 +39,7 @@ use basalt_model::{Cluster, ClusterState, NodeId};
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::image::ImageFacts;
-use basalt_port::remote::{Offer, PushTarget, RemoteImage, Remotes, Tell};
+use basalt_port::remote::{Notify, Offer, PushTarget, RemoteImage, Remotes};
 
 use crate::image_facts::facts;
 use error::Error;
@@ -117,21 +117,21 @@ impl Remotes for NodeRemotes {
         Ok(self.found(wanted).await?)
     }
 
-    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, tell: Tell<'_>) -> Result<ImageFacts, PortError> {
+    async fn pull(&self, wanted: &RemoteImage, offer: &Offer, notify: Notify<'_>) -> Result<ImageFacts, PortError> {
         let access = self.access(&wanted.source.certificate).await?;
         let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
-        let mut download = download::Download::new(import, self.size_limit(), tell);
+        let mut download = download::Download::new(import, self.size_limit(), notify);
         download.files(&self.fetcher, &access, offer).await?;
         if let Some(fingerprint) = &offer.fingerprint {
             self.image_cache.protect(fingerprint.clone(), &self.cluster.view());
         }
-        tell("Checking the image".into());
+        notify("Checking the image".into());
         let info = download.finish(offer.fingerprint.as_ref()).await?;
         self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
         Ok(facts(info))
     }
 
-    async fn push(&self, image: &Image, target: &PushTarget, tell: Tell<'_>) -> Result<(), PortError> {
+    async fn push(&self, image: &Image, target: &PushTarget, notify: Notify<'_>) -> Result<(), PortError> {
         let access = self.access(&target.certificate).await?;
         let view = self.cluster.view();
         let files = self
@@ -139,7 +139,7 @@ impl Remotes for NodeRemotes {
             .files(self.cluster.standing().me, image, |node| view.online(node))
             .await
             .map_err(|why| PortError::Unavailable(why.to_string()))?;
-        Ok(push::send(&self.fetcher, &access, (image, &files), target, tell).await?)
+        Ok(push::send(&self.fetcher, &access, (image, &files), target, notify).await?)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use basalt_port::remote::Tell;
+use basalt_port::remote::Notify;
 use basalt_port::speed::text;
 
 /// Minimum time between two reports: each one is an event for every listener of the operation.
@@ -15,25 +15,25 @@ pub struct Meter<'a> {
     total: Option<u64>,
     done: u64,
     began: Instant,
-    told: Option<Instant>,
-    tell: Tell<'a>,
+    reported: Option<Instant>,
+    notify: Notify<'a>,
 }
 
 impl<'a> Meter<'a> {
-    pub fn new(what: &'static str, total: Option<u64>, tell: Tell<'a>) -> Self {
-        Meter { what, total: total.filter(|t| *t > 0), done: 0, began: Instant::now(), told: None, tell }
+    pub fn new(what: &'static str, total: Option<u64>, notify: Notify<'a>) -> Self {
+        Meter { what, total: total.filter(|t| *t > 0), done: 0, began: Instant::now(), reported: None, notify }
     }
 
     pub fn add(&mut self, bytes: usize) {
         self.done += bytes as u64;
-        if self.told.is_none_or(|at| at.elapsed() >= PERIOD) {
-            self.told = Some(Instant::now());
-            (self.tell)(text(self.what, self.done, self.total, self.began.elapsed()));
+        if self.reported.is_none_or(|at| at.elapsed() >= PERIOD) {
+            self.reported = Some(Instant::now());
+            (self.notify)(text(self.what, self.done, self.total, self.began.elapsed()));
         }
     }
 
     /// Reports that the transfer is complete.
     pub(super) fn end(&self) {
-        (self.tell)(text(self.what, self.done, self.total.map(|_| self.done), self.began.elapsed()));
+        (self.notify)(text(self.what, self.done, self.total.map(|_| self.done), self.began.elapsed()));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use basalt_model::image::Image;
 use basalt_model::instance::Kind;
-use basalt_port::remote::{PushTarget, Tell};
+use basalt_port::remote::{Notify, PushTarget};
 use basalt_storage::image::ImageFiles;
 use basalt_types::envelope::Envelope;
 use basalt_types::operation::Operation;
@@ -29,7 +29,7 @@ pub(super) async fn send(
     access: &ServerAccess,
     (image, files): (&Image, &ImageFiles),
     target: &PushTarget,
-    tell: Tell<'_>,
+    notify: Notify<'_>,
 ) -> Result<(), Error> {
     let base = Url::parse(&target.server)?;
     let url = base.below(&format!("1.0/images{}", query(&[("project", &target.project)])))?;
@@ -51,7 +51,7 @@ pub(super) async fn send(
             set("profiles", &names.join("&"))?;
         }
     }
-    tell(format!("Sending the image to {base}"));
+    notify(format!("Sending the image to {base}"));
     let (status, answer) = fetcher.once(access, &url, request).await?;
     let operation = operation(status, answer).await?;
     let secret = operation.metadata.as_ref().and_then(|m| m.get("secret")).and_then(|s| s.as_str());

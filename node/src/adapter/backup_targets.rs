@@ -33,7 +33,7 @@ pub struct NodeBackupTargets {
 }
 
 /// Only administrators use targets, so they may read all of an error.
-fn told(error: Error) -> PortError {
+fn reported(error: Error) -> PortError {
     match error.kind() {
         ErrorKind::Host => PortError::Unavailable(chain(&error)),
         kind => of_kind(kind, chain(&error)),
@@ -54,8 +54,8 @@ async fn find(
     let (series, guid) = id.split_once('.').ok_or_else(missing)?;
     let (series, guid): (VolumeId, Guid) =
         (series.parse().map_err(|_| missing())?, guid.parse().map_err(|_| missing())?);
-    let backup_target = backup_targets.open(backup_target).await.map_err(told)?;
-    let saved = backup_target.saved(series).await.map_err(told)?.into_iter().find(|saved| saved.guid == guid);
+    let backup_target = backup_targets.open(backup_target).await.map_err(reported)?;
+    let saved = backup_target.saved(series).await.map_err(reported)?.into_iter().find(|saved| saved.guid == guid);
     Ok((backup_target, series, saved.ok_or_else(missing)?))
 }
 
@@ -94,14 +94,14 @@ async fn look(backup_target: &Repository, series: VolumeId) -> Result<Option<Sto
 #[async_trait]
 impl Port for NodeBackupTargets {
     async fn begin(&self, backup_target: &model::BackupTarget) -> Result<(), PortError> {
-        self.backup_targets.begin(backup_target).await.map(drop).map_err(told)
+        self.backup_targets.begin(backup_target).await.map(drop).map_err(reported)
     }
 
     async fn list(&self, backup_target: &BackupTargetName) -> Result<Vec<StoredSeries>, PortError> {
-        let backup_target = self.backup_targets.open(backup_target).await.map_err(told)?;
-        let all = backup_target.series().await.map_err(told)?;
+        let backup_target = self.backup_targets.open(backup_target).await.map_err(reported)?;
+        let all = backup_target.series().await.map_err(reported)?;
         let found = stream::iter(all).map(|series| look(&backup_target, series)).buffered(AT_ONCE);
-        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(told)?;
+        let found: Vec<Option<StoredSeries>> = found.try_collect().await.map_err(reported)?;
         Ok(found.into_iter().flatten().collect())
     }
 
@@ -112,7 +112,7 @@ impl Port for NodeBackupTargets {
         check: bool,
     ) -> Result<Box<dyn BackupFile>, PortError> {
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-        let index = index(&backup_target, series, &saved).await.map_err(told)?;
+        let index = index(&backup_target, series, &saved).await.map_err(reported)?;
         let (pools, incoming_volumes) = (Arc::clone(&self.pools), Arc::clone(&self.incoming_volumes));
         Ok(Box::new(Opened {
             index,
@@ -123,7 +123,7 @@ impl Port for NodeBackupTargets {
 
     async fn remove(&self, backup_target: &BackupTargetName, id: &str) -> Result<(), PortError> {
         let (backup_target, series, saved) = find(&self.backup_targets, backup_target, id).await?;
-        backup_target.remove(series, saved.guid).await.map_err(told)
+        backup_target.remove(series, saved.guid).await.map_err(reported)
     }
 }
 

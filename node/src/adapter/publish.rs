@@ -14,7 +14,7 @@ use basalt_storage::{Point, Progress, TreeView};
 use super::images::NodeImages;
 
 /// Time between two progress reports.
-const TELL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 impl NodeImages {
     /// Creates the image. Fails if the instance was started in the meantime: its files would not be from a single point
@@ -71,7 +71,7 @@ impl NodeImages {
             // `packed` is polled again after each report, so packing continues where it was.
             tokio::select! {
                 done = &mut packed => return done.map_err(error),
-                () = tokio::time::sleep(TELL) => say(progress.get().0),
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => say(progress.get().0),
             }
         }
     }

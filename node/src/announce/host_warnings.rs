@@ -55,7 +55,7 @@ pub struct HostWarnings {
     pub cluster: Arc<dyn Cluster>,
     pub me: NodeId,
     /// What the host cannot do, each with the remedy.
-    pub lacks: Vec<String>,
+    pub missing_facilities: Vec<String>,
     /// Whether its kernel discards soft limits on memory.
     pub discards_soft_limits: bool,
     pub networks: Arc<Networks>,
@@ -79,7 +79,7 @@ impl HostWarnings {
                 }
                 next = now + (now.elapsed() * SHARE).clamp(POLL, LONGEST);
             }
-            self.tell(looks.confirmed.as_ref()).await;
+            self.notify(looks.confirmed.as_ref()).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(PERIOD) => {}
@@ -89,7 +89,7 @@ impl HostWarnings {
 
     /// Records what has changed. While it is unknown which networks are blocked, the warnings about that stay. So do
     /// those about a pool that was not looked at.
-    async fn tell(&self, blocked: Option<&Blocked>) {
+    async fn notify(&self, blocked: Option<&Blocked>) {
         let view = self.cluster.view();
         if view.feature_level < LEVEL || !view.members.contains_key(&self.me) {
             return;
@@ -114,7 +114,7 @@ impl HostWarnings {
             | Kind::FailoverMemory
             | Kind::LostDisk => false,
         };
-        let own = |cause: &Cause| cause.told_by_member() && cause.node == Some(self.me) && known(cause);
+        let own = |cause: &Cause| cause.reported_by_member() && cause.node == Some(self.me) && known(cause);
         let causes = self.causes(&view, blocked, &pools);
         let fresh = || WarningId(uuid::Uuid::new_v4());
         for command in warning::updates(&view, &causes, own, self.clock.now(), fresh) {
@@ -133,15 +133,15 @@ impl HostWarnings {
     ) -> BTreeMap<Cause, String> {
         let cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.me) };
         let mut causes = BTreeMap::new();
-        if let Some(member) = view.members.get(&self.me).filter(|_| !self.lacks.is_empty()) {
+        if let Some(member) = view.members.get(&self.me).filter(|_| !self.missing_facilities.is_empty()) {
             let entity = format!("/1.0/cluster/members/{}", member.name);
-            causes.insert(cause(Kind::HostLacks, entity), self.lacks.join("; "));
+            causes.insert(cause(Kind::HostLacks, entity), self.missing_facilities.join("; "));
         }
         if self.discards_soft_limits {
             for instance in view.assigned_to(self.me) {
                 let Some(why) = soft_limits::warning(view, instance) else { continue };
-                let lack = cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
-                causes.insert(Cause { project: Some(instance.project.clone()), ..lack }, why);
+                let shortfall = cause(Kind::HostLacks, format!("/1.0/instances/{}", instance.name));
+                causes.insert(Cause { project: Some(instance.project.clone()), ..shortfall }, why);
             }
         }
         // A leader of an older release would resolve these at once.
@@ -154,8 +154,8 @@ impl HostWarnings {
         if view.feature_level >= LEVEL_9 {
             for (name, health) in pools {
                 let Some(pool) = view.pools.get(name) else { continue };
-                let told = told(health, grow::command(view, pool, self.me)).into_iter();
-                causes.extend(told.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
+                let reported = reported(health, grow::command(view, pool, self.me)).into_iter();
+                causes.extend(reported.filter_map(|(kind, why)| Some((cause(kind, entity_of(name)), why?))));
             }
         }
         for (id, why) in self.copies.borrow().iter().flatten() {
@@ -172,7 +172,7 @@ fn entity_of(pool: &PoolName) -> String {
 }
 
 /// Says what is wrong with a pool. `grow` is the command that enlarges it, if there is one.
-fn told(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
+fn reported(health: &Health, grow: Option<String>) -> [(Kind, Option<String>); 3] {
     let filling = health.filling.clone().map(|why| match grow {
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
@@ -212,11 +212,11 @@ mod tests {
         let host = Host::new(Arc::new(ScriptedRunner::new()), std::env::temp_dir());
         let networks = Arc::new(Networks::new(Arc::new(host)));
         let (sender, pools) = watch::channel(BTreeMap::new());
-        let (me, lacks, clock, copies) = (NodeId(1), Vec::new(), Clock::default(), watch::channel(None).1);
+        let (me, missing_facilities, clock, copies) = (NodeId(1), Vec::new(), Clock::default(), watch::channel(None).1);
         let warnings = HostWarnings {
             cluster: cluster.clone(),
             me,
-            lacks,
+            missing_facilities,
             discards_soft_limits: false,
             networks,
             pools,
@@ -237,16 +237,16 @@ mod tests {
             ),
         ] {
             sender.send_replace(pools.into_iter().map(|(name, health)| (name.clone(), health.clone())).collect());
-            warnings.tell(None).await;
-            let told: Vec<String> = open(&cluster).into_keys().collect();
-            assert_eq!(told, expected.into_iter().map(entity).collect::<Vec<_>>());
+            warnings.notify(None).await;
+            let reported: Vec<String> = open(&cluster).into_keys().collect();
+            assert_eq!(reported, expected.into_iter().map(entity).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn who_is_told_that_a_pool_is_full_learns_how_it_grows() {
+    fn who_sees_that_a_pool_is_full_learns_how_it_grows() {
         let health = Health { filling: Some("Less than 5% is free".into()), ..Health::default() };
-        let filling = |grow: Option<&str>| told(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
+        let filling = |grow: Option<&str>| reported(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
         assert_eq!(filling(None), "Less than 5% is free");
         assert!(filling(Some("basalt storage set p size=SIZE")).ends_with("with `basalt storage set p size=SIZE`"));
     }
@@ -256,29 +256,29 @@ mod tests {
         let cluster = LocalCluster::begun(testing::init());
         let host = Host::new(Arc::new(ScriptedRunner::new()), std::env::temp_dir());
         let networks = Arc::new(Networks::new(Arc::new(host)));
-        let lacks = vec!["no lxcfs".to_owned()];
+        let missing_facilities = vec!["no lxcfs".to_owned()];
         let (pools, copies, clock) = (watch::channel(BTreeMap::new()).1, watch::channel(None).1, Clock::default());
         let me = NodeId(1);
         let warnings = HostWarnings {
             cluster: cluster.clone(),
             me,
-            lacks,
+            missing_facilities,
             discards_soft_limits: false,
             networks,
             pools,
             copies,
             clock,
         };
-        let told = || open(&cluster);
-        let lacking = ("/1.0/cluster/members/node1".to_owned(), "no lxcfs".to_owned());
+        let reported = || open(&cluster);
+        let missing = ("/1.0/cluster/members/node1".to_owned(), "no lxcfs".to_owned());
         let blocked = ("/1.0/networks/lab".to_owned(), "a table drops DHCP requests".to_owned());
-        warnings.tell(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;
-        assert_eq!(told(), BTreeMap::from([lacking.clone(), blocked.clone()]));
+        warnings.notify(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;
+        assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked.clone()]));
         // The agent has just started again: the user may have acknowledged the warning.
-        warnings.tell(None).await;
-        assert_eq!(told(), BTreeMap::from([lacking.clone(), blocked]));
-        warnings.tell(Some(&Blocked::new())).await;
-        assert_eq!(told(), BTreeMap::from([lacking]));
+        warnings.notify(None).await;
+        assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked]));
+        warnings.notify(Some(&Blocked::new())).await;
+        assert_eq!(reported(), BTreeMap::from([missing]));
     }
 
     #[test]

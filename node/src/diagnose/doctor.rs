@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use basalt_model::StateView;
 use basalt_model::network::Network;
-use basalt_ovn::doctor::{self, Component, Finding, Host, HostPort, Progress, Severity, Wanted};
+use basalt_ovn::doctor::{self, Component, ExpectedNetwork, Finding, Host, HostPort, Progress, Severity};
 use basalt_ovn::northbound::Northbound;
 use basalt_ovn::ovsdb::op::{Mutation, Mutator, OpResult, Operation};
 use basalt_ovn::ovsdb::value::Datum;
@@ -32,7 +32,7 @@ impl Diagnostics {
     pub(super) async fn examine(&self, network: &Network, hosts: &BTreeMap<String, wire::Host>) -> Vec<wire::Finding> {
         let view = self.cluster.view();
         let wanted = doctor::wanted(&view, network);
-        let mut found = wanted.lacks.clone();
+        let mut found = wanted.unmet.clone();
         let asked = match self.northbound(&wanted, &mut found).await {
             Ok(asked) => Some(asked),
             Err(why) => {
@@ -47,11 +47,11 @@ impl Diagnostics {
         found.extend(doctor::hosts(&wanted, &hosts));
         found.sort();
         found.dedup();
-        found.into_iter().map(told).collect()
+        found.into_iter().map(reported).collect()
     }
 
     /// Compares the northbound rows, then requests a new translation and returns its number.
-    async fn northbound(&self, wanted: &Wanted, found: &mut Vec<Finding>) -> Result<i64, String> {
+    async fn northbound(&self, wanted: &ExpectedNetwork, found: &mut Vec<Finding>) -> Result<i64, String> {
         let northbound = self.links.northbound(&self.cluster.view())?;
         let until = Instant::now() + SETTLE;
         if timeout(LOAD, loaded(&*northbound)).await.is_err() {
@@ -71,7 +71,7 @@ impl Diagnostics {
     async fn southbound_of(
         &self,
         view: &StateView,
-        wanted: &Wanted,
+        wanted: &ExpectedNetwork,
         asked: Option<i64>,
         hosts: &BTreeMap<String, wire::Host>,
     ) -> Vec<Finding> {
@@ -83,8 +83,10 @@ impl Diagnostics {
                 "is its server running, and is ovn-remote of the switches correct?",
             )]
         };
-        let told = hosts.values().map(|host| host.southbound.clone()).find(|remotes| !remotes.is_empty());
-        let Some(remotes) = self.remotes().await.or(told) else { return away("no member knows its address".into()) };
+        let reported = hosts.values().map(|host| host.southbound.clone()).find(|remotes| !remotes.is_empty());
+        let Some(remotes) = self.remotes().await.or(reported) else {
+            return away("no member knows its address".into());
+        };
         let southbound = match self.links.southbound(view, &remotes) {
             Ok(southbound) => southbound,
             Err(error) => return away(chain(&error)),
@@ -122,7 +124,7 @@ impl Diagnostics {
         wire::Host {
             chassis: facts.system_id.unwrap_or_default(),
             southbound: self.options.southbound.clone().or(facts.remote).unwrap_or_default(),
-            room: overlay.room().await.unwrap_or_default(),
+            room: overlay.max_mtu().await.unwrap_or_default(),
             ports: ports.into_iter().map(port).collect(),
             lacking: String::new(),
         }
@@ -168,13 +170,13 @@ fn heard(host: &wire::Host) -> Host {
     };
     Host {
         chassis: Some(host.chassis.clone()).filter(|name| !name.is_empty()),
-        room: Some(host.room).filter(|room| *room > 0),
+        max_mtu: Some(host.room).filter(|mtu| *mtu > 0),
         ports: host.ports.iter().map(port).collect(),
         lacking: host.lacking.clone(),
     }
 }
 
-fn told(finding: Finding) -> wire::Finding {
+fn reported(finding: Finding) -> wire::Finding {
     let severity = match finding.severity {
         Severity::Error => "error",
         Severity::Note => "note",

@@ -38,7 +38,7 @@ impl Diagnostics {
             Ok(packet) => packet,
             Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
             Err(trace::PacketError::NoNeighbour(by)) => {
-                return Ok(told(PacketPath { steps: Vec::new(), end: End::Dropped { by } }, &names, String::new()));
+                return Ok(reported(PacketPath { steps: Vec::new(), end: End::Dropped { by } }, &names, String::new()));
             }
         };
         let southbound = self.links.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(chain(&e)))?;
@@ -65,7 +65,7 @@ impl Diagnostics {
             names.ports.insert(format!("{prefix}-ls-ext-lsp-provider"), format!("{uplink}, through {member}"));
         }
         let way = sober(trace::read(&raw, &names), &bindings, &packet.port, &prefix, &names);
-        Ok(told(way, &names, raw))
+        Ok(reported(way, &names, raw))
     }
 
     /// Writes the credentials for `ssl:` remotes to files, and returns the arguments that name them.
@@ -123,7 +123,7 @@ fn sober(way: PacketPath, bindings: &Bindings, from: &str, prefix: &str, names: 
     }
 }
 
-fn told(way: PacketPath, names: &Names, raw: String) -> wire::Trace {
+fn reported(way: PacketPath, names: &Names, raw: String) -> wire::Trace {
     let (outcome, end) = match way.end {
         End::Delivered { port } => ("delivered", format!("delivered to {}", names.port(&port))),
         End::Left { port } => ("left", format!("leaves by {}", names.port(&port))),

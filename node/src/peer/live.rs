@@ -31,20 +31,20 @@ pub fn routes(samples: Arc<Samples>) -> Router {
 }
 
 /// A member's last answer, with the time it arrived.
-type Told = (Instant, BTreeMap<InstanceId, LiveState>);
+type Reported = (Instant, BTreeMap<InstanceId, LiveState>);
 
 /// Last answers of the other members.
 #[derive(Debug)]
 pub struct PeerLiveStates {
     cluster: Arc<dyn Cluster>,
     peers: Arc<PeerClient>,
-    told: Mutex<BTreeMap<NodeId, Told>>,
+    reported: Mutex<BTreeMap<NodeId, Reported>>,
 }
 
 impl PeerLiveStates {
     /// Creates an empty cache.
     pub fn new(cluster: Arc<dyn Cluster>, peers: Arc<PeerClient>) -> Self {
-        PeerLiveStates { cluster, peers, told: Mutex::default() }
+        PeerLiveStates { cluster, peers, reported: Mutex::default() }
     }
 
     /// Returns live states of all other members' guests. Members are queried in parallel, and only if their last answer
@@ -53,22 +53,22 @@ impl PeerLiveStates {
         let view = self.cluster.view();
         let me = self.cluster.standing().me;
         let ask = |node: &NodeId| {
-            let told = self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            told.get(node).is_none_or(|(at, _)| at.elapsed() > FRESH)
+            let reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            reported.get(node).is_none_or(|(at, _)| at.elapsed() > FRESH)
         };
         let members: Vec<NodeId> = view.members.keys().copied().filter(|node| *node != me).collect();
         join_all(members.iter().filter(|node| ask(node) && view.online(**node)).map(|node| self.ask(*node))).await;
-        let mut told = self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        told.retain(|node, _| members.contains(node));
-        of_owners(&view, &told)
+        let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        reported.retain(|node, _| members.contains(node));
+        of_owners(&view, &reported)
     }
 
     async fn ask(&self, node: NodeId) {
         match self.peers.get_json::<States>(node, super::LIVE, DEADLINE).await {
             Ok(states) => {
                 let states = states.into_iter().collect();
-                let mut told = self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-                told.insert(node, (Instant::now(), states));
+                let mut reported = self.reported.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                reported.insert(node, (Instant::now(), states));
             }
             Err(error) => tracing::debug!(%node, %error, "cannot refresh the live states; using the last known ones"),
         }
@@ -76,10 +76,10 @@ impl PeerLiveStates {
 }
 
 /// Omits members' reports on guests that now have another owner: a lost member cannot retract them.
-fn of_owners(state: &ClusterState, told: &BTreeMap<NodeId, Told>) -> BTreeMap<InstanceId, LiveState> {
+fn of_owners(state: &ClusterState, reported: &BTreeMap<NodeId, Reported>) -> BTreeMap<InstanceId, LiveState> {
     let owner = |id: &InstanceId| Some(state.instances.get(id)?.placement.owner()?.0);
     let mut all = BTreeMap::new();
-    for (node, (_, states)) in told {
+    for (node, (_, states)) in reported {
         let own = states.iter().filter(|(id, _)| owner(id) == Some(*node));
         all.extend(own.map(|(id, live)| (*id, live.clone())));
     }
@@ -94,16 +94,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_is_shown_as_its_present_owner_tells() {
+    fn a_guest_is_shown_as_its_present_owner_reports() {
         let mut web = testing::instance("web");
         web.placement = Placement::On { node: NodeId(1), epoch: Epoch(2) };
-        let told = [(NodeId(1), 11), (NodeId(2), 22)].map(|(node, pid)| {
+        let reported = [(NodeId(1), 11), (NodeId(2), 22)].map(|(node, pid)| {
             let live = LiveState { pid, ..LiveState::default() };
             (node, (Instant::now(), BTreeMap::from([(web.id, live)])))
         });
         let mut state = ClusterState::default();
         state.instances.insert(web.id, web.clone());
-        let shown = of_owners(&state, &BTreeMap::from(told));
+        let shown = of_owners(&state, &BTreeMap::from(reported));
         assert_eq!(shown.get(&web.id).map(|live| live.pid), Some(11));
     }
 }

@@ -21,17 +21,17 @@ use super::client::PeerClient;
 const DEADLINE: Duration = Duration::from_millis(500);
 
 /// Instances, each with the age of its copy in seconds, as sent between members.
-type Told = Vec<(InstanceId, u64)>;
+type Reported = Vec<(InstanceId, u64)>;
 
 /// Serves the ages of this member's copies.
 pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Router {
-    async fn all(State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>) -> Json<Told> {
-        Json(told(&cluster.view(), &pools, &clock))
+    async fn all(State((cluster, pools, clock)): State<(Arc<dyn Cluster>, Arc<Pools>, Clock)>) -> Json<Reported> {
+        Json(reported(&cluster.view(), &pools, &clock))
     }
     Router::new().route(super::STANDBYS, get(all)).with_state((cluster, pools, clock))
 }
 
-fn told(view: &ClusterState, pools: &Pools, clock: &Clock) -> Told {
+fn reported(view: &ClusterState, pools: &Pools, clock: &Clock) -> Reported {
     pools.copies.ages(view, Moment::now(clock)).into_iter().map(|(id, age)| (id, age.as_secs())).collect()
 }
 
@@ -64,11 +64,11 @@ impl PeerStandbys {
         let keepers: BTreeSet<NodeId> = view.standbys.values().flatten().copied().collect();
         let others = keepers.into_iter().filter(|node| *node != me && view.online(*node));
         let asked = others
-            .map(|node| async move { (node, self.peers.get_json::<Told>(node, super::STANDBYS, DEADLINE).await) });
-        let told = join_all(asked).await.into_iter().filter_map(|(node, told)| Some((node, told.ok()?)));
+            .map(|node| async move { (node, self.peers.get_json::<Reported>(node, super::STANDBYS, DEADLINE).await) });
+        let reported = join_all(asked).await.into_iter().filter_map(|(node, reported)| Some((node, reported.ok()?)));
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (node, told) in told.chain([(me, self::told(&view, &self.pools, &self.clock))]) {
-            for (id, age) in told {
+        for (node, reported) in reported.chain([(me, self::reported(&view, &self.pools, &self.clock))]) {
+            for (id, age) in reported {
                 copies.entry(id).or_default().push((node, age));
             }
         }

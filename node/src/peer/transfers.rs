@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_millis(500);
 const ROUNDS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Volumes, each with bytes done, bytes in total, and milliseconds since the start, as sent between members.
-type Told = Vec<(VolumeId, (u64, u64, u64))>;
+type Reported = Vec<(VolumeId, (u64, u64, u64))>;
 
 /// Volumes, each with the number of rounds in which it was copied, and the milliseconds that the last one took.
 type Counted = Vec<(VolumeId, (u64, u64))>;
@@ -31,13 +31,13 @@ fn milliseconds(time: Duration) -> u64 {
 
 /// Serves the transfers to this member.
 pub fn routes(pools: Arc<Pools>) -> Router {
-    async fn all(State(pools): State<Arc<Pools>>) -> Json<Told> {
-        let told = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.took));
-        Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, told(transfer))).collect())
+    async fn all(State(pools): State<Arc<Pools>>) -> Json<Reported> {
+        let reported = |transfer: Transfer| (transfer.done, transfer.total, milliseconds(transfer.took));
+        Json(pools.transfers.all().into_iter().map(|(volume, transfer)| (volume, reported(transfer))).collect())
     }
     async fn rounds(State(pools): State<Arc<Pools>>) -> Json<Counted> {
-        let told = |rounds: Rounds| (rounds.count, milliseconds(rounds.last));
-        Json(pools.transfers.rounds().into_iter().map(|(volume, rounds)| (volume, told(rounds))).collect())
+        let reported = |rounds: Rounds| (rounds.count, milliseconds(rounds.last));
+        Json(pools.transfers.rounds().into_iter().map(|(volume, rounds)| (volume, reported(rounds))).collect())
     }
     Router::new().route(super::TRANSFERS, get(all)).route(super::ROUNDS, get(rounds)).with_state(pools)
 }
@@ -45,8 +45,8 @@ pub fn routes(pools: Arc<Pools>) -> Router {
 /// Asks a member for the rounds in which it copies a volume, or has just copied it. `None` if it does not answer, as a member of
 /// an earlier release.
 pub(super) async fn rounds(peers: &PeerClient, node: NodeId, volume: VolumeId) -> Option<Rounds> {
-    let told = peers.get_json::<Counted>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
-    let counted = told.into_iter().find(|(told, _)| *told == volume);
+    let reported = peers.get_json::<Counted>(node, super::ROUNDS, ROUNDS_DEADLINE).await.ok()?;
+    let counted = reported.into_iter().find(|(reported, _)| *reported == volume);
     let (count, last) = counted.map(|(_, counted)| counted).unwrap_or_default();
     Some(Rounds { count, last: Duration::from_millis(last) })
 }
@@ -66,8 +66,8 @@ impl Transfers for PeerTransfers {
             return self.pools.transfers.all().remove(&volume);
         }
         // A member of an earlier release does not report this.
-        let told = self.peers.get_json::<Told>(node, super::TRANSFERS, DEADLINE).await.ok()?;
-        let (_, (done, total, took)) = told.into_iter().find(|(told, _)| *told == volume)?;
+        let reported = self.peers.get_json::<Reported>(node, super::TRANSFERS, DEADLINE).await.ok()?;
+        let (_, (done, total, took)) = reported.into_iter().find(|(reported, _)| *reported == volume)?;
         Some(Transfer { done, total, took: Duration::from_millis(took) })
     }
 

@@ -50,7 +50,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Reads what was written before a restart. Without that, all records are written anew.
+    /// Reads what was written before a restart. Without that, all records are written again.
     pub fn new(me: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
         let state_dir = pools.host().state_dir.clone();
         let stored = std::fs::read(state_dir.join(FILE)).unwrap_or_default();

@@ -21,7 +21,7 @@ use basalt_model::{ClusterState, Command, Generation, InstanceId, NodeId, PoolNa
 use basalt_types::recover as wire;
 
 use super::record::{Record, Subject};
-use super::search::{Find, Finds, Told};
+use super::search::{Find, Finds, Reported};
 
 /// The steps, in order, and the messages for the operator.
 #[derive(Debug, Default)]
@@ -120,13 +120,13 @@ impl Planner {
         let found = finds.iter().flat_map(|(node, finds)| finds.volumes.iter().map(move |find| (*node, find)));
         // A member may have looked before it saw that another one has it.
         for (node, find) in found.filter(|(_, find)| !self.state.may_remove(find.id, find.epoch)) {
-            let why = match &find.told {
+            let why = match &find.reported {
                 _ if self.is_known(find.id) => "the cluster continues with an older copy",
-                Told::Record(record) => {
+                Reported::Record(record) => {
                     all.entry(find.id).or_default().push(Chosen { node, find, record });
                     continue;
                 }
-                Told::Nothing { why } => why.as_str(),
+                Reported::Nothing { why } => why.as_str(),
             };
             let place = self.place(node, &find.pool);
             self.plan.notes.push(format!("volume {} {place} stays as it is: {why}", find.id));

@@ -44,12 +44,13 @@ pub struct Find {
     pub snapshots: Vec<SnapshotId>,
     /// How often its guest was started, if that runs: guests outlive their cluster, too.
     pub running: Option<u64>,
-    pub told: Told,
+    #[serde(rename = "told")]
+    pub reported: Reported,
 }
 
 /// What a volume says of itself.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Told {
+pub enum Reported {
     Record(Box<Record>),
     Nothing { why: String },
 }
@@ -136,16 +137,16 @@ impl Search {
 
     async fn look(&self, pool: &PoolName, store: &Store, volume: &FoundVolume) -> Find {
         let id = volume.id;
-        let told = match read(store, id).await {
-            Ok(Some(record)) => Told::Record(Box::new(record)),
-            Ok(None) => Told::Nothing { why: "it has no record".into() },
-            Err(why) => Told::Nothing { why: why.to_string() },
+        let reported = match read(store, id).await {
+            Ok(Some(record)) => Reported::Record(Box::new(record)),
+            Ok(None) => Reported::Nothing { why: "it has no record".into() },
+            Err(why) => Reported::Nothing { why: why.to_string() },
         };
         let snapshots = store.snapshots.list(id).await.unwrap_or_else(|error| {
             tracing::warn!(volume = %id, %pool, %error, "its snapshots cannot be listed");
             Vec::new()
         });
-        Find { pool: pool.clone(), id, epoch: volume.epoch, snapshots, running: self.running(id).await, told }
+        Find { pool: pool.clone(), id, epoch: volume.epoch, snapshots, running: self.running(id).await, reported }
     }
 
     async fn running(&self, id: VolumeId) -> Option<u64> {

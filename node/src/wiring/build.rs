@@ -75,7 +75,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
 
     let peers = Arc::new(PeerClient::new(cluster.clone(), supervisor.clone()));
     let (networks, overlay, diagnostics) = networking(config, &cluster, engine.host_network, runner.clone())?;
-    let (links, lacks) = (diagnostics.links.clone(), facts.lacks.clone());
+    let (links, missing_facilities) = (diagnostics.links.clone(), facts.missing_facilities.clone());
     let image_cache = image_cache(config, &peers);
     let volume_sender = volume_sender(&cluster, &pools, &engine.drivers, &supervisor);
     let incoming_volumes = Arc::new(IncomingVolumes::new(cluster.clone()));
@@ -134,7 +134,7 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
         host_info: abilities.host_info.clone(),
         registry,
         abilities,
-        lacks,
+        missing_facilities,
         links,
         recovery,
         backup_targets,

@@ -96,8 +96,8 @@ pub(super) async fn abilities(
     let mut probes = BTreeMap::new();
     for driver in engine.drivers.all() {
         let probe = driver.probe().await;
-        for lack in &probe.missing {
-            tracing::warn!("{lack}");
+        for shortfall in &probe.missing {
+            tracing::warn!("{shortfall}");
         }
         probes.insert(driver.engine(), probe);
     }
@@ -136,7 +136,7 @@ fn host_facts(abilities: &Abilities, probes: BTreeMap<instance::Engine, Probe>) 
     for (engine, probe) in probes {
         facts.drivers.extend(probe.version.map(|version| (engine.as_str().to_owned(), version)));
         facts.features.extend(probe.features);
-        facts.lacks.extend(probe.missing);
+        facts.missing_facilities.extend(probe.missing);
     }
     facts
 }

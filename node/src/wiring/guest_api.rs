@@ -30,8 +30,8 @@ pub(super) fn answer(api: &Arc<Api>, services: &Services) {
             }
         });
     }
-    let telling = tell_vms(Arc::clone(&services.cluster), services.drivers.clone(), spawner.clone());
-    spawner.spawn("events for virtual machines", telling);
+    let reporter = notify_vms(Arc::clone(&services.cluster), services.drivers.clone(), spawner.clone());
+    spawner.spawn("events for virtual machines", reporter);
 }
 
 async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream, place }: Call) {
@@ -44,7 +44,7 @@ async fn serve(api: Arc<Api>, driver: Arc<dyn InstanceDriver>, Call { id, stream
 }
 
 /// Notifies this member's VMs when their keys or devices change: only their agents know the listeners.
-async fn tell_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner) {
+async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner) {
     let mut view = cluster.view();
     let mut seen = BTreeMap::<InstanceId, guest::Seen>::new();
     loop {
@@ -56,7 +56,7 @@ async fn tell_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner)
             if !events.is_empty()
                 && let Some(driver) = view.instances.get(id).and_then(|vm| drivers.of(vm))
             {
-                spawner.spawn("events for a virtual machine", tell(Arc::clone(driver), *id, events));
+                spawner.spawn("events for a virtual machine", notify(Arc::clone(driver), *id, events));
             }
         }
         seen = next;
@@ -65,10 +65,10 @@ async fn tell_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, spawner: Spawner)
     }
 }
 
-async fn tell(driver: Arc<dyn InstanceDriver>, id: InstanceId, events: Vec<Value>) {
+async fn notify(driver: Arc<dyn InstanceDriver>, id: InstanceId, events: Vec<Value>) {
     let Some(guests) = driver.guest_calls() else { return };
     for event in events {
-        if let Err(error) = guests.tell(id, event).await {
+        if let Err(error) = guests.notify(id, event).await {
             tracing::debug!(instance = %id, %error, "cannot deliver events to the guest");
             return;
         }

@@ -81,7 +81,7 @@ pub(super) struct Services {
     pub(super) registry: prometheus::Registry,
     pub(super) abilities: Abilities,
     /// Capabilities that the host is missing, each with its remedy.
-    pub(super) lacks: Vec<String>,
+    pub(super) missing_facilities: Vec<String>,
     pub(super) links: Arc<OvnConnections>,
     pub(super) recovery: Arc<Recovery>,
     pub(super) backup_targets: Arc<BackupTargets>,
@@ -196,7 +196,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
 fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetrics) {
     start_controllers(&services, metrics);
     let Services { cluster, supervisor, heartbeats, leases, peers, pools, space, clock, .. } = services;
-    let Services { abilities, image_cache, lacks, overlay, links, telemetry, .. } = services;
+    let Services { abilities, image_cache, missing_facilities, overlay, links, telemetry, .. } = services;
     let shutdown = supervisor.shutdown().clone();
     let chassis = overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.chassis());
     let discards_soft_limits = abilities.discards_soft_limits;
@@ -205,7 +205,7 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     let warnings = HostWarnings {
         cluster: cluster.clone(),
         me,
-        lacks,
+        missing_facilities,
         discards_soft_limits,
         networks: telemetry.networks.clone(),
         pools: pools.health(),
@@ -221,8 +221,8 @@ fn start(services: Services, me: NodeId, agent: Arc<Agent>, metrics: LeaderMetri
     supervisor.spawn("records of volumes", OnExit::Fatal, records.run(shutdown.clone()));
     supervisor.spawn("agent", OnExit::Fatal, agent.clone().run());
     supervisor.spawn("sampler", OnExit::Fatal, basalt_agent::instance::sample::run(agent));
-    let telling = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
-    supervisor.spawn("network zones", OnExit::Log, telling);
+    let reporter = basalt_agent::network::zones::run(me, cluster.clone(), telemetry, shutdown.clone());
+    supervisor.spawn("network zones", OnExit::Log, reporter);
     let copying = basalt_agent::image::replicas::run(me, cluster.clone(), image_cache, shutdown.clone());
     supervisor.spawn("image copies", OnExit::Fatal, copying);
     supervisor.spawn("links to OVN", OnExit::Fatal, links.run(shutdown.clone()));

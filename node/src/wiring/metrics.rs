@@ -119,7 +119,7 @@ mod tests {
     #[tokio::test]
     async fn the_listener_follows_the_key() {
         let cluster = LocalCluster::begun(testing::init());
-        let tell = |port: u16| {
+        let notify = |port: u16| {
             let member = testing::member(NodeId(1), "node1");
             let address = if port == 0 { String::new() } else { format!("127.0.0.1:{port}") };
             let command = MemberCommand::Update {
@@ -141,12 +141,12 @@ mod tests {
             limits: Limits { drain: Duration::ZERO, ..Limits::default() },
         };
         let serving = basalt_runtime::spawn("metrics", serve(cluster.clone(), service, shutdown.clone()));
-        tell(first);
+        notify(first);
         becomes(first, true).await;
-        tell(second);
+        notify(second);
         becomes(second, true).await;
         becomes(first, false).await;
-        tell(0);
+        notify(0);
         becomes(second, false).await;
         shutdown.cancel();
         serving.join().await.unwrap();

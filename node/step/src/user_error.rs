@@ -146,8 +146,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_told_no_paths_of_the_host() {
-        for (text, told) in [
+    fn users_are_shown_no_paths_of_the_host() {
+        for (text, reported) in [
             (
                 "lxc-start c1 20240611093012.417 ERROR    conf - ../src/lxc/conf.c:mount_entry:2446 - Permission denied - \
                  Failed to mount \"/var/lib/basalt/x y/rootfs\" on \"/usr/lib/x86_64-linux-gnu/lxc/rootfs/\"",
@@ -167,7 +167,7 @@ mod tests {
             ("cannot connect to unix:/run/basalt/x.sock", "cannot connect to unix:x.sock"),
             ("/srv/basalt/pool/1: prepare disk: Input/output error", "1: prepare disk: Input/output error"),
         ] {
-            assert_eq!(plain(text, &[]), told);
+            assert_eq!(plain(text, &[]), reported);
         }
     }
 

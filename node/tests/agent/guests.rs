@@ -120,7 +120,7 @@ async fn a_value_that_cannot_be_applied_harms_no_running_guest() {
 }
 
 #[tokio::test]
-async fn the_agent_tells_when_its_guests_follow_a_changed_profile() {
+async fn the_agent_reports_when_its_guests_follow_a_changed_profile() {
     let mut node = Node::begin().await;
     let [quick, broken, deaf] = ["quick", "broken", "deaf"].map(|name| node.create(name));
     for id in [quick, broken, deaf] {
@@ -229,7 +229,7 @@ async fn a_restart_without_what_its_devices_need_harms_no_running_guest() {
     let disk = testing::map(&[("type", "disk"), ("source", source), ("path", "/data")]);
     let nic = testing::map(&[("type", "nic"), ("nictype", "bridged"), ("parent", "no-such-bridge")]);
     let lacks = ["device own: source: ", "device own: member node1 has no bridge no-such-bridge"];
-    for (name, device, lack) in [("c1", disk, lacks[0]), ("c2", nic, lacks[1])] {
+    for (name, device, shortfall) in [("c1", disk, lacks[0]), ("c2", nic, lacks[1])] {
         let mut instance = testing::instance(name);
         instance.spec.devices.insert("own".into(), device);
         let id = instance.id;
@@ -240,7 +240,7 @@ async fn a_restart_without_what_its_devices_need_harms_no_running_guest() {
         let stop = StopMode { force: true, timeout_secs: None };
         node.propose(InstanceCommand::SetRun { id, intent: Intent::Running, restart: true, stop, at: Timestamp(2) });
         let (phase, reason) = node.settled(id).await;
-        assert!(phase == Phase::Running && reason.as_ref().is_some_and(|why| why.starts_with(lack)), "{reason:?}");
+        assert!(phase == Phase::Running && reason.as_ref().is_some_and(|why| why.starts_with(shortfall)), "{reason:?}");
         assert_eq!(node.host.calls(id, Op::Stop).unwrap(), 0);
     }
 }
@@ -263,8 +263,8 @@ async fn a_start_without_an_interface_of_the_host_names_it() {
         node.propose(InstanceCommand::Create(Box::new(instance)));
         node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
         node.run(id, Intent::Running);
-        let lack = "device own: member node1 has no interface no-such-link".to_owned();
-        assert_eq!(node.settled(id).await, (Phase::Failed, Some(lack)), "{kind}");
+        let shortfall = "device own: member node1 has no interface no-such-link".to_owned();
+        assert_eq!(node.settled(id).await, (Phase::Failed, Some(shortfall)), "{kind}");
         assert_eq!(node.host.calls(id, Op::Start).unwrap(), 0);
     }
 }

@@ -64,7 +64,7 @@ async fn the_source_keeps_a_volume_until_the_commit() {
 }
 
 #[tokio::test]
-async fn a_volume_that_has_no_room_is_not_copied() {
+async fn a_volume_that_has_no_space_is_not_copied() {
     let node = Node::begin().await;
     let (id, _) = node.user_elsewhere();
     node.send_to(id, ME);

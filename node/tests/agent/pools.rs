@@ -54,7 +54,7 @@ async fn a_pool_that_moved_leaves_nothing_at_its_old_place() {
     assert!(place("new/pool.json").exists() && !place("old/pool.json").exists());
 }
 
-/// A pool that only grows keeps its place, one that is defined anew does not.
+/// A pool that only grows keeps its place, one that is defined again does not.
 #[tokio::test]
 async fn a_replaced_pool_of_another_size_is_made_again() {
     let node = Node::begin().await;

@@ -48,13 +48,13 @@ impl Library for Exporter {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Method {
     Rebuild,
     Refresh,
     Restore,
 }
 
-const WAYS: [Way; 3] = [Way::Rebuild, Way::Refresh, Way::Restore];
+const WAYS: [Method; 3] = [Method::Rebuild, Method::Refresh, Method::Restore];
 
 struct Pair {
     keeper: Node,
@@ -134,22 +134,22 @@ impl Pair {
     }
 
     /// Does everything that the API and the owner do to replace the disk, except for the last report.
-    async fn replace(&self, way: Way) {
+    async fn replace(&self, way: Method) {
         let Instance { id, spec, run, .. } = self.instance();
         let (mut spec, next): (Box<Spec>, _) = (Box::new(spec), Uuid::new_v4().to_string());
         spec.config.insert(GENERATION.into(), next.clone());
         match way {
-            Way::Rebuild => {
+            Method::Rebuild => {
                 let (at, expect) = (Timestamp(1), None);
                 self.keeper.propose(InstanceCommand::Rebuild { id, spec, snapshots_too: false, at, expect });
             }
-            Way::Refresh => {
+            Method::Refresh => {
                 let (request, snapshots, obsolete) = (run.request + 1, Vec::new(), Vec::new());
                 self.keeper.propose(InstanceCommand::Receive { id, request, snapshots, obsolete });
                 let set = [(GENERATION.into(), Some(next))].into();
                 self.keeper.propose(InstanceCommand::SetVolatile { id, epoch: self.epoch(), set });
             }
-            Way::Restore => {
+            Method::Restore => {
                 let snapshot = self.snapshot("restored").await;
                 self.keeper.propose(InstanceCommand::Restore { id, snapshot, spec, stop: StopMode::default() });
             }
@@ -219,7 +219,7 @@ async fn nobody_takes_over_with_the_copy_of_a_replaced_disk() {
 #[tokio::test]
 async fn a_copy_counts_until_a_restore_has_ended() {
     let pair = Pair::begin(Kind::Container).await;
-    pair.replace(Way::Restore).await;
+    pair.replace(Method::Restore).await;
     assert!(pair.has_copy().await);
     pair.take_over().await.unwrap();
     assert_eq!(std::fs::read_to_string(pair.keeper.root(pair.id).join("diary")).unwrap(), "old");
@@ -229,7 +229,7 @@ async fn a_copy_counts_until_a_restore_has_ended() {
 #[tokio::test]
 async fn a_snapshot_of_a_replaced_disk_is_no_copy() {
     let pair = Pair::begin(Kind::VirtualMachine).await;
-    pair.replace(Way::Refresh).await;
+    pair.replace(Method::Refresh).await;
     pair.report();
     // Long enough for a round.
     tokio::time::sleep(Duration::from_millis(2500)).await;

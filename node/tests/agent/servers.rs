@@ -12,7 +12,7 @@ use basalt_model::command::VolumeCommand;
 use basalt_model::volume::{Content, Origin, Stage, Volume, VolumeSnapshot, Work};
 use basalt_model::{Cluster, PoolName, VolumeId, snapshot, testing};
 use basalt_pools::image_cache::ImageCache;
-use basalt_port::migration::{Migrations, Payload, PayloadKind, Way};
+use basalt_port::migration::{Migrations, Payload, PayloadKind, Transport};
 use basalt_remote::NodeRemotes;
 use basalt_runtime::{CommandRunner, HostRunner, Invocation, Task};
 use basalt_storage::Attached;
@@ -50,7 +50,7 @@ impl Node {
 }
 
 /// An operation's websockets, at the address of a server that has nothing else.
-async fn operation() -> (Way, String, Task<()>) {
+async fn operation() -> (Transport, String, Task<()>) {
     let ((control_to, control), (files_to, files)) = (oneshot::channel(), oneshot::channel());
     let waiting = BTreeMap::from([("control".to_owned(), control_to), ("fs".to_owned(), files_to)]);
     let waiting = Arc::new(Mutex::new(waiting));
@@ -62,11 +62,11 @@ async fn operation() -> (Way, String, Task<()>) {
     let address = format!("ws://{}", listener.local_addr().unwrap());
     let router = Router::new().route("/{name}", axum::routing::get(attach));
     let task = basalt_runtime::spawn("test server", async { axum::serve(listener, router).await.unwrap() });
-    (Way::Awaited { control, files }, address, task)
+    (Transport::Awaited { control, files }, address, task)
 }
 
 /// Joins a source and a target. Without `ours`, neither learns that the other one is Basalt.
-async fn joined(ours: bool) -> (Way, Way, Vec<Task<()>>) {
+async fn joined(ours: bool) -> (Transport, Transport, Vec<Task<()>>) {
     let ((source, from, first), (target, to, second)) = (operation().await, operation().await);
     let mut tasks = vec![first, second];
     for name in ["control", "fs"] {
@@ -165,7 +165,7 @@ async fn files_that_the_agent_was_started_with_do_not_matter() {
 }
 
 #[tokio::test]
-async fn files_travel_with_their_snapshots_and_refreshes() {
+async fn files_are_transferred_with_their_snapshots_and_refreshes() {
     basalt_facility::require!(missing());
     for ours in [true, false] {
         let (near, far) = (Node::begin().await, Node::begin().await);
@@ -202,7 +202,7 @@ async fn files_travel_with_their_snapshots_and_refreshes() {
 }
 
 #[tokio::test]
-async fn disks_travel_byte_by_byte() {
+async fn disks_are_transferred_byte_by_byte() {
     basalt_facility::require!(missing());
     for ours in [true, false] {
         let (near, far) = (Node::begin().await, Node::begin().await);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_agent::instance::shutdown::{TELLS, host_is_stopping, keep_on_owner, stop_guests};
+use basalt_agent::instance::shutdown::{REPORT_TASK, host_is_stopping, keep_on_owner, stop_guests};
 use basalt_driver::fake::{FakeDriver, Op};
 use basalt_driver::{Drivers, InstanceDriver, State};
 use basalt_model::command::{FailoverCommand, InstanceCommand};
@@ -57,7 +57,7 @@ async fn what_the_agent_says_last_is_taken_back_too() {
     let mut node = Node::begin().await;
     let web = running(&node, "web", &[], false).await;
     node.kill_agent();
-    let task = node.shutdown.guard(TELLS);
+    let task = node.shutdown.guard(REPORT_TASK);
     let last_word = async {
         let guard = FailoverCommand::Guard { id: web, epoch: Epoch(1), on: true };
         node.cluster.apply(&Command::Failover(guard)).unwrap();

@@ -13,7 +13,7 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::{Connection, FetchOptions, Here, Link, Scratch, Target, Way, fetch};
+use basalt_transfer::{Connection, FetchOptions, Here, Link, Scratch, StreamFormat, Target, fetch};
 
 use crate::agent::bed::Node;
 use crate::agent::custom::soon;
@@ -53,7 +53,8 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
     let selection = Selection { point: Point::Now, snapshots: vec![(old, old)] };
     // It would take an hour.
     let options = FetchOptions { source: id.into(), epoch: Epoch(1), target_epoch: None, selection, rate: Some(1000) };
-    let target = Target { store: &store, place: "pool", to: &to, refresh: false, scratch: &scratch, way: Way::Any };
+    let target =
+        Target { store: &store, place: "pool", to: &to, refresh: false, scratch: &scratch, way: StreamFormat::Any };
     let (link, progress) =
         (Counted { here: Here(node.sender().sessions()), opened: AtomicUsize::new(0) }, Progress::new());
     let changes = async {
@@ -67,7 +68,7 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
         }
         assert_eq!(node.stage(id, new).await, None);
         assert_eq!(node.cluster.view().snapshots.get(&(id, old)).unwrap().stage, Stage::Deleting);
-        assert_eq!(link.opened.load(Ordering::Relaxed), 1, "the transfer goes on");
+        assert_eq!(link.opened.load(Ordering::Relaxed), 1, "the transfer continues");
     };
     tokio::select! {
         fetched = fetch(&link, target, &options, &progress) => panic!("{fetched:?}"),

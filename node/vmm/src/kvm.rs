@@ -105,7 +105,7 @@ impl Vm {
 
     /// Gives the processors, which have not run yet, their model. Returns their state after a reset.
     pub(crate) fn set_model(&self, model: &Model) -> Result<State> {
-        if let Some(why) = model.describe().lacking(&self.model.describe()) {
+        if let Some(why) = model.describe().missing(&self.model.describe()) {
             anyhow::bail!("this host cannot run the guest: {why}");
         }
         let (wanted, here) = (u64::from(model.tsc_khz), u64::from(self.model.tsc_khz));

@@ -132,22 +132,22 @@ impl Machine {
 
     pub(crate) fn update_disk(&self, name: &str, limits: Limits) -> Result<()> {
         if self.disk(name)?.update(limits)? {
-            self.tell_of_change();
+            self.notify_change();
         }
         Ok(())
     }
 
     pub(crate) fn set_balloon(&self, memory: u64) {
         if self.balloon.ask_for(memory::size(self.memory).saturating_sub(memory)) {
-            self.tell_of_change();
+            self.notify_change();
         }
     }
 
     /// Has the guest's drivers read the configuration of their devices again.
-    fn tell_of_change(&self) {
+    fn notify_change(&self) {
         // Not while the state is being saved.
         let _life = lock(&self.life);
-        self.bus.tell_of_change();
+        self.bus.notify_change();
     }
 
     pub(crate) fn press_power_button(&self) {

@@ -17,7 +17,7 @@ Runs one microVM on KVM. basaltd starts it for virtual machines with vm.engine=m
 
 Commands:
   probe      print what this host offers microVMs (JSON), or why it cannot run any
-  run        make the machine that the file CONFIG describes (JSON), and take requests on descriptor 3, a listening Unix socket
+  run        create the VM that the file CONFIG describes (JSON), and take requests on descriptor 3, a listening Unix socket
 
 Options:
   --help     print this text

@@ -1,6 +1,6 @@
 //! Compares a network with the southbound database: translation, gateways, ports.
 
-use super::{Component, Finding, Wanted, few};
+use super::{Component, ExpectedNetwork, Finding, few};
 use crate::southbound::{Bindings, gateway_port};
 
 const SLOW: &str = "is it running, and can it reach the databases? See its log";
@@ -15,7 +15,7 @@ pub struct Progress {
 }
 
 /// Compares one network. Without `progress` it is unknown whether the data is current.
-pub fn bindings(wanted: &Wanted, found: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
+pub fn bindings(wanted: &ExpectedNetwork, found: &Bindings, progress: Option<&Progress>) -> Vec<Finding> {
     let mut all = Vec::new();
     let translated = progress.is_none_or(|progress| found.translated >= progress.asked);
     if let Some(progress) = progress {
@@ -26,7 +26,7 @@ pub fn bindings(wanted: &Wanted, found: &Bindings, progress: Option<&Progress>) 
     all
 }
 
-fn behind(wanted: &Wanted, found: &Bindings, progress: &Progress) -> Vec<Finding> {
+fn behind(wanted: &ExpectedNetwork, found: &Bindings, progress: &Progress) -> Vec<Finding> {
     let waited = progress.waited;
     if found.translated < progress.asked {
         let what = format!("ovn-northd has not translated the northbound database within {waited} s");
@@ -44,7 +44,7 @@ fn behind(wanted: &Wanted, found: &Bindings, progress: &Progress) -> Vec<Finding
     .collect()
 }
 
-fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
+fn gateways(wanted: &ExpectedNetwork, found: &Bindings) -> Vec<Finding> {
     let Some(uplink) = &wanted.uplink else { return Vec::new() };
     let mut all = Vec::new();
     for name in &wanted.gateways {
@@ -99,7 +99,7 @@ fn gateways(wanted: &Wanted, found: &Bindings) -> Vec<Finding> {
     all
 }
 
-fn ports(wanted: &Wanted, found: &Bindings, translated: bool) -> Vec<Finding> {
+fn ports(wanted: &ExpectedNetwork, found: &Bindings, translated: bool) -> Vec<Finding> {
     let mut all = Vec::new();
     for port in wanted.ports.iter().filter(|port| port.runs) {
         let owner = port.chassis.first().map(|name| wanted.member(name)).unwrap_or_default();
@@ -143,20 +143,20 @@ mod tests {
     use super::*;
     use crate::southbound::{Binding, Chassis};
 
-    fn wanted() -> Wanted {
+    fn wanted() -> ExpectedNetwork {
         let port = |n: u8, owner: &str, runs| Port {
             name: format!("p{n}"),
             label: format!("eth0 of c{n}"),
             chassis: vec![owner.into()],
             runs,
         };
-        Wanted {
+        ExpectedNetwork {
             prefix: "basalt-net7".into(),
             uplink: Some("up".into()),
             gateways: vec!["ch1".into(), "ch2".into()],
             ports: vec![port(1, "ch1", true), port(2, "ch2", true), port(3, "ch2", false)],
             members: [("ch1", "node1"), ("ch2", "node2")].map(|(a, b)| (a.into(), b.into())).into(),
-            ..Wanted::default()
+            ..ExpectedNetwork::default()
         }
     }
 
@@ -209,7 +209,7 @@ mod tests {
     fn an_isolated_network_needs_no_gateway() {
         let mut found = healthy();
         found.ports.remove("cr-basalt-net7-lr-lrp-ext");
-        let wanted = Wanted { uplink: None, ..wanted() };
+        let wanted = ExpectedNetwork { uplink: None, ..wanted() };
         assert_eq!(bindings(&wanted, &found, None), []);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Component, Finding, Wanted};
+use super::{Component, ExpectedNetwork, Finding};
 
 /// The state of a host's switch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -10,7 +10,7 @@ pub struct Host {
     /// The host's chassis name in OVN; `None` if it is not a chassis.
     pub chassis: Option<String>,
     /// The largest guest packet that fits through the tunnels between chassis, in bytes; `None` if unknown.
-    pub room: Option<u32>,
+    pub max_mtu: Option<u32>,
     /// Our ports, by logical port.
     pub ports: BTreeMap<String, HostPort>,
     /// Why the switch could not be inspected; empty if it could.
@@ -30,7 +30,7 @@ pub struct HostPort {
 }
 
 /// Compares one network with the switches of `hosts`, which are keyed by member name.
-pub fn hosts(wanted: &Wanted, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
+pub fn hosts(wanted: &ExpectedNetwork, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
     let mut all = Vec::new();
     for (member, host) in hosts {
         if !host.lacking.is_empty() {
@@ -41,10 +41,10 @@ pub fn hosts(wanted: &Wanted, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
             );
             continue;
         }
-        if let Some(room) = host.room.filter(|room| *room < wanted.mtu) {
+        if let Some(max_mtu) = host.max_mtu.filter(|max_mtu| *max_mtu < wanted.mtu) {
             let mtu = wanted.mtu;
-            let what = format!("packets of {mtu} bytes do not fit between members: the maximum is {room}");
-            let remedy = format!("set the network's bridge.mtu to {room}, or increase the link MTU");
+            let what = format!("packets of {mtu} bytes do not fit between members: the maximum is {max_mtu}");
+            let remedy = format!("set the network's bridge.mtu to {max_mtu}, or increase the link MTU");
             all.push(Finding::error(Component::Host, what, remedy).on(member));
         }
         all.extend(ports(wanted, member, host));
@@ -52,7 +52,7 @@ pub fn hosts(wanted: &Wanted, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
     all
 }
 
-fn ports(wanted: &Wanted, member: &str, host: &Host) -> Vec<Finding> {
+fn ports(wanted: &ExpectedNetwork, member: &str, host: &Host) -> Vec<Finding> {
     let owner =
         |port: &&super::Port| port.runs && host.chassis.is_some() && port.chassis.first() == host.chassis.as_ref();
     let mut all = Vec::new();
@@ -93,12 +93,15 @@ mod tests {
             chassis: vec![format!("ch{n}")],
             runs,
         };
-        let wanted =
-            Wanted { mtu: 1442, ports: vec![port(1, true), port(2, true), port(3, false)], ..Wanted::default() };
+        let wanted = ExpectedNetwork {
+            mtu: 1442,
+            ports: vec![port(1, true), port(2, true), port(3, false)],
+            ..ExpectedNetwork::default()
+        };
         let plugged = HostPort { interface: "v1".into(), plugged: true, ..HostPort::default() };
         let host = |n: u8, ports: &[(&str, HostPort)]| Host {
             chassis: Some(format!("ch{n}")),
-            room: Some(1442),
+            max_mtu: Some(1442),
             ports: ports.iter().map(|(name, port)| ((*name).to_owned(), port.clone())).collect(),
             lacking: String::new(),
         };
@@ -116,7 +119,7 @@ mod tests {
         assert_eq!(ask(vec![host(1, &[("p1", off)])])[0].1, "v1 (eth0 of c1) is down");
         let broken = HostPort { plugged: false, error: "no such device".into(), ..plugged };
         assert!(ask(vec![host(1, &[("p1", broken)])])[0].1.contains("no such device"));
-        let tight = Host { room: Some(1342), ..second };
+        let tight = Host { max_mtu: Some(1342), ..second };
         assert!(ask(vec![first.clone(), tight])[0].1.contains("the maximum is 1342"));
         let away = Host { lacking: "no answer".into(), ..Host::default() };
         assert_eq!(ask(vec![first, away]), [("node2".to_owned(), "cannot inspect its switch: no answer".to_owned())]);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use uuid::Uuid;
 
-use super::rows::{KEY, MARKER, OWNER, Row as Wanted, RowId, Rows, Value};
+use super::rows::{KEY, MARKER, OWNER, Row as DesiredKeys, RowId, Rows, Value};
 use super::table::{Kind, Table};
 use crate::ovsdb::value::{Datum, Row};
 
@@ -160,7 +160,7 @@ fn signature<'a>(table: Table, column: impl Fn(&str) -> Option<&'a Datum>) -> Ve
     held.collect()
 }
 
-fn plain<'a>(row: &'a Wanted, column: &str) -> Option<&'a Datum> {
+fn plain<'a>(row: &'a DesiredKeys, column: &str) -> Option<&'a Datum> {
     match row.value(column) {
         Some(Value::Plain(datum)) => Some(datum),
         Some(Value::Refs(_)) | None => None,

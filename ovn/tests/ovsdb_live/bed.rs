@@ -25,7 +25,7 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 macro_rules! require {
     ($($need:expr),+) => {
         for need in [$($need),+] {
-            if let Some(why) = $crate::ovsdb_live::bed::lack(need) {
+            if let Some(why) = $crate::ovsdb_live::bed::shortfall(need) {
                 basalt_facility::skip(module_path!(), &why);
                 return;
             }
@@ -34,7 +34,7 @@ macro_rules! require {
 }
 
 /// Why a program, or a file given by its absolute path, is missing.
-pub(crate) fn lack(need: &str) -> Option<String> {
+pub(crate) fn shortfall(need: &str) -> Option<String> {
     let directories = ["/usr/sbin", "/usr/bin", "/sbin", "/bin"];
     let found = Path::new(need).is_absolute() && Path::new(need).exists()
         || directories.iter().any(|directory| Path::new(directory).join(need).exists());

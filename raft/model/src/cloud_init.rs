@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_told_from_other_keys() {
+    fn data_is_distinguished_from_other_keys() {
         let config = map(&[KEY, ("user.user-data", "a"), ("user.a", "b"), ("cloud-init.vendor-data", "")]);
         assert_eq!(given(&config).into_iter().collect::<Vec<_>>(), [KEY, ("user.user-data", "a")]);
     }

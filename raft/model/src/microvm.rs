@@ -47,12 +47,12 @@ pub fn faults(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
         return set.map(|key| in_config((key.to_string(), why.clone()))).collect();
     }
     let lacks = |(field, what): (String, &str)| (field, format!("a microVM has no {what}: {REMEDY}"));
-    let keys = lacking_keys(config).into_iter().map(lacks).chain(of_files(config)).map(in_config);
-    let lacking = devices.iter().filter_map(|(name, properties)| {
-        let (key, what) = lacking_device(properties, spec.devices.contains_key(name))?;
+    let keys = unsupported_keys(config).into_iter().map(lacks).chain(of_files(config)).map(in_config);
+    let missing = devices.iter().filter_map(|(name, properties)| {
+        let (key, what) = unsupported_device(properties, spec.devices.contains_key(name))?;
         Some(lacks((format!("devices.{name}.{key}"), what)))
     });
-    keys.chain(lacking).chain(beyond_limits(config, devices)).collect()
+    keys.chain(missing).chain(beyond_limits(config, devices)).collect()
 }
 
 /// Returns a fault for each excess device, so that they can be removed from a VM one by one.
@@ -82,7 +82,7 @@ fn beyond_limits(config: &Config, devices: &Devices) -> Vec<Fault> {
 }
 
 /// Returns the keys that request a feature that microVMs do not support, each with that feature.
-fn lacking_keys(config: &Config) -> Vec<(String, &'static str)> {
+fn unsupported_keys(config: &Config) -> Vec<(String, &'static str)> {
     // It is on by default, and an image then boots without it.
     let wants_secure_boot = SECURITY_SECUREBOOT.text(config).is_some() && SECURITY_SECUREBOOT.of(config);
     let all = [
@@ -114,7 +114,7 @@ fn of_files(config: &Config) -> Vec<Fault> {
 }
 
 /// Returns the device key that requests a feature that microVMs do not support, and that feature.
-fn lacking_device(properties: &Config, is_own: bool) -> Option<(&'static str, &'static str)> {
+fn unsupported_device(properties: &Config, is_own: bool) -> Option<(&'static str, &'static str)> {
     let is_virtio = matches!(DiskIo::of(properties).bus, DiskBus::VirtioScsi | DiskBus::VirtioBlk);
     if !is_virtio || NicBus::of(properties) != NicBus::Virtio {
         return Some((IO_BUS.name(), "other buses than virtio-blk for disks and virtio for network cards"));
@@ -138,7 +138,7 @@ mod tests {
 
     const MICRO: (&str, &str) = ("vm.engine", "micro");
 
-    fn told(kind: Kind, config: &[(&str, &str)], device: &[(&str, &str)]) -> Vec<String> {
+    fn reported(kind: Kind, config: &[(&str, &str)], device: &[(&str, &str)]) -> Vec<String> {
         let devices: Devices = [("d".to_owned(), map(device))].into();
         let spec = Spec {
             kind,
@@ -166,12 +166,12 @@ mod tests {
             (MICRO, &[("type", "disk"), ("source", "/srv"), ("path", "/srv")], "devices.d.path"),
             (MICRO, &[("type", "disk"), ("source", "/dev/sdb"), ("io.bus", "nvme")], "devices.d.io.bus"),
         ] {
-            let found = told(Kind::VirtualMachine, &[MICRO, key], device);
+            let found = reported(Kind::VirtualMachine, &[MICRO, key], device);
             assert!(matches!(&found[..], [one] if one.starts_with(field) && one.ends_with(REMEDY)), "{found:?}");
-            assert_eq!(told(Kind::Container, &[MICRO, key], device), [""; 0], "a profile may be for both");
+            assert_eq!(reported(Kind::Container, &[MICRO, key], device), [""; 0], "a profile may be for both");
         }
         let disk = [("type", "disk"), ("source", "/dev/sdb"), ("limits.max", "10MB")];
-        assert_eq!(told(Kind::VirtualMachine, &[MICRO, ("security.secureboot", "false")], &disk), [""; 0]);
+        assert_eq!(reported(Kind::VirtualMachine, &[MICRO, ("security.secureboot", "false")], &disk), [""; 0]);
     }
 
     #[test]
@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn a_kernel_is_a_file_of_the_member_and_only_for_microvms() {
-        let told = |config: &[(&str, &str)]| told(Kind::VirtualMachine, config, &[("type", "none")]).join("\n");
-        assert_eq!(told(&[MICRO, ("vm.kernel", "/k"), ("vm.initrd", "/i")]), "");
-        assert!(told(&[("vm.kernel", "/k")]).starts_with("config.vm.kernel: is only for microVMs"));
-        assert_eq!(told(&[MICRO, ("vm.kernel", "k")]), "config.vm.kernel: is not an absolute path");
-        assert!(told(&[MICRO, ("vm.initrd", "/i")]).starts_with("config.vm.initrd: needs vm.kernel"));
+        let reported = |config: &[(&str, &str)]| reported(Kind::VirtualMachine, config, &[("type", "none")]).join("\n");
+        assert_eq!(reported(&[MICRO, ("vm.kernel", "/k"), ("vm.initrd", "/i")]), "");
+        assert!(reported(&[("vm.kernel", "/k")]).starts_with("config.vm.kernel: is only for microVMs"));
+        assert_eq!(reported(&[MICRO, ("vm.kernel", "k")]), "config.vm.kernel: is not an absolute path");
+        assert!(reported(&[MICRO, ("vm.initrd", "/i")]).starts_with("config.vm.initrd: needs vm.kernel"));
     }
 }

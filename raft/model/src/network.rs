@@ -185,7 +185,7 @@ impl Network {
 
     /// Describes this network in a message about `other`. Users of one project must not learn the names of networks in
     /// another, except those of the default project.
-    pub(crate) fn told_to(&self, other: &Network) -> String {
+    pub(crate) fn shown_to(&self, other: &Network) -> String {
         match () {
             () if self.project == other.project => format!("network {}", self.name),
             () if other.project.is_default() => format!("network {} of project {}", self.name, self.project),

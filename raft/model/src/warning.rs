@@ -132,7 +132,7 @@ pub struct Cause {
 impl Cause {
     /// Whether the member itself reports the problem and its end; the leader does it for all others. Those about standby
     /// copies without a member, and about failover, come from the controllers that choose the members.
-    pub fn told_by_member(&self) -> bool {
+    pub fn reported_by_member(&self) -> bool {
         match self.kind {
             Kind::HostLacks
             | Kind::PoolDegraded

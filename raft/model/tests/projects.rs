@@ -362,7 +362,7 @@ fn limits_and_uplinks_of_restricted_projects() {
 }
 
 #[test]
-fn zones_of_others_tell_of_no_network_of_a_project() {
+fn zones_of_others_report_no_network_of_a_project() {
     let mut world = World::new();
     let zone = |name: &str, of: &str| {
         let zone = Box::new(Zone::new(ZoneName::new(name).unwrap(), project(of)));

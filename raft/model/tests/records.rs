@@ -137,8 +137,8 @@ fn the_source_of_a_copy_stays_until_the_copy_is_made() {
         let away = world.relocate(B, world.plan());
         world.busy(away, "copied");
         world.ok(remove(2));
-        let coming = Command::Snapshot(SnapshotCommand::Delete { instance: id("b"), id: shot(11) });
-        world.busy(coming, "still being copied");
+        let incoming = Command::Snapshot(SnapshotCommand::Delete { instance: id("b"), id: shot(11) });
+        world.busy(incoming, "still being copied");
         if made {
             world.report(id("b"), 1, 0);
             assert!(world.0.snapshots.get(&(id("b"), shot(11))).unwrap().is_ready());
@@ -203,7 +203,7 @@ fn an_instance_that_ended_against_its_users_will_is_warned_of() {
     assert_eq!(warnings(Phase::Failed, Intent::Running), 1);
     assert_eq!(warnings(Phase::Stopped, Intent::Running), 1, "only the host's next boot starts it again");
     assert_eq!(warnings(Phase::Stopped, Intent::Stopped), 1, "boot.autostart starts it, whatever its user wanted last");
-    assert_eq!(warnings(Phase::Running, Intent::Stopped), 0, "whoever asked it to stop was told");
+    assert_eq!(warnings(Phase::Running, Intent::Stopped), 0, "whoever asked it to stop got the error");
 }
 
 #[test]

@@ -165,9 +165,9 @@ fn a_move_leaves_nothing_behind() {
     world.taken(1, 1);
     let to = Volume { pool: pool("q"), ..volume(2, "data") };
     let moved = |point, snapshots: Vec<_>| {
-        let coming: Vec<_> = snapshots.iter().map(|_| snapshot(2, 2)).collect();
+        let incoming: Vec<_> = snapshots.iter().map(|_| snapshot(2, 2)).collect();
         let copy = CopyOf { source: id(1), point, snapshots, moves: true };
-        create(Volume { origin: Origin::Copy(Box::new(copy)), ..to.clone() }, &coming)
+        create(Volume { origin: Origin::Copy(Box::new(copy)), ..to.clone() }, &incoming)
     };
     let all = || vec![(shot(1), shot(2))];
     world.busy(moved(None, Vec::new()), "snapshot s1 would be lost");

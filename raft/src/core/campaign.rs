@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Core;
 
 /// The other voters may have heard the leader slightly later, and refuse until their own lease has ended.
-const FIRST_TURN: Duration = Duration::from_millis(10);
+const FIRST_DELAY: Duration = Duration::from_millis(10);
 /// Longer than a pre-vote and the request for the vote take to arrive.
-const TURN: Duration = Duration::from_millis(40);
+const DELAY_PER_RANK: Duration = Duration::from_millis(40);
 
 impl Core {
     /// Runs until it is dropped.
@@ -24,17 +24,17 @@ impl Core {
         let mut tried = None;
         loop {
             let contact = self.leader_contact();
-            let (Some(heard), Some(turn)) = (contact.filter(|_| contact != tried), self.turn()) else {
+            let (Some(heard), Some(rank)) = (contact.filter(|_| contact != tried), self.rank()) else {
                 sleep(self.election_max).await;
                 continue;
             };
-            let due = Instant::from_std(heard) + self.election_max + FIRST_TURN + TURN * turn;
+            let due = Instant::from_std(heard) + self.election_max + FIRST_DELAY + DELAY_PER_RANK * rank;
             sleep_until(due).await;
-            if due.elapsed() > TURN {
+            if due.elapsed() > DELAY_PER_RANK {
                 // It is this member that was not running. The leader's messages may be waiting to be read.
                 sleep(self.election_max / 2).await;
             }
-            if self.leader_contact() == contact && self.turn().is_some() {
+            if self.leader_contact() == contact && self.rank().is_some() {
                 tried = contact;
                 // An engine that has stopped is reported by `watch`.
                 let _ = self.raft.trigger().elect(true).await;
@@ -56,7 +56,7 @@ impl Core {
 
     /// How many voters campaign before this one. `None` if it does not campaign: it is the leader, is not a voter, or
     /// has already voted for a successor.
-    fn turn(&self) -> Option<u32> {
+    fn rank(&self) -> Option<u32> {
         if *self.published.removed.borrow() {
             return None;
         }
@@ -64,6 +64,6 @@ impl Core {
         let seen = metrics.borrow_watched();
         let leader = seen.current_leader?;
         let followers = seen.membership_config.membership().voter_ids().filter(|id| *id != leader);
-        followers.zip(0..).find_map(|(id, turn)| (id == seen.id).then_some(turn))
+        followers.zip(0..).find_map(|(id, rank)| (id == seen.id).then_some(rank))
     }
 }

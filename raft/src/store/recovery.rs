@@ -132,7 +132,7 @@ fn examine(dir: &Path) -> Result<Option<Damage>, Error> {
         return scan.damage(dir, (*first, 0), "the beginning of the log is missing".into()).map(Some);
     }
     match (scan.saved, scan.content.hard_state.vote) {
-        // An interrupted recovery has just created the log anew.
+        // An interrupted recovery has just created the log again.
         (Some(_), None) => scan.damage(dir, (*first, 0), "the vote is missing".into()).map(Some),
         (Some(_) | None, _) => Ok(None),
     }

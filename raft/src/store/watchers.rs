@@ -68,7 +68,7 @@ impl Watchers {
                 self.channels.view.send_modify(|_| {});
             }
         }
-        self.channels.settings.send_if_modified(|told| std::mem::replace(told, settings) != settings);
+        self.channels.settings.send_if_modified(|reported| std::mem::replace(reported, settings) != settings);
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_series_of_edits_is_told_late_and_anything_else_at_once() {
+    async fn a_series_of_edits_is_reported_late_and_anything_else_at_once() {
         let mut watchers = Watchers::new(Channels::default());
         let (mut view, applied) = (watchers.channels.view.subscribe(), watchers.channels.applied.subscribe());
         let mut apply = |version, only_edits| {

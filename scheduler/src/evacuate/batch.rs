@@ -61,8 +61,8 @@ impl Planner<'_> {
             action(self.view, instance, mode, || capacities.find(&request?, chosen))
         });
         let ways: Vec<Action<NodeId>> = ways.collect();
-        let turn = all.into_iter().zip(ways).skip(earlier.len());
-        turn.map(|(instance, way)| self.leave(member.id, order, instance, &way)).collect()
+        let current_batch = all.into_iter().zip(ways).skip(earlier.len());
+        current_batch.map(|(instance, way)| self.leave(member.id, order, instance, &way)).collect()
     }
 
     fn leave(&self, from: NodeId, order: Timestamp, instance: &Instance, way: &Action<NodeId>) -> Command {

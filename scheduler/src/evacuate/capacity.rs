@@ -18,7 +18,7 @@ use crate::capacity::{Board, Seat};
 use crate::place::choose;
 use crate::{Request, filter};
 
-/// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses anew for those
+/// Where the instances of evacuated members go, by member. It is in the leader's memory: another leader chooses again for those
 /// that are left.
 #[derive(Debug, Clone, Default)]
 pub struct Destinations(BTreeMap<NodeId, Chosen>);

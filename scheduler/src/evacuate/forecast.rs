@@ -76,17 +76,17 @@ fn comeback(view: &ClusterState, instance: &Instance, node: NodeId) -> Option<Fo
 }
 
 fn foretell(view: &ClusterState, instance: &Instance, way: Action<NodeId>) -> Forecast {
-    let anchor = view.live_migration_blocker(instance).filter(|_| runs(instance));
+    let blocker = view.live_migration_blocker(instance).filter(|_| runs(instance));
     let guest = match &way {
         _ if !runs(instance) => Guest::Down,
-        Action::Moves(_) if runs_on(view, instance) && anchor.is_none() => Guest::RunsOn,
+        Action::Moves(_) if runs_on(view, instance) && blocker.is_none() => Guest::RunsOn,
         Action::Moves(_) | Action::Stays { .. } => Guest::Stops,
         Action::Not(_) => Guest::RunsOn,
     };
     let (to, why) = match way {
         Action::Moves(to) => {
             let may_restart = guest == Guest::RunsOn && instance.spec.kind == Kind::VirtualMachine;
-            (Some(to), anchor.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
+            (Some(to), blocker.or_else(|| may_restart.then(|| MAY_RESTART.to_owned())))
         }
         Action::Stays { why, .. } => (None, why),
         Action::Not(why) => (None, Some(why)),

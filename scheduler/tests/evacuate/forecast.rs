@@ -23,22 +23,22 @@ fn a_forecast_comes_true() {
         world.add(name, 1, runs, config, devices);
     }
     world.add("other", 2, true, no(), no());
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
-    assert_eq!(told.len(), 5);
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert_eq!(reported.len(), 5);
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    for told in told {
-        let name = world.0.instances.get(&told.id).unwrap().name.clone();
+    for reported in reported {
+        let name = world.0.instances.get(&reported.id).unwrap().name.clone();
         let (owner, runs) = world.at(name.as_str());
-        assert_eq!(told.to.is_some(), owner != 1, "{name}");
-        let expected = match told.guest {
+        assert_eq!(reported.to.is_some(), owner != 1, "{name}");
+        let expected = match reported.guest {
             Guest::RunsOn => true,
-            Guest::Stops => told.to.is_some(),
+            Guest::Stops => reported.to.is_some(),
             Guest::Down => false,
         };
-        assert_eq!(runs, expected, "{name}: {told:?}");
+        assert_eq!(runs, expected, "{name}: {reported:?}");
         let is_bound = ["bound", "held"].contains(&name.as_str());
-        assert_eq!(told.why.is_some_and(|why| why.contains("srv")), is_bound, "{name}");
+        assert_eq!(reported.why.is_some_and(|why| why.contains("srv")), is_bound, "{name}");
     }
 }
 
@@ -52,16 +52,16 @@ fn a_restore_is_foretold() {
     assert_eq!(forecast_return(&world.0, NodeId(1)), []);
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
-    let told = forecast_return(&world.0, NodeId(1));
-    assert_eq!(told.len(), 3, "{told:?}");
-    let of = |name: &str| told.iter().find(|told| told.id == world.get(name).id).unwrap();
+    let reported = forecast_return(&world.0, NodeId(1));
+    assert_eq!(reported.len(), 3, "{reported:?}");
+    let of = |name: &str| reported.iter().find(|reported| reported.id == world.get(name).id).unwrap();
     assert_eq!((of("away").to, of("away").guest), (Some(NodeId(1)), Guest::RunsOn));
     assert_eq!((of("rests").to, of("rests").guest), (Some(NodeId(1)), Guest::Down));
     assert_eq!((of("kept").to, of("kept").why.as_deref()), (None, Some("it starts again")));
     let (owner, _) = world.at("away");
     world.set_health(owner, Health::Offline { since: Timestamp(world.1) });
-    let told = forecast_return(&world.0, NodeId(1));
-    let away = told.iter().find(|told| told.id == world.get("away").id).unwrap();
+    let reported = forecast_return(&world.0, NodeId(1));
+    let away = reported.iter().find(|reported| reported.id == world.get("away").id).unwrap();
     assert!(away.to.is_none() && away.why.as_ref().is_some_and(|why| why.contains("offline")), "{away:?}");
 }
 
@@ -89,17 +89,18 @@ fn a_forecast_says_that_vms_may_have_to_restart() {
         let drivers = testing::map(&[("container", "1"), ("virtual-machine", "1")]);
         world.0.members.get_mut(&node).unwrap().announced.drivers = drivers;
     }
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
     for (id, may_restart) in [(container, false), (vm, true)] {
-        let told = told.iter().find(|told| told.id == id).unwrap();
-        assert!(told.to.is_some() && told.guest == Guest::RunsOn, "{told:?}");
-        assert_eq!(told.why.as_ref().is_some_and(|why| why.contains("restarted")), may_restart, "{told:?}");
+        let reported = reported.iter().find(|reported| reported.id == id).unwrap();
+        assert!(reported.to.is_some() && reported.guest == Guest::RunsOn, "{reported:?}");
+        assert_eq!(reported.why.as_ref().is_some_and(|why| why.contains("restarted")), may_restart, "{reported:?}");
     }
     // With a TPM, that is certain.
     world.0.instances.get_mut(&vm).unwrap().spec.devices.insert("tpm".into(), testing::map(&[("type", "tpm")]));
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|told| told.id == vm).unwrap();
-    assert!(told.to.is_some() && told.guest == Guest::Stops, "{told:?}");
-    assert!(told.why.unwrap().starts_with("device tpm is a TPM"));
+    let reported =
+        forecast(&world.0, &Idle, NodeId(1), Mode::Own).into_iter().find(|reported| reported.id == vm).unwrap();
+    assert!(reported.to.is_some() && reported.guest == Guest::Stops, "{reported:?}");
+    assert!(reported.why.unwrap().starts_with("device tpm is a TPM"));
 }
 
 #[test]
@@ -110,10 +111,13 @@ fn a_forecast_says_that_what_is_paused_will_run() {
         let id = world.add(name, 1, true, no(), devices);
         world.pause(id);
     }
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
-    assert_eq!(told.len(), 2);
-    for told in told {
-        assert!(told.guest == Guest::Stops && told.why.as_ref().is_some_and(|why| why.contains("paused")), "{told:?}");
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert_eq!(reported.len(), 2);
+    for reported in reported {
+        assert!(
+            reported.guest == Guest::Stops && reported.why.as_ref().is_some_and(|why| why.contains("paused")),
+            "{reported:?}"
+        );
     }
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
@@ -132,10 +136,10 @@ fn a_forecast_does_not_promise_the_same_memory_twice() {
     world.add("full", 2, true, memory("6GiB"), no());
     let first = world.add("first", 1, true, memory("5GiB"), no());
     let second = world.add("second", 1, true, memory("5GiB"), no());
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Migrate);
-    assert_eq!((told[0].id, told[0].to, told[0].guest), (first, Some(NodeId(3)), Guest::RunsOn));
-    assert_eq!((told[1].id, told[1].to, told[1].guest), (second, None, Guest::RunsOn));
-    assert!(told[1].why.as_ref().unwrap().contains("not enough memory"), "{told:?}");
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Migrate);
+    assert_eq!((reported[0].id, reported[0].to, reported[0].guest), (first, Some(NodeId(3)), Guest::RunsOn));
+    assert_eq!((reported[1].id, reported[1].to, reported[1].guest), (second, None, Guest::RunsOn));
+    assert!(reported[1].why.as_ref().unwrap().contains("not enough memory"), "{reported:?}");
 }
 
 #[test]

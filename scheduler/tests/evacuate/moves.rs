@@ -61,11 +61,15 @@ fn volumes_leave_and_come_back_with_their_instances() {
     let shares = world.add("shares", 1, true, no(), common.clone());
     world.add("too", 1, true, no(), common);
     let alone = world.add("alone", 1, true, no(), apart);
-    let why =
-        |all: &[basalt_scheduler::Forecast], id| all.iter().find(|told| told.id == id).unwrap().why.clone().unwrap();
-    let told = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
-    assert!(why(&told, shares).contains("storage volume common is also used by instance too"), "{told:?}");
-    assert!(why(&told, alone).contains("cannot take storage volume apart: storage pool q is not ready"), "{told:?}");
+    let why = |all: &[basalt_scheduler::Forecast], id| {
+        all.iter().find(|reported| reported.id == id).unwrap().why.clone().unwrap()
+    };
+    let reported = forecast(&world.0, &Idle, NodeId(1), Mode::Own);
+    assert!(why(&reported, shares).contains("storage volume common is also used by instance too"), "{reported:?}");
+    assert!(
+        why(&reported, alone).contains("cannot take storage volume apart: storage pool q is not ready"),
+        "{reported:?}"
+    );
     world.order(1, Task::Evacuate(Mode::Own));
     world.work();
     assert_eq!((world.at("runs"), world.at("shares"), world.at("alone")), ((3, true), (1, false), (1, false)));
@@ -74,8 +78,8 @@ fn volumes_leave_and_come_back_with_their_instances() {
     assert_ne!(world.at("rests").0, 1);
     // Its name has been taken meanwhile.
     world.volume(("p", "logs"), 1);
-    let told = forecast_return(&world.0, NodeId(1));
-    assert!(why(&told, world.get("rests").id).contains("node1 has another storage volume logs"), "{told:?}");
+    let reported = forecast_return(&world.0, NodeId(1));
+    assert!(why(&reported, world.get("rests").id).contains("node1 has another storage volume logs"), "{reported:?}");
     world.order(1, Task::Restore);
     world.work();
     assert_eq!((world.at("runs"), owners(&world)[0]), ((1, true), 1));

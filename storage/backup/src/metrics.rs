@@ -42,7 +42,7 @@ impl BackupMetrics {
     }
 
     /// Takes over the results of the last trial restores.
-    pub fn tell(&self, view: &ClusterState) {
+    pub fn notify(&self, view: &ClusterState) {
         self.verified.reset();
         self.verified_at.reset();
         for backup_target in view.backup_targets.values() {

@@ -61,20 +61,20 @@ pub struct Sender {
 
 /// A backup whose snapshot was taken, and the volume that it is of.
 #[derive(Debug)]
-struct Wanted<'a> {
+struct PendingBackup<'a> {
     /// Names it in the target.
     series: VolumeId,
     backup: &'a Backup,
     pool: PoolName,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> PendingBackup<'a> {
     /// Returns the backup, unless the run is over, or its snapshot is not here any more.
     fn find(view: &'a StateView, key: &Key, id: SnapshotId, me: NodeId) -> Option<Self> {
         let series = view.series.get(key).filter(|series| series.current == Some(id))?.id;
         let backup = view.backups.get(&(key.0, id)).filter(|backup| backup.is_ready())?;
         let pool = view.pool_of(key.0).filter(|_| owner(view, key.0) == Some(me))?;
-        Some(Wanted { series, backup, pool })
+        Some(PendingBackup { series, backup, pool })
     }
 }
 
@@ -92,7 +92,7 @@ impl Sender {
         let (mut runs, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
             let view = self.cluster.view();
-            self.metrics.tell(&view);
+            self.metrics.notify(&view);
             for (key, id, snapshot) in due(&view, self.cluster.standing().me) {
                 if busy.len() < AT_ONCE && busy.insert(key.clone()) {
                     runs.push(self.finish(key, id, snapshot).boxed());
@@ -194,7 +194,7 @@ impl Sender {
             step: "confirm that the backup is still needed".into(),
             source: error.into(),
         })?;
-        if Wanted::find(&fresh, key, id, self.cluster.standing().me).is_none() {
+        if PendingBackup::find(&fresh, key, id, self.cluster.standing().me).is_none() {
             backup_target.abandon(draft).await?;
             return Err(over(key));
         }
@@ -208,7 +208,7 @@ impl Sender {
 
     /// Opens the snapshot of a backup.
     async fn source(&self, view: &StateView, key: &Key, id: SnapshotId) -> Result<Source, Error> {
-        let wanted = Wanted::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
+        let wanted = PendingBackup::find(view, key, id, self.cluster.standing().me).ok_or_else(|| over(key))?;
         let failed = |step: &str, source| Error::Host { place: format!("volume {}", key.0), step: step.into(), source };
         let store = self.pools.get(&wanted.pool).map_err(|why| failed("open its pool", why.into()))?;
         let subject = (self.describe)(view, wanted.backup).ok_or_else(|| over(key))?;
@@ -229,7 +229,7 @@ impl Sender {
     /// Waits until a backup is not wanted any more, or has to be sent by another member.
     async fn given_up(&self, key: &Key, id: SnapshotId) {
         let mut view = self.cluster.view();
-        while Wanted::find(&view, key, id, self.cluster.standing().me).is_some() {
+        while PendingBackup::find(&view, key, id, self.cluster.standing().me).is_some() {
             tokio::time::sleep(PAUSE).await;
             view = self.cluster.changed_since(view.version).await;
         }

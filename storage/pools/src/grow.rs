@@ -20,7 +20,7 @@ impl Pools {
     /// The pool is not on a loop file, or is larger already.
     pub async fn grow(&self, me: NodeId, name: &PoolName, size: u64) -> Result<(), Error> {
         // Nobody removes the pool meanwhile, and no other size comes between.
-        let _turn = self.exclusive(name).await?;
+        let _guard = self.exclusive(name).await?;
         let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else {
             return Err(Error::NotFound { what: format!("pool {name}") });
         };
@@ -34,7 +34,7 @@ impl Pools {
     /// # Errors
     /// The kernel refuses the options.
     pub async fn remount(&self, me: NodeId, name: &PoolName, options: &str) -> Result<(), Error> {
-        let _turn = self.exclusive(name).await?;
+        let _guard = self.exclusive(name).await?;
         let Some(Slot::Open(_, pool)) = self.slots().get(name).cloned() else { return Ok(()) };
         let mut config = config_of(&pool, me);
         config.insert(keys::pool::BTRFS_MOUNT_OPTIONS.name().to_owned(), options.to_owned());
@@ -42,7 +42,7 @@ impl Pools {
     }
 
     async fn exclusive(&self, name: &PoolName) -> Result<OwnedMutexGuard<()>, Error> {
-        timeout(TIMEOUT, self.turns_at(name).lock_owned())
+        timeout(TIMEOUT, self.pool_lock(name).lock_owned())
             .await
             .map_err(|_| Error::Busy { what: format!("pool {name}"), why: "it is being opened or checked".to_owned() })
     }
@@ -79,14 +79,14 @@ mod tests {
     }
 
     #[test]
-    fn only_pools_on_files_of_their_own_are_told_to_grow() {
+    fn only_pools_on_files_of_their_own_are_asked_to_grow() {
         let mut state = ClusterState::default();
         let mut first = testing::member(NodeId(1), "node1");
         first.announced.storage_drivers = testing::map(&[("zfs", "2.2.2-1")]);
         state.members.insert(NodeId(1), first);
         let pool =
             |kind, source: &str| Pool { kind, config: testing::map(&[("source", source)]), ..testing::pool("fast") };
-        let told = |state: &ClusterState, pool: &Pool| command(state, pool, NodeId(1));
+        let reported = |state: &ClusterState, pool: &Pool| command(state, pool, NodeId(1));
         let plain = Some("basalt storage set fast size=SIZE".to_owned());
         for (kind, source, expected) in [
             (PoolKind::Dir, "", &None),
@@ -95,13 +95,13 @@ mod tests {
             (PoolKind::Zfs, "", &plain),
             (PoolKind::Zfs, "tank", &None),
         ] {
-            assert_eq!(told(&state, &pool(kind, source)), *expected, "{kind:?} {source}");
+            assert_eq!(reported(&state, &pool(kind, source)), *expected, "{kind:?} {source}");
         }
         let mut second = testing::member(NodeId(2), "node2");
         second.announced.storage_drivers = testing::map(&[("zfs", ZFS_FUSE)]);
         state.members.insert(NodeId(2), second);
         let btrfs = pool(PoolKind::Btrfs, "");
-        assert!(told(&state, &btrfs).unwrap().ends_with(" --target node1"));
+        assert!(reported(&state, &btrfs).unwrap().ends_with(" --target node1"));
         assert_eq!(command(&state, &pool(PoolKind::Zfs, ""), NodeId(2)), None);
     }
 }

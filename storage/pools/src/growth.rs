@@ -85,9 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn little_space_is_told_in_steps() {
+    fn little_space_is_reported_in_steps() {
         let (mut growth, now) = (Growth::default(), Instant::now());
-        for (free, told) in [
+        for (free, reported) in [
             (100, None),
             (99, Some(10)),
             (119, Some(10)),
@@ -98,12 +98,12 @@ mod tests {
             (19, Some(2)),
         ] {
             growth.add(now, (free * GIB, 1000 * GIB));
-            assert_eq!(growth.warning(), told.map(|percent| format!("Less than {percent}% is free")), "{free}");
+            assert_eq!(growth.warning(), reported.map(|percent| format!("Less than {percent}% is free")), "{free}");
         }
     }
 
     #[test]
-    fn a_pool_that_fills_steadily_is_told_before_it_is_full() {
+    fn a_pool_that_fills_steadily_is_reported_before_it_is_full() {
         let (mut growth, start) = (Growth::default(), Instant::now());
         // 24 GiB an hour: it is full in 25 hours at first.
         let at = fill(&mut growth, start, (0..=12).map(|step| 600 - 2 * step));

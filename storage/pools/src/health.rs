@@ -86,7 +86,7 @@ impl PoolWatch {
                     }
                 }
             }
-            self.tell(&watched);
+            self.notify(&watched);
         }
     }
 
@@ -124,7 +124,7 @@ impl PoolWatch {
     }
 
     /// Publishes what is known of pools that were looked at.
-    fn tell(&self, watched: &BTreeMap<PoolName, Watched>) {
+    fn notify(&self, watched: &BTreeMap<PoolName, Watched>) {
         let health = watched.iter().filter_map(|(name, pool)| {
             let Found { fault, unknown } = pool.found.clone()?;
             Some((name.clone(), Health { fault, unknown, filling: pool.growth.warning() }))

@@ -58,7 +58,7 @@ pub struct Pools {
     host: StorageHost,
     slots: Mutex<BTreeMap<PoolName, Slot>>,
     locks: Locks,
-    turns: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
+    pool_locks: Mutex<BTreeMap<PoolName, Arc<tokio::sync::Mutex<()>>>>,
     /// Space of each pool when it was last checked.
     space: Mutex<BTreeMap<String, (u64, u64)>>,
     /// Pools whose status this host has reported since it last looked at them.
@@ -74,9 +74,9 @@ pub struct Pools {
 impl Pools {
     /// Creates the set with no pool open.
     pub fn new(host: StorageHost) -> Self {
-        let (slots, locks, turns, space, reported, transfers) = Default::default();
+        let (slots, locks, pool_locks, space, reported, transfers) = Default::default();
         let (copies, health) = (Copies::read(host.state_dir.join("standby-copies")), watch::channel(BTreeMap::new()).0);
-        Pools { host, slots, locks, turns, space, reported, transfers, copies, health }
+        Pools { host, slots, locks, pool_locks, space, reported, transfers, copies, health }
     }
 
     /// Returns the runner for programs that work on volumes.
@@ -160,13 +160,13 @@ impl Pools {
     }
 
     /// Locks the pool for one pass of `Pools::look`; `None` while another task holds the lock.
-    pub fn turn(&self, name: &PoolName) -> Option<OwnedMutexGuard<()>> {
-        self.turns_at(name).try_lock_owned().ok()
+    pub fn try_lock_pool(&self, name: &PoolName) -> Option<OwnedMutexGuard<()>> {
+        self.pool_lock(name).try_lock_owned().ok()
     }
 
-    fn turns_at(&self, name: &PoolName) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        Arc::clone(turns.entry(name.clone()).or_default())
+    fn pool_lock(&self, name: &PoolName) -> Arc<tokio::sync::Mutex<()>> {
+        let mut pool_locks = self.pool_locks.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        Arc::clone(pool_locks.entry(name.clone()).or_default())
     }
 
     /// Opens a defined pool, closes and removes one that is no longer defined, and reports any change.

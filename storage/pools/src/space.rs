@@ -106,7 +106,7 @@ mod tests {
             space.free()
         };
         let free = tokio::select! {
-            () = Arc::clone(&space).run(open, shutdown) => panic!("nobody told it to end"),
+            () = Arc::clone(&space).run(open, shutdown) => panic!("nobody asked it to end"),
             free = tokio::time::timeout(Duration::from_secs(60), seen) => free.unwrap(),
         };
         assert_eq!(free, BTreeMap::from([("ill".into(), 7), ("well".into(), 4)]));

@@ -167,7 +167,7 @@ impl Copies {
         self.late.subscribe()
     }
 
-    pub fn tell_late(&self, late: Late) {
+    pub fn report_late(&self, late: Late) {
         self.late.send_if_modified(|held| held.replace(late.clone()) != Some(late));
     }
 

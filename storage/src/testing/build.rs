@@ -51,7 +51,7 @@ async fn states(store: &Store) {
     ok(build.snapshot(names[1], names[1].into()).await);
     is_invisible(store, to.id).await;
     let root = root_of(build.state(false, None).await);
-    assert!(is_empty(&root.path), "it begins anew");
+    assert!(is_empty(&root.path), "it begins again");
     write(&root, "now");
     let root = root_of(build.finish().await);
     assert_eq!(read(&root.path), "now: only-now");

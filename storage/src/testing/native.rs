@@ -98,7 +98,7 @@ async fn others_come_and_go(store: &Store, native: &dyn Native) {
         input.read_exact(&mut stream).await.expect("a stream begins");
         ok(store.snapshots.take(from, taken[2]).await);
         ok(store.snapshots.remove(from, taken[1]).await);
-        input.read_to_end(&mut stream).await.expect("it goes on");
+        input.read_to_end(&mut stream).await.expect("it continues");
         stream
     };
     let (sent, stream) = tokio::join!(send, receive);

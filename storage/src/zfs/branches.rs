@@ -39,7 +39,7 @@ pub(super) struct UnfinishedChange<'a> {
     store: &'a ZfsStore,
     id: VolumeId,
     /// Held while another dataset becomes the volume.
-    _turn: Option<MutexGuard<'a, ()>>,
+    _guard: Option<MutexGuard<'a, ()>>,
 }
 
 impl UnfinishedChange<'_> {
@@ -51,13 +51,13 @@ impl UnfinishedChange<'_> {
 impl ZfsStore {
     pub(super) fn begin_change(&self, id: VolumeId) -> UnfinishedChange<'_> {
         self.unfinished().insert(id);
-        UnfinishedChange { store: self, id, _turn: None }
+        UnfinishedChange { store: self, id, _guard: None }
     }
 
     /// Like [`begin_change`](Self::begin_change), for a change that makes another dataset the volume.
     pub(super) async fn begin_exchange(&self, id: VolumeId) -> UnfinishedChange<'_> {
-        let turn = self.exchanging.lock().await;
-        UnfinishedChange { _turn: Some(turn), ..self.begin_change(id) }
+        let lock = self.exchanging.lock().await;
+        UnfinishedChange { _guard: Some(lock), ..self.begin_change(id) }
     }
 
     /// Completes or reverts a change that an earlier call has left unfinished.
@@ -67,7 +67,7 @@ impl ZfsStore {
             return Ok(());
         }
         // Users may read files of the volume at any time. That must not revert a change in progress.
-        let _turn = self.exchanging.lock().await;
+        let _guard = self.exchanging.lock().await;
         if !is_unfinished() {
             return Ok(());
         }

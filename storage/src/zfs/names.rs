@@ -32,7 +32,7 @@ const HIDDEN_PREFIX: &str = "kept-";
 /// The branch that is about to become the volume.
 const NEXT: &str = "next";
 /// The state that a volume is taking on.
-const COMING: &str = "coming";
+const INCOMING: &str = "coming";
 
 /// Names and paths in one pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,8 +132,8 @@ pub(super) fn user_snapshot(dataset: &str, snapshot: SnapshotId) -> String {
 }
 
 /// Name of the state that a volume is taking on, until all parts of it have come.
-pub(super) fn coming(dataset: &str) -> String {
-    format!("{dataset}@{COMING}")
+pub(super) fn incoming(dataset: &str) -> String {
+    format!("{dataset}@{INCOMING}")
 }
 
 /// A new name for a snapshot that only clones need.

@@ -185,7 +185,7 @@ impl NativeBuild for ZfsBuild {
         let has_zvol = head == WITH_DISK;
         let mut input = Input { from: input, progress, in_pieces: has_zvol, left: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
-        let coming = if self.is_in_place() { names::coming(&self.dataset.name) } else { name.clone() };
+        let incoming = if self.is_in_place() { names::incoming(&self.dataset.name) } else { name.clone() };
         let parts = if has_zvol { &[Part::Volume, Part::Disk][..] } else { &[Part::Volume] };
         for part in parts {
             let head: &[u8] = if has_zvol { &[] } else { &head };
@@ -195,14 +195,14 @@ impl NativeBuild for ZfsBuild {
                     _ => return Err(Error::invalid("stream refused", "it repeats data already received")),
                 }
             }
-            let command = self.command(*part, &coming, rest == Some(*part));
+            let command = self.command(*part, &incoming, rest == Some(*part));
             if let Err(error) = self.receive_part(command, head, &mut input).await {
                 self.cut = Some(Cut { point, part: *part });
                 return Err(error);
             }
         }
-        if coming != name {
-            self.store.zfs.rename("keep state", &coming, &name).await?;
+        if incoming != name {
+            self.store.zfs.rename("keep state", &incoming, &name).await?;
         }
         // A disk keeps its form.
         (self.makes_zvol, self.is_limited) = (has_zvol, self.begun && self.is_limited);

@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pool_without_room_is_full() {
+    async fn a_pool_without_space_is_full() {
         let (store, _) = store("refreservation=7", "size is greater than available space");
         let full = store.set_quotas("v", Quotas::default(), Quotas::of_disk(7, FILES)).await.unwrap_err();
         assert_eq!(

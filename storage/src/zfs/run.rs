@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_clone_needs_room_for_its_content() {
+    async fn a_clone_needs_space_for_its_content() {
         let runner = Arc::new(ScriptedRunner::new());
         runner.on_prefix(&["zfs", "get"], Answer::ok("p/i@s\treferenced\t5000\t-\n"));
         runner.on_prefix(&["zfs", "clone"], Answer::fail(1, "cannot create 'p/v': out of space"));

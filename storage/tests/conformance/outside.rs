@@ -43,7 +43,7 @@ pub(crate) async fn changes_by_others(host: &StorageHost) -> Result<(), Error> {
     let store = open_pool(host, &name, PoolKind::Zfs, &config).await?;
     run(&["zfs", "destroy", &format!("{zpool}/instances/{}", volumes[0])]).await.unwrap();
     assert_eq!(store.volumes.find(volumes[0]).await?, None);
-    assert!(open_root(&store, volumes[1]).await?.is_some(), "the rest goes on");
+    assert!(open_root(&store, volumes[1]).await?.is_some(), "the rest continues");
     for volume in volumes {
         store.volumes.destroy(volume).await?;
     }

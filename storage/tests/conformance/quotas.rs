@@ -12,7 +12,7 @@ use crate::conformance::{host, pool};
 /// On XFS, because ext4 lets root exceed its limits.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a kernel with CONFIG_XFS_QUOTA, mkfs.xfs and root"]
-async fn plain_folders_limit_files_by_projects() {
+async fn plain_directories_limit_files_by_projects() {
     let run = |args: &[&str]| HostRunner.run(Invocation::new(args[0]).args(args[1..].iter().copied()));
     let dir = tempfile::tempdir().unwrap();
     let (disk, mount) = (dir.path().join("disk"), dir.path().join("mount"));

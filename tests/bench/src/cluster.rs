@@ -36,11 +36,11 @@ pub fn measure(report: &mut Report) -> Result<()> {
         },
         theirs: Some(Side { api: theirs.api(), https: theirs.https(), daemons: incus.daemons(), is_incus: true }),
     };
-    for (side, home) in [(Some(&comparison.ours), &follower.name), (comparison.theirs.as_ref(), &theirs.name)] {
+    for (side, owner) in [(Some(&comparison.ours), &follower.name), (comparison.theirs.as_ref(), &theirs.name)] {
         let Some(side) = side else { continue };
         comparison.run_only(side.is_incus)?;
         // The instances live on the member that gets the requests: the best case for Incus.
-        in_parallel(2, CLIENTS, |n| side.api.create(&format!("k{n}"), "", Some(home), &Value::Null).map(drop))?;
+        in_parallel(2, CLIENTS, |n| side.api.create(&format!("k{n}"), "", Some(owner), &Value::Null).map(drop))?;
     }
     for (clients, target) in [(1, 5.0), (CLIENTS, 20.0)] {
         let windows = comparison.in_turn(3, |side| {

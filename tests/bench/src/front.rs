@@ -173,12 +173,12 @@ fn many_running(report: &mut Report, comparison: &Comparison<'_>) -> Result<()> 
     if let Some(theirs) = theirs {
         comparison.run_only(false)?;
         // Ours was mostly frozen, and may not have sampled all figures of the newest instances yet.
-        let mut lacking = None;
+        let mut missing = None;
         let complete = wait::until_true("the metrics are complete", SCRAPE_AGE, || {
-            lacking = parity::metrics(&scrape(&comparison.ours)?, &theirs).err();
-            Ok(lacking.is_none())
+            missing = parity::metrics(&scrape(&comparison.ours)?, &theirs).err();
+            Ok(missing.is_none())
         });
-        match lacking {
+        match missing {
             Some(missing) => report.not_comparable(figure, &missing),
             None => complete?,
         }

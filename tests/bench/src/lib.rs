@@ -20,7 +20,6 @@ pub mod front;
 pub mod growth;
 pub mod listen;
 pub mod live;
-pub mod machines;
 pub mod members;
 pub mod micro;
 pub mod moves;
@@ -40,6 +39,7 @@ pub mod soak;
 pub mod streams;
 pub mod tls;
 mod trace;
+pub mod vms;
 mod window;
 
 use std::time::Duration;

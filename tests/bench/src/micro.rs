@@ -71,12 +71,12 @@ fn alone(report: &mut Report) -> Result<Sample> {
         source.printed(1)?;
         memory.push(overhead(source.process.id())?);
         let file = tempfile::tempfile()?;
-        source.tell(&Request::Save { limit: None }, Some(file.as_fd()))?;
+        source.notify(&Request::Save { limit: None }, Some(file.as_fd()))?;
         let copy = Monitor::start(IDLE)?;
         copy.ask::<Status>(&Request::Status, None)?;
         ready.push_time(processor_time(copy.process.id())?);
         let begun = Instant::now();
-        copy.tell(&Request::Restore, Some(file.as_fd())).and_then(|()| copy.tell(&Request::Resume, None))?;
+        copy.notify(&Request::Restore, Some(file.as_fd())).and_then(|()| copy.notify(&Request::Resume, None))?;
         restore.push_time(begun.elapsed());
     }
     report.check("monitor, processor time until it takes requests", &ready, "ms", Target::AtMost(8.0));

@@ -9,8 +9,8 @@ use basalt_tests::testbed;
 
 use super::busy::Watch;
 use super::{
-    Report, backups, cluster, disk, earlier, engine, front, growth, live, machines, members, micro, moves, northbound,
-    number, ovsdb, page, plug, pools, raft, setting, snapshots, soak, streams,
+    Report, backups, cluster, disk, earlier, engine, front, growth, live, members, micro, moves, northbound, number,
+    ovsdb, page, plug, pools, raft, setting, snapshots, soak, streams, vms,
 };
 
 type Part = (&'static str, fn(&mut Report) -> Result<()>);
@@ -26,7 +26,7 @@ const PARTS: [Part; 19] = [
     ("earlier", earlier::measure),
     ("plug", plug::measure),
     ("live", live::measure),
-    ("machines", machines::measure),
+    ("machines", vms::measure),
     ("micro", micro::measure),
     ("streams", streams::measure),
     ("backups", backups::measure),

@@ -61,7 +61,7 @@ exit 0
 /// When busybox is not installed or the file cannot be written.
 pub fn busybox(file: &Path) -> Result<()> {
     let mut archive = Archive::create(file)?;
-    archive.metadata("Busybox, made on this machine")?;
+    archive.metadata("Busybox, built on this host")?;
     busybox_into(&mut archive)?;
     archive.finish()
 }

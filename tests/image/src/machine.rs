@@ -105,7 +105,7 @@ fn pack(work: &Path, packages: &Path, image: &Path) -> Result<()> {
 
 fn unify(image: &Path, file: &Path) -> Result<()> {
     let mut archive = Archive::create(file)?;
-    let metadata = metadata_with("Busybox in a virtual machine, made on this machine", RULES);
+    let metadata = metadata_with("Busybox in a virtual machine, built on this host", RULES);
     archive.file("metadata.yaml", 0o644, metadata.as_bytes())?;
     archive.directory("templates", 0o755)?;
     archive.file("templates/hostname.tpl", 0o644, HOSTNAME)?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-Make a small busybox image for `basalt image import`, from the busybox of this machine (Debian package busybox-static).
+Make a small busybox image for `basalt image import`, from the busybox of this host (Debian package busybox-static).
 
 Usage: basalt-image [--vm] FILE.tar.gz
 

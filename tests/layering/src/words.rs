@@ -20,6 +20,9 @@ const RETIRED: &[(&str, &str)] = &[
     ("in force", "applied"),
     ("mend(s|ed)?", "fix"),
     ("doomed", "being deleted"),
+    ("anew", "again"),
+    ("go(es)? on", "continue"),
+    ("told", "reported"),
     ("afar", "remote"),
     ("patience", "timeout"),
 ];

@@ -28,7 +28,7 @@ const ACTIONS: [(u32, Action); 21] = [
     (5, fault::leftover_guest),
     (4, fault::reboot),
     (3, client::join),
-    (1, fault::lose_machine),
+    (1, fault::lose_host),
 ];
 
 /// Runs one random action.

@@ -147,7 +147,7 @@ fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
     };
     let Some(target) = target else {
         let Step::Host(HostStep::Destroy(leftover)) = step else {
-            return Err(format!("{step:?} for an instance without a home"));
+            return Err(format!("{step:?} for an instance without an owner"));
         };
         execute::destroy(world, at, id, leftover)?;
         world.node(at).tasks.get_mut(&id).expect("it was there").next += 1;
@@ -158,7 +158,7 @@ fn step(world: &mut World, at: NodeId, id: InstanceId) -> Result<(), String> {
         return Ok(());
     }
     match step {
-        Step::Tell(message) => execute::tell(world, at, &target, message),
+        Step::Notify(message) => execute::notify(world, at, &target, message),
         Step::Host(step) => match execute::execute(world, at, &target, step)? {
             Ok(true) => world.node(at).tasks.get_mut(&id).expect("it was there").next += 1,
             Ok(false) => {}

@@ -91,7 +91,7 @@ pub(super) fn heal_partitions(world: &mut World) -> Result<(), String> {
 }
 
 /// A host is permanently lost; the operator removes it from the cluster later.
-pub(super) fn lose_machine(world: &mut World) -> Result<(), String> {
+pub(super) fn lose_host(world: &mut World) -> Result<(), String> {
     // The next one is lost only after the operator has removed the last one.
     if !member::lost(world).is_empty() {
         return Ok(());
@@ -101,7 +101,7 @@ pub(super) fn lose_machine(world: &mut World) -> Result<(), String> {
     let spare: Vec<NodeId> = world.up().into_iter().filter(spare).collect();
     if let Some(id) = world.pick(&spare) {
         world.note(|| format!("the host of {id} is lost"));
-        world.count("machines lost");
+        world.count("hosts lost");
         world.kill(id, AgentState::Gone);
         world.node(id).host = super::host::Host::default();
         world.leftovers.retain(|(_, at)| *at != id);

@@ -38,7 +38,7 @@ pub(super) fn after_step(world: &World) -> Result<(), String> {
             }
             if !world.owners.contains(&(guest.id, node.id, guest.epoch)) {
                 return Err(format!(
-                    "{} runs on {} under epoch {}, which was never its home",
+                    "{} runs on {} under epoch {}, which was never its owner",
                     guest.id, node.id, guest.epoch
                 ));
             }

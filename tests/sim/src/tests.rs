@@ -20,7 +20,7 @@ const EVENTS: [&str; 24] = [
     "failed steps",
     "stray commands",
     "leftovers",
-    "machines lost",
+    "hosts lost",
     "members removed",
     "snapshots restored",
     "snapshots",

@@ -68,24 +68,24 @@ fn up(directory: &Path) -> Result<()> {
     hot_plug(first, directory)?;
     share_volume(first)?;
     back_up(first, directory)?;
-    let machine = machine_image(first, directory)?;
-    let mut running = 3 + usize::from(machine);
+    let vm = vm_image(first, directory)?;
+    let mut running = 3 + usize::from(vm);
     match no_ovn {
-        None => running += overlay(&bed, machine)?,
+        None => running += overlay(&bed, vm)?,
         Some(why) => {
             heading(&format!("Skipping logical networks: {why}"));
-            if machine {
+            if vm {
                 show(first, &["launch", "tiny", "v1", "--vm", "-c", VM_MEMORY])?;
-                exec_in_machine(first)?;
+                exec_in_vm(first)?;
             }
         }
     }
     fail_over(&bed, running)?;
-    let hindrance = facility::moving_machines().filter(|_| machine);
+    let hindrance = facility::live_migration().filter(|_| vm);
     if let Some(why) = &hindrance {
         heading(&format!("Not moving the virtual machine: {why}"));
     }
-    relocate(&bed, if machine && hindrance.is_none() { &["c1", "v1"] } else { &["c1"] })?;
+    relocate(&bed, if vm && hindrance.is_none() { &["c1", "v1"] } else { &["c1"] })?;
 
     let token = last_word(&first.basalt(&["trust", "token", "demo"])?)?;
     std::fs::write(directory.join("env"), environment(&bed, &token)).context("write env")?;
@@ -214,15 +214,15 @@ fn relocate(bed: &Testbed, instances: &[&str]) -> Result<()> {
     let first = &bed.nodes[0];
     heading("Moving instances to other hosts while they run; each command says for how long its guest was down");
     for name in instances {
-        let home = first.api().get(&format!("/1.0/instances/{name}"))?["location"].clone();
-        let other = bed.nodes.iter().find(|node| home != *node.name).context("two are left")?;
+        let owner = first.api().get(&format!("/1.0/instances/{name}"))?["location"].clone();
+        let other = bed.nodes.iter().find(|node| owner != *node.name).context("two are left")?;
         show(first, &["move", name, "--target", &other.name])?;
     }
     Ok(())
 }
 
 /// Imports the image `tiny`. Returns `false`, and prints why, if virtual machines cannot run here.
-fn machine_image(node: &Node, directory: &Path) -> Result<bool> {
+fn vm_image(node: &Node, directory: &Path) -> Result<bool> {
     let file = directory.join("tiny.tar.gz");
     let mut missing = facility::machines();
     if missing.is_none() {
@@ -238,7 +238,7 @@ fn machine_image(node: &Node, directory: &Path) -> Result<bool> {
 }
 
 /// Runs a command in `v1` as soon as its agent responds: without KVM it takes a while to start.
-fn exec_in_machine(node: &Node) -> Result<()> {
+fn exec_in_vm(node: &Node) -> Result<()> {
     println!("Waiting for v1 to boot, which takes about half a minute without KVM");
     wait::until_true("the agent in v1 responds", Duration::from_secs(120), || {
         Ok(node.basalt_raw(&["exec", "v1", "--", "true"])?.status.success())
@@ -246,9 +246,9 @@ fn exec_in_machine(node: &Node) -> Result<()> {
     show(node, &["exec", "v1", "--", "uname", "-a"])
 }
 
-/// Connects two containers on two hosts, and with `machine` a VM on the third, over an OVN network. Returns the number
+/// Connects two containers on two hosts, and with `vm` a VM on the third, over an OVN network. Returns the number
 /// of containers.
-fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
+fn overlay(bed: &Testbed, vm: bool) -> Result<usize> {
     let [first, second, third] = &bed.nodes[..] else { bail!("three nodes") };
     heading("Creating a logical network with OVN: one switch and one router across all hosts");
     let northbound = format!("network.ovn.northbound_connection={}", bed.central()?.northbound());
@@ -258,7 +258,7 @@ fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
     uplink.extend(keys.iter().map(String::as_str));
     show(first, &uplink)?;
     show(first, &["network", "create", "mesh", "--type", "ovn", "network=uplink"])?;
-    if machine {
+    if vm {
         // It boots while the containers are launched.
         show(first, &["launch", "tiny", "v1", "--vm", "-c", VM_MEMORY, "--network", "mesh", "--target", &third.name])?;
     }
@@ -276,9 +276,9 @@ fn overlay(bed: &Testbed, machine: bool) -> Result<usize> {
         "The same container reaches the outside world through the network's router, which replaces its address (NAT)",
     );
     show(first, &["exec", "m1", "--", "ping", "-c", "1", gateway])?;
-    if machine {
+    if vm {
         heading("A virtual machine on the same network, with its own kernel, and the containers reach each other");
-        exec_in_machine(first)?;
+        exec_in_vm(first)?;
         for (from, to) in [("v1", address), ("m1", address_on_mesh(first, "v1")?)] {
             wait_reached(first, from, &to)?;
             show(first, &["exec", from, "--", "ping", "-c", "1", &to])?;

@@ -30,10 +30,10 @@ fn a_guest_ends_by_itself_or_with_the_reason() {
 /// Checks that the counter resumes in `next` where it was paused in `last`.
 fn goes_on(last: &Monitor, next: &Monitor) -> anyhow::Result<()> {
     assert_eq!(next.ask::<Status>(&Request::Status, None)?.stage, Stage::Paused);
-    next.tell(&Request::Resume, None)?;
+    next.notify(&Request::Resume, None)?;
     let all = [last.printed(1)?, next.printed(300)?].concat();
     assert!(all.windows(2).all(|pair| pair[1] == pair[0].wrapping_add(1)), "{all:?}");
-    next.tell(&Request::Pause, None)
+    next.notify(&Request::Pause, None)
 }
 
 #[test]
@@ -42,14 +42,14 @@ fn copies_go_on_at_the_instruction_where_their_source_was_saved() {
     require!(facility::microvms());
     let (source, file) = (Monitor::boot(COUNTER).unwrap(), tempfile::tempfile().unwrap());
     source.printed(10).unwrap();
-    source.tell(&Request::Save { limit: None }, Some(file.as_fd())).unwrap();
+    source.notify(&Request::Save { limit: None }, Some(file.as_fd())).unwrap();
     for _ in 0..2 {
         let copy = Monitor::start(IDLE).unwrap();
-        copy.tell(&Request::Restore, Some(file.as_fd())).unwrap();
+        copy.notify(&Request::Restore, Some(file.as_fd())).unwrap();
         goes_on(&source, &copy).unwrap();
     }
     file.set_len(file.metadata().unwrap().len() - 100).unwrap();
-    let refused = Monitor::start(IDLE).unwrap().tell(&Request::Restore, Some(file.as_fd())).unwrap_err();
+    let refused = Monitor::start(IDLE).unwrap().notify(&Request::Restore, Some(file.as_fd())).unwrap_err();
     assert!(refused.to_string().contains("its state is damaged"), "{refused}");
 }
 
@@ -62,17 +62,17 @@ fn a_move_loses_no_write_and_one_that_has_ended_pauses_nothing() {
     for is_aborted in [true, false] {
         let (target, (near, far)) = (Monitor::start(IDLE).unwrap(), UnixStream::pair().unwrap());
         std::thread::scope(|scope| {
-            let received = scope.spawn(|| target.tell(&Request::Receive, Some(far.as_fd())));
+            let received = scope.spawn(|| target.notify(&Request::Receive, Some(far.as_fd())));
             for all in [true, false] {
                 source.ask::<Round>(&Request::SendMemory { all }, Some(near.as_fd())).unwrap();
             }
             source.printed(source.printed(1).unwrap().len() + 10).unwrap();
             if is_aborted {
-                source.tell(&Request::Stay, None).unwrap();
+                source.notify(&Request::Stay, None).unwrap();
             }
             let sent = source
-                .tell(&Request::PauseToSend, None)
-                .and_then(|()| source.tell(&Request::SendRest, Some(near.as_fd())));
+                .notify(&Request::PauseToSend, None)
+                .and_then(|()| source.notify(&Request::SendRest, Some(near.as_fd())));
             drop(near);
             assert_eq!([sent.is_err(), received.join().unwrap().is_err()], [is_aborted; 2]);
         });

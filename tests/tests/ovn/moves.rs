@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use basalt_tests::{facility, host, image, require, travel, wait};
+use basalt_tests::{facility, host, image, migration, require, wait};
 use serde_json::json;
 
 use super::world::{SECOND, TIMEOUT, World};
@@ -42,7 +42,7 @@ fn lan(world: &World) {
 }
 
 /// Starts the VM `v1` on the first node. It has not booted yet.
-fn start_machine(world: &World) {
+fn start_vm(world: &World) {
     let file = world.bed.dir().join("tiny.tar.gz");
     image::machine(&file).unwrap();
     world.first().basalt(&["image", "import", file.to_str().unwrap(), "--alias", "tiny"]).unwrap();
@@ -123,9 +123,9 @@ fn connections_survive_the_move_of_a_vm() {
     let world = World::new();
     world.inner();
     lan(&world);
-    start_machine(&world);
+    start_vm(&world);
     world.launch("c3", 3, "inner");
-    travel::wait_for_agent(world.first(), "v1").unwrap();
+    migration::wait_for_agent(world.first(), "v1").unwrap();
     // Sends everything back.
     world.exec("v1", &format!("nc -ll -p {PORT} -e cat </dev/null >/dev/null 2>&1 &"));
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use basalt_tests::compat::{Cli, Client, Rows, Terminal};
-use basalt_tests::{facility, image, require, travel, wait};
+use basalt_tests::{facility, image, migration, require, wait};
 
 use super::{Bed, TIMEOUT, console, with_stock_clients};
 
@@ -38,7 +38,7 @@ fn all_clients_use_one_vm() {
 fn a_small_vm_is_saved_and_restarted() {
     require!(facility::machines());
     let (mut rows, bed) = start(Client::Basalt);
-    bed.run(&[&["launch", "tiny", "v1", "--vm", "--target", &bed.home][..], &travel::SMALL].concat());
+    bed.run(&[&["launch", "tiny", "v1", "--vm", "--target", &bed.home][..], &migration::SMALL].concat());
     lifecycle(&mut rows, &bed);
     rows.done();
 }
@@ -142,7 +142,7 @@ fn ready(bed: &Bed) {
 
 /// Waits until the agent in a VM responds.
 fn responds(bed: &Bed, name: &str) {
-    travel::wait_for_agent(bed.bed.node(&bed.home).unwrap(), name).unwrap();
+    migration::wait_for_agent(bed.bed.node(&bed.home).unwrap(), name).unwrap();
 }
 
 fn status(bed: &Bed) -> String {

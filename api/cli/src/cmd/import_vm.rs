@@ -41,7 +41,7 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use self::image::Image;
 use self::manifest::Sum;
-use self::plan::{Cluster, Plan, Wanted};
+use self::plan::{Cluster, ImportOptions, Plan};
 use self::reader::Reader;
 use self::runs::Runs;
 use self::source::Source;
@@ -154,8 +154,13 @@ async fn run(
         let (source, network) = text.rsplit_once('=').unwrap_or(("", text.as_str()));
         (source.to_owned(), network.to_owned())
     });
-    let wanted =
-        Wanted { name: args.name, profiles, pool: args.storage.clone(), networks: networks.collect(), bus: args.bus };
+    let wanted = ImportOptions {
+        name: args.name,
+        profiles,
+        pool: args.storage.clone(),
+        networks: networks.collect(),
+        bus: args.bus,
+    };
     check(&any, &wanted.networks).await?;
     let sizes: Vec<u64> = disks.iter().map(|disk| disk.size).collect();
     let mut warnings = Vec::new();

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_told_after_a_move_until_the_next_start() {
+    fn a_failure_is_reported_after_a_move_until_the_next_start() {
         let (used, failed) = ("2026-01-01T10:00:00Z".to_owned(), "2026-01-01T11:00:00Z".to_owned());
         let (name, location) = ("v1".to_owned(), "node2".to_owned());
         let moved = Instance { name, location, status_code: state::STOPPED, last_used_at: used, ..Instance::default() };
@@ -192,7 +192,10 @@ mod tests {
             ..Member::default()
         };
         assert_eq!(absence(&owner("Online")), None);
-        let told = absence(&owner("Offline")).unwrap();
-        assert!(told.starts_with("Member node3 is offline") && told.ends_with(": No heartbeat since noon"), "{told}");
+        let reported = absence(&owner("Offline")).unwrap();
+        assert!(
+            reported.starts_with("Member node3 is offline") && reported.ends_with(": No heartbeat since noon"),
+            "{reported}"
+        );
     }
 }

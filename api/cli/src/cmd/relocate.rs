@@ -219,14 +219,14 @@ pub(crate) async fn relocate(context: &Context, args: Move) -> Result<()> {
 /// Says how many milliseconds an instance was `down` while it was moved, and why that can be more than `allowed`.
 fn moved(name: &str, down: u64, allowed: Option<u64>) -> String {
     let seconds = Duration::from_millis(down).as_secs_f64();
-    let mut told = format!("Moved {name}, which was down for {seconds:.1} s");
+    let mut reported = format!("Moved {name}, which was down for {seconds:.1} s");
     if allowed.is_some_and(|allowed| down > allowed) {
-        told.push_str(
+        reported.push_str(
             ". That is more than --max-downtime, which relies on estimates: for a container, the duration of its \
              last shutdown and start, if known",
         );
     }
-    told
+    reported
 }
 
 async fn rename_snapshot(client: &Client, instance: &str, snapshot: &str, to: Option<&str>) -> Result<()> {
@@ -244,7 +244,7 @@ mod tests {
     fn a_longer_downtime_than_allowed_is_explained() {
         let short = "Moved c2, which was down for 2.5 s";
         assert_eq!([None, Some(2500)].map(|allowed| moved("c2", 2500, allowed)), [short, short]);
-        let told = moved("c2", 2500, Some(1000));
-        assert!(told.starts_with(short) && told.contains("more than --max-downtime"), "{told}");
+        let reported = moved("c2", 2500, Some(1000));
+        assert!(reported.starts_with(short) && reported.contains("more than --max-downtime"), "{reported}");
     }
 }

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_told_apart() {
+    fn tokens_are_distinguished() {
         let operation = |metadata: serde_json::Value| Operation {
             id: "7".into(),
             class: Class::Token,

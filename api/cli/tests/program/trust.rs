@@ -35,13 +35,13 @@ fn project_is_not_taken_for_projects() {
 #[test]
 fn scope_and_expiry_are_printed_beside_the_token() {
     let running = Running::start(true);
-    for (words, told) in [
+    for (words, reported) in [
         (&["trust", "token", "admin"][..], ["full access", "never expires"]),
         (&["-q", "trust", "token", "admin"], ["full access", "never expires"]),
         (&["trust", "token", "acme", "--projects", "a,b"], ["projects a, b", "2030-01-02 03:04 UTC"]),
     ] {
         let made = running.run(words);
-        assert!(told.iter().all(|part| text(&made.stderr).contains(part)), "{}", text(&made.stderr));
+        assert!(reported.iter().all(|part| text(&made.stderr).contains(part)), "{}", text(&made.stderr));
         let token = text(&made.stdout);
         assert_eq!(AddToken::decode(&token).unwrap().encode() + "\n", token, "scripts read this");
     }

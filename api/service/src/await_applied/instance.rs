@@ -25,11 +25,11 @@ impl Call {
         let call = self.clone();
         to_the_end(&self.service, async move {
             let whole = wait::configured(&call.tasks, before.id, generation).await?;
-            let told = match call.latest().instances.get(&before.id) {
+            let reported = match call.latest().instances.get(&before.id) {
                 Some(changed) => wait::news(whole.clone(), &before, &changed.spec),
                 None => whole.clone(),
             };
-            match told {
+            match reported {
                 Outcome::AppliedVersions => Ok(None),
                 Outcome::Late(late) => Ok(Some(late)),
                 // Not a refusal: the API would repeat a `PATCH` that got one.

@@ -8,7 +8,7 @@ use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::{Command, PoolName, StateView};
 use tokio::time::timeout;
 
-use super::{Late, to_the_end, told_by};
+use super::{Late, reported_by, to_the_end};
 use crate::call::Call;
 use crate::error::Error;
 use crate::service::Service;
@@ -58,7 +58,7 @@ async fn opened(service: &Service, name: &PoolName) -> Result<Late, String> {
 
 fn failure(view: &StateView, pool: &Pool) -> Option<String> {
     let failed = pool.status.iter().filter_map(|(node, status)| match status {
-        PoolStatus::Failed { reason } => Some(told_by(view, *node, reason)),
+        PoolStatus::Failed { reason } => Some(reported_by(view, *node, reason)),
         PoolStatus::Ready { .. } => None,
     });
     let failed: Vec<String> = failed.collect();

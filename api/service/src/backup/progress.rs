@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::operation::Handle;
 
 /// Time between two progress reports.
-const TELL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Metadata key in which clients look for progress.
 pub(crate) const PROGRESS: &str = "create_from_backup_progress";
@@ -18,12 +18,12 @@ pub struct Arrived(pub Arc<AtomicU64>);
 
 impl Arrived {
     /// Performs the `work` of an operation on the file, and reports progress.
-    pub(crate) async fn told<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn reported<T>(&self, handle: &Handle, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 done = &mut work => return done,
-                () = tokio::time::sleep(TELL) => {
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                     let bytes = self.0.load(Ordering::Relaxed);
                     handle.progress(PROGRESS, format!("Unpacking: {:.2}MB", bytes as f64 / 1e6));
                 }

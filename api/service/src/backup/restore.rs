@@ -130,7 +130,7 @@ impl Content {
             }
         };
         match arrived {
-            Some(arrived) => arrived.told(handle, made).await?,
+            Some(arrived) => arrived.reported(handle, made).await?,
             None => wait::following(tasks, (handle, PROGRESS), id.volume(), made).await?,
         }
         let Ok(bytes) = raised.try_recv() else { return Ok(()) };

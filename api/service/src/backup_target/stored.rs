@@ -109,7 +109,7 @@ pub async fn restore(call: Call, name: String, backup: String, body: wire::Resto
     let file = call.ports.backup_targets.open(&backup_target.name, &backup, false).await?;
     let is_instance = file.index().config.container.is_some();
     let (restore, warnings) = if is_instance {
-        import::checked(&call, import::Wanted { project, target, name, pool }, file)?
+        import::checked(&call, import::ImportOptions { project, target, name, pool }, file)?
     } else {
         let pool = import::pool(&call.view, &project, &pool, file.index())?;
         checked(&call, (&call.pool(pool.as_str())?, &name), file, false)?

@@ -95,7 +95,7 @@ fn throwaway_name() -> String {
 }
 
 async fn try_instance(call: &Call, file: Box<dyn BackupFile>, pool: &str, handle: &Handle) -> Result<(), Error> {
-    let wanted = import::Wanted {
+    let wanted = import::ImportOptions {
         project: ProjectName::default_project(),
         target: Target::Any,
         name: throwaway_name(),

@@ -64,17 +64,17 @@ pub(crate) async fn plan(call: Call, member: Member, body: &MemberStatePost) -> 
         basalt_scheduler::forecast(&call.view, &call.loads(), member.id, mode)
     };
     let live = call.ports.telemetry.live().await;
-    let plan = |told: Forecast| {
-        let instance = call.view.instances.get(&told.id)?;
+    let plan = |reported: Forecast| {
+        let instance = call.view.instances.get(&reported.id)?;
         let known = render::plan(&call.view, instance, &live);
-        let known = match told.guest {
-            Guest::RunsOn if told.to.is_some() => render::on_its_way(known, instance, &live),
+        let known = match reported.guest {
+            Guest::RunsOn if reported.to.is_some() => render::on_its_way(known, instance, &live),
             Guest::RunsOn => wire::Plan { guest: wire::Guest::Runs, ..known },
             Guest::Stops => wire::Plan { guest: wire::Guest::Stops, ..known },
             Guest::Down => wire::Plan { guest: wire::Guest::Down, ..known },
         };
-        let to = told.to.map_or_else(String::new, |to| render::member(&call.view, Some(to)));
-        Some(wire::Plan { to, obstacles: told.why.into_iter().collect(), ..known })
+        let to = reported.to.map_or_else(String::new, |to| render::member(&call.view, Some(to)));
+        Some(wire::Plan { to, obstacles: reported.why.into_iter().collect(), ..known })
     };
     outcome::shown(forecast.into_iter().filter_map(plan).collect::<Vec<_>>())
 }

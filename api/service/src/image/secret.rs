@@ -101,8 +101,8 @@ pub async fn push(call: Call, text: String, body: ExportPost) -> Outcome {
         ..New::default()
     };
     call.start(new, |call, handle| async move {
-        let tell = |text: String| handle.progress("upload_progress", text);
-        call.tasks.remotes.push(&image, &target, &tell).await?;
+        let notify = |text: String| handle.progress("upload_progress", text);
+        call.tasks.remotes.push(&image, &target, &notify).await?;
         call.happened_in("image-retrieved", pull::url(&image.fingerprint), &image.project);
         Ok(Map::new())
     })

@@ -34,7 +34,7 @@ pub(crate) fn lost_profiles(view: &StateView, project: &ProjectName, spec: &Spec
 }
 
 /// Says what is left out.
-pub(crate) fn told(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
+pub(crate) fn reported(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
     let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
     let devices = devices.iter().map(|(name, missing)| format!("device {name}, which needs {missing}"));
     profiles.chain(devices).collect()

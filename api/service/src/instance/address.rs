@@ -61,8 +61,8 @@ mod tests {
             (nic("lab", three, "10.9.0.7"), nic("lab", two, "10.9.0.6"), nic("lab", three, "10.9.0.7"), 0),
         ] {
             let mut devices = given;
-            let told = leave_out(&mut devices, &source, &present);
-            assert_eq!((devices, told.len()), (left, warnings), "{present:?}: {told:?}");
+            let reported = leave_out(&mut devices, &source, &present);
+            assert_eq!((devices, reported.len()), (left, warnings), "{present:?}: {reported:?}");
         }
         let mut devices = source.clone();
         assert!(leave_out(&mut devices, &Devices::new(), &Devices::new()).is_empty());

@@ -98,7 +98,7 @@ pub(crate) fn left_out(call: &Call, body: &Post) -> Result<Option<String>, Error
     }
     let (Instance { project, .. }, _, from) = source(call, &call.project()?, body)?;
     let profiles = adapt::lost_profiles(&call.view, &project, &from);
-    let left_out = adapt::told(&profiles, &adapt::lost_devices(&call.view, &project, &from));
+    let left_out = adapt::reported(&profiles, &adapt::lost_devices(&call.view, &project, &from));
     Ok((!left_out.is_empty()).then(|| format!("the copy omits what was deleted: {}", left_out.join("; "))))
 }
 

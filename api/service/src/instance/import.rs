@@ -25,7 +25,7 @@ use basalt_types::instance as wire;
 use super::shared_volumes;
 use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
-use crate::backup::{moment, told};
+use crate::backup::{moment, reported};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::snapshot_name;
@@ -35,7 +35,7 @@ use translate::{Foreign, Translated};
 
 /// What the request says besides the file.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct ImportOptions {
     pub project: ProjectName,
     pub target: Target,
     /// Empty for that of the file.
@@ -43,20 +43,24 @@ pub struct Wanted {
     pub pool: String,
 }
 
-pub async fn restore(call: Call, wanted: Wanted, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
+pub async fn restore(call: Call, wanted: ImportOptions, file: Box<dyn BackupFile>, arrived: Arrived) -> Outcome {
     let (restore, warnings) = checked(&call, wanted, file)?;
     outcome::warned(restore.upload(call, arrived).await, warnings)
 }
 
 /// Checks what a backup becomes here. Returns warnings with it: what was left out, and what will have no effect.
-pub(crate) fn checked(call: &Call, wanted: Wanted, file: Box<dyn BackupFile>) -> Result<(Restore, Vec<String>), Error> {
+pub(crate) fn checked(
+    call: &Call,
+    wanted: ImportOptions,
+    file: Box<dyn BackupFile>,
+) -> Result<(Restore, Vec<String>), Error> {
     let (view, index) = (&call.view, file.index());
     let is_second = index.config.container.as_ref().is_some_and(|found| {
         let is_renamed = !wanted.name.is_empty() && wanted.name != *old_name(index, found);
         is_renamed || translate::is_here(view, &found.config)
     });
     let (mut instance, mut snapshots, mut warnings) = record(call, wanted, index)?;
-    warnings.extend(told(if is_second {
+    warnings.extend(reported(if is_second {
         shared_volumes::detach_all(view, &mut instance, &mut snapshots)
     } else {
         shared_volumes::detach_taken(view, &mut instance)
@@ -74,7 +78,7 @@ fn old_name<'a>(index: &'a Index, found: &'a wire::Instance) -> &'a String {
 /// Returns the records of the instance and its snapshots, and what was left out.
 pub(crate) fn record(
     call: &Call,
-    wanted: Wanted,
+    wanted: ImportOptions,
     index: &Index,
 ) -> Result<(Instance, Vec<Snapshot>, Vec<String>), Error> {
     index.bounded().map_err(|why| Error::invalid("snapshots", format!("the index {why}")))?;
@@ -87,7 +91,7 @@ pub(crate) fn record(
         "virtual-machine" => Kind::VirtualMachine,
         _ => Kind::Container,
     };
-    let Wanted { project, target, name, pool } = wanted;
+    let ImportOptions { project, target, name, pool } = wanted;
     let pool = self::pool(&call.view, &project, &pool, index)?;
     let old_name = old_name(index, found);
     let name = if name.is_empty() { old_name } else { &name };
@@ -129,7 +133,7 @@ pub(crate) fn record(
         report: None,
         pending: Default::default(),
     };
-    Ok((instance, snapshots, told(left_out)))
+    Ok((instance, snapshots, reported(left_out)))
 }
 
 /// Returns the pool of the request, or else that of the file if there is one of this name, or else that of the default

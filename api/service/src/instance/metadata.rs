@@ -20,13 +20,13 @@ pub async fn get(mut call: Call, name: String) -> Shown<ImageMetadata> {
 
 pub async fn put(mut call: Call, name: String, given: ImageMetadata) -> Outcome {
     let instance = call.local_instance(&name).await?;
-    let _lock = turn(&call, &instance).await?;
+    let _lock = lock_metadata(&call, &instance).await?;
     update(&call, &instance, given).await
 }
 
 pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
     let instance = call.local_instance(&name).await?;
-    let _lock = turn(&call, &instance).await?;
+    let _lock = lock_metadata(&call, &instance).await?;
     let mut metadata = call.ports.parts.metadata(instance.id).await?;
     metadata.architecture = given.architecture.unwrap_or(metadata.architecture);
     metadata.creation_date = given.creation_date.unwrap_or(metadata.creation_date);
@@ -38,7 +38,7 @@ pub async fn patch(mut call: Call, name: String, given: Patch) -> Outcome {
 
 /// Acquires the lock: changes to an instance's metadata are serialized, whichever member and URL path they came
 /// through.
-async fn turn(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
+async fn lock_metadata(call: &Call, instance: &Instance) -> Result<OwnedMutexGuard<()>, Error> {
     call.locks.take(format!("metadata of {}", instance.id)).await
 }
 

@@ -9,7 +9,7 @@ use basalt_model::{Command, InstanceId, StateView};
 use basalt_port::clock;
 use serde_json::{Map, json};
 
-use super::adapt::{keep_root, lost_devices, lost_profiles, told};
+use super::adapt::{keep_root, lost_devices, lost_profiles, reported};
 use super::{delete, find_snapshot, volatile};
 use crate::call::Call;
 use crate::error::{Error, refuse};
@@ -95,5 +95,5 @@ fn spec(view: &StateView, instance: &Instance, wanted: &Snapshot) -> (Spec, Vec<
     }
     let devices = lost_devices(view, project, &spec);
     spec.devices.retain(|name, _| !devices.contains_key(name));
-    (spec, told(&profiles, &devices))
+    (spec, reported(&profiles, &devices))
 }

@@ -8,12 +8,12 @@
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_port::PortError;
-use basalt_port::migration::{Incoming, PayloadKind, Way};
+use basalt_port::migration::{Incoming, PayloadKind, Transport};
 use basalt_types::operation::Class;
 use futures_util::future::BoxFuture;
 use serde_json::json;
 
-use super::{Mode, awaited, or_refuse, permitted, telling};
+use super::{Mode, awaited, or_refuse, permitted, reporter};
 use crate::call::Call;
 use crate::error::Error;
 use crate::identity::lease::Lease;
@@ -22,7 +22,7 @@ use crate::outcome::{self, Metadata, Outcome};
 
 /// What a request wants from another server.
 #[async_trait]
-pub(crate) trait Wanted: Send + Sync + Sized + 'static {
+pub(crate) trait ReceiveRequest: Send + Sync + Sized + 'static {
     /// What is known of the new or refreshed object while its content comes.
     type Record: Send + 'static;
 
@@ -52,13 +52,13 @@ pub(crate) struct Begun<R> {
 }
 
 /// Starts the operation that receives what is wanted.
-pub(crate) async fn receive<W: Wanted>(call: Call, mode: Mode, wanted: W) -> Outcome {
+pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, wanted: W) -> Outcome {
     let (new, payload_kind) = (wanted.operation(&call)?, wanted.payload_kind());
     let lease = call.lease();
     match mode {
         Mode::Pull(peer) => {
             // Before the response: if this fails, clients try the next address of the other server.
-            let mut incoming = call.ports.migrations.open(Way::Dialled(peer), payload_kind).await?;
+            let mut incoming = call.ports.migrations.open(Transport::Dialled(peer), payload_kind).await?;
             let begun = wanted.begin(&call, &mut *incoming).await;
             let (incoming, mut begun) = or_refuse(incoming, begun).await?;
             let warnings = std::mem::take(&mut begun.warnings);
@@ -83,14 +83,14 @@ pub(crate) async fn receive<W: Wanted>(call: Call, mode: Mode, wanted: W) -> Out
     }
 }
 
-async fn finish<W: Wanted>(
+async fn finish<W: ReceiveRequest>(
     call: &Call,
     incoming: Box<dyn Incoming>,
     begun: Begun<W::Record>,
     (lease, handle): (&Lease, &Handle),
 ) -> Metadata {
     let Begun { record, volume, snapshots, warnings } = begun;
-    let incoming_volume = incoming.bring(volume, snapshots, telling(handle));
+    let incoming_volume = incoming.bring(volume, snapshots, reporter(handle));
     let delivery = Box::pin(permitted(lease, incoming_volume.deliver()));
     W::finish(call, record, delivery, handle).await?;
     let warning = (!warnings.is_empty()).then(|| ("warning".to_owned(), json!(warnings.join("; "))));

@@ -150,7 +150,7 @@ async fn update(call: &Call, present: &Acl, acl: Acl) -> Outcome {
     let updated = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(acl), expect })).await?;
     call.happened_in("network-acl-updated", path(&present.id()), &present.project);
     let networks = networks_with(&call.view, &BTreeSet::from([present.id()]));
-    call.networks_changed(networks, updated.version).await?.tell(outcome::done())
+    call.networks_changed(networks, updated.version).await?.notify(outcome::done())
 }
 
 /// Returns the networks that have one of the lists, or have an interface with one.

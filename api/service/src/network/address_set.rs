@@ -99,7 +99,7 @@ async fn update(call: &Call, present: &AddressSet, set: AddressSet) -> Outcome {
     let updated = propose(call, set, expect).await?;
     call.happened_in("network-address-set-updated", path(&present.id()), &present.project);
     let acls: BTreeSet<AclKey> = call.view.acls_naming(&present.id()).map(Acl::id).collect();
-    call.networks_changed(networks_with(&call.view, &acls), updated).await?.tell(outcome::done())
+    call.networks_changed(networks_with(&call.view, &acls), updated).await?.notify(outcome::done())
 }
 
 async fn propose(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {

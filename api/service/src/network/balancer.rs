@@ -108,7 +108,7 @@ pub async fn create(call: Call, name: String, body: wire::Balancer) -> Outcome {
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network, added.version, Command::Network(removal)).await?;
     call.happened_in("network-load-balancer-created", source, &project);
-    outcome::warned(late.tell(outcome::created(&location)), warnings)
+    outcome::warned(late.notify(outcome::created(&location)), warnings)
 }
 
 pub async fn put(call: Call, name: String, listen: String, body: wire::BalancerPut) -> Outcome {
@@ -146,7 +146,7 @@ async fn update(call: &Call, network: NetworkKey, present: &Balancer, balancer: 
     let updated = call.propose(Command::Network(put)).await?;
     call.happened_in("network-load-balancer-updated", source, &project);
     let late = call.networks_changed([network], updated.version).await?;
-    outcome::warned(late.tell(outcome::done()), warnings)
+    outcome::warned(late.notify(outcome::done()), warnings)
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
@@ -155,5 +155,5 @@ pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.happened_in("network-load-balancer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.tell(outcome::done())
+    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
 }

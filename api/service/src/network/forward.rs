@@ -94,7 +94,7 @@ pub async fn create(call: Call, name: String, body: wire::Forward) -> Outcome {
     call.happened_in("network-forward-created", source, &project);
     let mut warnings = reach::warnings(&call, &network, &forward, None).await;
     warnings.extend(listen::warnings(&call, &network, &of_forward(&forward), &BTreeSet::new()));
-    outcome::warned(late.tell(outcome::created(&location)), warnings)
+    outcome::warned(late.notify(outcome::created(&location)), warnings)
 }
 
 pub async fn put(call: Call, name: String, listen: String, body: wire::ForwardPut) -> Outcome {
@@ -129,7 +129,7 @@ async fn update(call: &Call, network: NetworkKey, present: &Forward, forward: Fo
     let late = call.networks_changed([network.clone()], updated.version).await?;
     let mut warnings = reach::warnings(call, &network, &forward, Some(present)).await;
     warnings.extend(listen::warnings(call, &network, &of_forward(&forward), &of_forward(present)));
-    outcome::warned(late.tell(outcome::done()), warnings)
+    outcome::warned(late.notify(outcome::done()), warnings)
 }
 
 pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
@@ -138,5 +138,5 @@ pub async fn delete(call: Call, name: String, listen: String) -> Outcome {
     let removal = NetworkCommand::RemoveForward { network: network.clone(), listen };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.happened_in("network-forward-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.tell(outcome::done())
+    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
 }

@@ -90,7 +90,7 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     let added = call.propose(Command::Network(put)).await?;
     let late = call.network_created(network, added.version, removal).await?;
     call.happened_in("network-peer-created", source, &project);
-    late.tell(outcome::created(&location))
+    late.notify(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, peer: String, body: Put) -> Outcome {
@@ -123,5 +123,5 @@ pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
     let deleted = call.propose(Command::Network(removal)).await?;
     call.happened_in("network-peer-deleted", source, &project);
-    call.networks_changed([network], deleted.version).await?.tell(outcome::done())
+    call.networks_changed([network], deleted.version).await?.notify(outcome::done())
 }

@@ -72,7 +72,7 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let put = ZoneCommand::Put { zone: Box::new(zone), expect: Expect::Absent };
     let added = call.propose(Command::Zone(put)).await?;
     call.happened("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
-    call.zones_changed(added.version).await.tell(outcome::created(&location))
+    call.zones_changed(added.version).await.notify(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
@@ -95,12 +95,12 @@ async fn update(call: &Call, present: &Zone, zone: Zone) -> Outcome {
     let updated = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
     let path = format!("/1.0/network-zones/{}", present.name);
     call.happened("network-zone-updated", path, Some(&present.project));
-    call.zones_changed(updated.version).await.tell(outcome::done())
+    call.zones_changed(updated.version).await.notify(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
     let deleted = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
     call.happened("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
-    call.zones_changed(deleted.version).await.tell(outcome::done())
+    call.zones_changed(deleted.version).await.notify(outcome::done())
 }

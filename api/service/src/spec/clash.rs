@@ -163,16 +163,16 @@ mod tests {
         user.spec.devices = nic("own", "eth5");
         user.spec.devices.insert("data".into(), map(&[("type", "disk"), ("source", "/etc"), ("path", "/data")]));
         state.instances.insert(user.id, user);
-        let told = |devices: &Devices, sees: bool| {
+        let reported = |devices: &Devices, sees: bool| {
             check_users(&state, &profile, devices, |_| sees).map_err(|error| error.to_string())
         };
         let refused = "devices.more.name: \"eth5\" is taken by device own of ";
-        assert_eq!(told(&nic("more", "eth5"), true), Err(format!("{refused}instance c1")));
-        assert_eq!(told(&nic("more", "eth5"), false), Err(format!("{refused}an instance")));
-        assert_eq!(told(&nic("more", "eth6"), true), Ok(None));
+        assert_eq!(reported(&nic("more", "eth5"), true), Err(format!("{refused}instance c1")));
+        assert_eq!(reported(&nic("more", "eth5"), false), Err(format!("{refused}an instance")));
+        assert_eq!(reported(&nic("more", "eth6"), true), Ok(None));
         let hidden = "device shared: path \"/data\" is taken by device data of instance c1: one hides the other";
-        assert_eq!(told(&disk("/data"), true), Ok(Some(hidden.to_owned())));
-        assert_eq!(told(&disk("/more"), true), Ok(None));
+        assert_eq!(reported(&disk("/data"), true), Ok(Some(hidden.to_owned())));
+        assert_eq!(reported(&disk("/more"), true), Ok(None));
         let held = Profile { devices: nic("more", "eth5"), ..profile.clone() };
         state.profiles.insert((held.project.clone(), held.name.clone()), held.clone());
         let mut edited = held.devices.clone();
@@ -207,8 +207,8 @@ mod tests {
         let devices = [("own".to_owned(), disk("/data/").remove("shared").unwrap())].into();
         let (spec, project) = (Spec { devices, ..before.clone() }, ProjectName::default_project());
         assert_eq!(complete(&view, &project, spec.clone(), Some(&before)).unwrap(), spec);
-        let told = warning(&view, &project, &spec, Some(&before)).unwrap();
-        assert_eq!(told, "the devices own and shared would both have path=/data: one hides the other");
+        let reported = warning(&view, &project, &spec, Some(&before)).unwrap();
+        assert_eq!(reported, "the devices own and shared would both have path=/data: one hides the other");
     }
 
     #[test]
@@ -223,8 +223,8 @@ mod tests {
         }
         let project = ProjectName::default_project();
         assert!(check(&state, &project, &spec, None).is_ok(), "earlier releases accept it");
-        let told = warning(&state, &project, &spec, None).unwrap();
-        assert_eq!(told, "the devices a and b would both have path=/data: one hides the other");
+        let reported = warning(&state, &project, &spec, None).unwrap();
+        assert_eq!(reported, "the devices a and b would both have path=/data: one hides the other");
         assert_eq!(warning(&state, &project, &spec, Some(&spec)), None, "it was there before");
     }
 }

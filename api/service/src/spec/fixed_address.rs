@@ -20,7 +20,7 @@ pub(super) fn warnings(
     let before = present.map(|present| state.parsed_devices(project, &present.spec)).unwrap_or_default();
     let before: BTreeMap<String, Device> = before.into_iter().collect();
     let runs = present.is_some_and(Instance::runs);
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for (name, device) in state.parsed_devices(project, spec) {
         let Some(nic) = device.nic() else { continue };
         let Some(network) = nic.network().and_then(|network| state.network_of(project, network)) else { continue };
@@ -36,10 +36,10 @@ pub(super) fn warnings(
                 }
                 true => continue,
             };
-            told.push(format!("device {name}: {what}"));
+            reported.push(format!("device {name}: {what}"));
         }
     }
-    told
+    reported
 }
 
 /// Whether the network's DHCP server has such addresses for interfaces.
@@ -69,21 +69,21 @@ mod tests {
         let nic = |key: &str, ip: &str| map(&[("type", "nic"), ("network", "lab"), (key, ip)]);
         let mut present = testing::instance("c1");
         present.spec.devices.insert("eth0".into(), nic("ipv4.address", "10.1.0.5"));
-        let told = |present: &Instance, device: &str, key: &str, ip: &str| {
+        let reported = |present: &Instance, device: &str, key: &str, ip: &str| {
             let mut spec = present.spec.clone();
             spec.devices.insert(device.into(), nic(key, ip));
             warnings(&state, &present.project, &spec, Some(present)).concat()
         };
-        let v6 = told(&present, "eth1", "ipv6.address", "fd42::5");
+        let v6 = reported(&present, "eth1", "ipv6.address", "fd42::5");
         assert_eq!(v6, "device eth1: network lab does not assign fd42::5: set it in the instance");
-        assert_eq!(told(&present, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
+        assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.6"), "", "it does not run");
         let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
         present.placement = Placement::On { node: NodeId(1), epoch };
         let at = Timestamp(1);
         present.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason: None, at });
-        let late = told(&present, "eth0", "ipv4.address", "10.1.0.6");
+        let late = reported(&present, "eth0", "ipv4.address", "10.1.0.6");
         assert!(late.starts_with("device eth0: the instance gets 10.1.0.6 with its next DHCP request"), "{late}");
-        assert_eq!(told(&present, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");
-        assert_eq!(told(&present, "eth1", "ipv4.address", "10.1.0.7"), "", "a new interface asks at once");
+        assert_eq!(reported(&present, "eth0", "ipv4.address", "10.1.0.5"), "", "it has that");
+        assert_eq!(reported(&present, "eth1", "ipv4.address", "10.1.0.7"), "", "a new interface asks at once");
     }
 }

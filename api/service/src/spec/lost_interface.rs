@@ -35,13 +35,13 @@ mod tests {
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
         let (here, there) = (ProjectName::default_project(), ProjectName::new("lab").unwrap());
         let spec = testing::instance("c1").spec;
-        let told = |project: &ProjectName, after: &Spec| warning(&state, (&here, &spec), (project, after));
-        assert!(told(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));
+        let reported = |project: &ProjectName, after: &Spec| warning(&state, (&here, &spec), (project, after));
+        assert!(reported(&there, &spec).unwrap().starts_with("the instance is missing interface eth0, which "));
         let without = Spec { profiles: Vec::new(), ..spec.clone() };
-        assert_eq!(told(&here, &without), None, "its user chose other profiles");
+        assert_eq!(reported(&here, &without), None, "its user chose other profiles");
         for own in [nic(), map(&[("type", "none")])] {
             let devices = [("eth0".to_owned(), own)].into();
-            assert_eq!(told(&there, &Spec { devices, ..spec.clone() }), None);
+            assert_eq!(reported(&there, &Spec { devices, ..spec.clone() }), None);
         }
     }
 }

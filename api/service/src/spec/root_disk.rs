@@ -61,15 +61,15 @@ mod tests {
         let root = map(&[("type", "disk"), ("path", "/"), ("pool", "tank"), ("size", "1GiB"), ("limits.max", "30MB")]);
         let given = Devices::from([("root".to_owned(), root)]);
         let warned = |kind, present: &Devices| warning(&state, kind, &given, present);
-        let told = warned(Some(Kind::Container), &Devices::new()).unwrap();
-        assert!(told.ends_with("for containers: pool tank is on ZFS"), "{told}");
+        let reported = warned(Some(Kind::Container), &Devices::new()).unwrap();
+        assert!(reported.ends_with("for containers: pool tank is on ZFS"), "{reported}");
         assert!(warned(None, &Devices::new()).is_some(), "a profile is for both");
         assert!(warned(Some(Kind::VirtualMachine), &Devices::new()).is_none());
         assert!(warned(Some(Kind::Container), &given).is_none(), "it was there before");
     }
 
     #[test]
-    fn users_are_told_of_zfs_fuse() {
+    fn users_are_shown_of_zfs_fuse() {
         let mut state = ClusterState::default();
         for (number, version) in [(1, "zfs-fuse (started when first used)"), (2, "2.1.11-1")] {
             let mut member = member(NodeId(number), &format!("n{number}"));
@@ -77,8 +77,8 @@ mod tests {
             state.members.insert(member.id, member);
         }
         let name = pool("tank").name;
-        let told = on_fuse(&state, &name, PoolKind::Zfs).unwrap();
-        assert!(told.starts_with("pool tank is on zfs-fuse on n1, which"), "{told}");
+        let reported = on_fuse(&state, &name, PoolKind::Zfs).unwrap();
+        assert!(reported.starts_with("pool tank is on zfs-fuse on n1, which"), "{reported}");
         assert_eq!(on_fuse(&state, &name, PoolKind::Dir), None);
         state.members.remove(&NodeId(1));
         assert_eq!(on_fuse(&state, &name, PoolKind::Zfs), None);

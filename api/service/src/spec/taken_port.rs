@@ -28,11 +28,11 @@ pub fn warnings(state: &ClusterState, given: &Devices, present: &Devices) -> Vec
     let mut passed_on = passed_on_by(state);
     passed_on.retain(|range| !replaced.contains(range));
     let is_taken = |one: &Range| passed_on.iter().any(|other| one.1 == other.1 && overlap(one, other));
-    let told = new.into_iter().filter_map(|(name, listen)| {
+    let reported = new.into_iter().filter_map(|(name, listen)| {
         let at = shown(listen.into_iter().find(is_taken)?);
         Some(format!("device {name}: {at} is taken by a network forward or a proxy with nat=true"))
     });
-    told.collect()
+    reported.collect()
 }
 
 /// Returns a warning for each proxy on a member that listens on any of the ports that `network` has just `taken`.
@@ -48,7 +48,7 @@ pub fn losers(
     }
     // Networks of other types listen at addresses that no member has.
     let is_of_member = state.networks.get(network).is_some_and(|network| network.kind == NetworkKind::Bridge);
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for instance in state.instances.values() {
         for (name, properties) in state.expanded_devices(&instance.project, &instance.spec) {
             // First, as parsing the devices of all instances would take long.
@@ -72,12 +72,12 @@ pub fn losers(
                 "a proxy of another project".to_owned()
             };
             let at = shown(own);
-            told.push(format!(
+            reported.push(format!(
                 "{who} also listens at {at}, and may not receive traffic sent to {ip}: use another port for one of them"
             ));
         }
     }
-    told
+    reported
 }
 
 /// Returns what the forward of a network listens at.
@@ -157,12 +157,12 @@ mod tests {
         let (mut state, mut other) = (ClusterState::default(), testing::instance("c1"));
         other.spec.devices = proxy("tcp:192.0.2.1:80-90", "true");
         state.instances.insert(other.id, other);
-        let told = |listen: &str, nat: &str| warnings(&state, &proxy(listen, nat), &Devices::new()).concat();
-        assert!(told("tcp:192.0.2.1:443,85", "false").starts_with("device web: tcp:192.0.2.1:85 is taken by"));
+        let reported = |listen: &str, nat: &str| warnings(&state, &proxy(listen, nat), &Devices::new()).concat();
+        assert!(reported("tcp:192.0.2.1:443,85", "false").starts_with("device web: tcp:192.0.2.1:85 is taken by"));
         for (listen, nat) in
             [("tcp:192.0.2.1:91", "false"), ("tcp:192.0.2.2:80", "false"), ("tcp:192.0.2.1:80", "true")]
         {
-            assert_eq!(told(listen, nat), "", "{listen} {nat}");
+            assert_eq!(reported(listen, nat), "", "{listen} {nat}");
         }
         let old = proxy("tcp:192.0.2.1:80", "false");
         assert!(warnings(&state, &old, &old).is_empty(), "it was there before");
@@ -180,7 +180,7 @@ mod tests {
             id
         });
         let other = testing::instance("c1");
-        let mut told = |listen: &str, nat: &str, network: &NetworkKey, sees: bool| {
+        let mut reported = |listen: &str, nat: &str, network: &NetworkKey, sees: bool| {
             let mut other = other.clone();
             other.spec.devices = proxy(listen, nat);
             state.instances.insert(other.id, other);
@@ -189,16 +189,16 @@ mod tests {
         };
         for (listen, nat) in [("tcp:192.0.2.1:443,70-90", "false"), ("tcp:192.0.2.1:80", "true")] {
             for network in [&bridge, &logical] {
-                let found = told(listen, nat, network, true);
+                let found = reported(listen, nat, network, true);
                 assert!(found.starts_with("device web of instance c1 also listens at tcp:192.0.2.1:"), "{found}");
             }
         }
-        let found = told("tcp:0.0.0.0:80", "false", &bridge, false);
+        let found = reported("tcp:0.0.0.0:80", "false", &bridge, false);
         let expected = "a proxy of another project also listens at tcp:0.0.0.0:80, and may not receive traffic sent to";
         assert!(found.starts_with(&format!("{expected} 192.0.2.1: ")), "{found}");
-        assert_eq!(told("tcp:0.0.0.0:80", "false", &logical, true), "", "no member has that address");
+        assert_eq!(reported("tcp:0.0.0.0:80", "false", &logical, true), "", "no member has that address");
         for listen in ["tcp:192.0.2.1:81", "tcp:192.0.2.2:80"] {
-            assert_eq!(told(listen, "false", &bridge, true), "", "{listen}");
+            assert_eq!(reported(listen, "false", &bridge, true), "", "{listen}");
         }
     }
 }

@@ -166,7 +166,7 @@ mod tests {
         let usb: Pairs<'_> = &[("source", "/dev/sdb"), ("io.bus", "usb"), ("readonly", "true")];
         let readonly = |source| [("source", source), ("io.bus", "sata"), ("readonly", "true")];
         let volume = [&readonly("data")[..], &[("pool", "p")]].concat();
-        for (spec, told) in [
+        for (spec, reported) in [
             (vm(&[], &[&readonly("/dev/sdb")]), "devices.d0.readonly: only CDs on sata"),
             (vm(&[], &[&volume]), "devices.d0.readonly: only CDs on sata"),
             (vm(&[], &[&readonly("/srv/a.ISO"), &readonly("cloud-init:config"), usb]), ""),
@@ -182,7 +182,7 @@ mod tests {
             ),
         ] {
             let why = refusal(&spec, None);
-            assert!(why.starts_with(told) && why.is_empty() == told.is_empty(), "{told}: {why}");
+            assert!(why.starts_with(reported) && why.is_empty() == reported.is_empty(), "{reported}: {why}");
             assert_eq!(refusal(&spec, Some(&vm(&[], &[]))), why);
             assert_eq!(refusal(&spec, Some(&spec)), "", "it was there before");
             assert_eq!(refusal(&Spec { origin: Origin::External, ..spec.clone() }, None), "");

@@ -121,7 +121,7 @@ async fn refresh(
         if point.is_none() && !wanted.volume_only { copied(&call.view, &source, target.id) } else { Vec::new() };
     let renamed = {
         let held = call.view.snapshots_of_volume(target.id).filter(|snapshot| snapshot.holds_name());
-        lacking(&mut snapshots, &held.collect::<Vec<_>>(), wanted.refresh_exclude_older)
+        missing(&mut snapshots, &held.collect::<Vec<_>>(), wanted.refresh_exclude_older)
     };
     let (copy, snapshots) = plan(source.id, point, snapshots);
     let begin = VolumeCommand::Begin { id: target.id, work: Work::Refresh(Box::new(copy)), snapshots };
@@ -138,7 +138,7 @@ async fn refresh(
 
 /// Keeps only the snapshots missing from the target. One whose name is taken there by a snapshot with a different
 /// timestamp is renamed; returns a warning for each. A snapshot's timestamp is the same in every copy.
-pub(crate) fn lacking(
+pub(crate) fn missing(
     snapshots: &mut Vec<(SnapshotId, VolumeSnapshot)>,
     held: &[&VolumeSnapshot],
     exclude_older: bool,
@@ -187,10 +187,10 @@ mod tests {
     fn a_refresh_keeps_all_snapshots_of_both_sides() {
         let left = |source: &[(&str, u64)], target: &[(&str, u64)], exclude_older| {
             let source = source.iter().map(|(name, at)| snapshot(name, *at));
-            let mut coming: Vec<_> = source.map(|snapshot| (snapshot.id, snapshot)).collect();
+            let mut incoming: Vec<_> = source.map(|snapshot| (snapshot.id, snapshot)).collect();
             let held: Vec<VolumeSnapshot> = target.iter().map(|(name, at)| snapshot(name, *at)).collect();
-            let renamed = lacking(&mut coming, &held.iter().collect::<Vec<_>>(), exclude_older);
-            let names: Vec<String> = coming.into_iter().map(|(_, snapshot)| snapshot.name.to_string()).collect();
+            let renamed = missing(&mut incoming, &held.iter().collect::<Vec<_>>(), exclude_older);
+            let names: Vec<String> = incoming.into_iter().map(|(_, snapshot)| snapshot.name.to_string()).collect();
             (names, renamed.len())
         };
         let expected = |names: &[&str], renamed: usize| -> (Vec<String>, usize) {

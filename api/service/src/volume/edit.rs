@@ -99,10 +99,10 @@ async fn can_reserve(call: &Call, present: &Volume, wanted: &Volume) -> Result<(
         return Ok(());
     }
     let used = call.ports.volumes.usage(wanted.id).await?.map_or(0, |usage| usage.used);
-    let lacking = reserved(wanted).saturating_sub(reserved(present).max(used));
+    let missing = reserved(wanted).saturating_sub(reserved(present).max(used));
     match call.ports.telemetry.pool_space().get(wanted.pool.as_str()) {
-        Some((free, _)) if lacking > *free => {
-            let why = format!("needs {lacking} more bytes, and pool {} has {free} left", wanted.pool);
+        Some((free, _)) if missing > *free => {
+            let why = format!("needs {missing} more bytes, and pool {} has {free} left", wanted.pool);
             Err(Error::invalid(format!("config.{ZFS_RESERVE_SPACE}"), why))
         }
         Some(_) | None => Ok(()),

@@ -135,7 +135,7 @@ mod tests {
     fn a_volume_on_its_way_is_where_it_was() {
         let source = testing::volume("default", "data");
         let copy = CopyOf { source: source.id, point: None, snapshots: Vec::new(), moves: true };
-        let coming = Volume {
+        let incoming = Volume {
             id: VolumeId(uuid::Uuid::from_u128(2)),
             owner: NodeId(2),
             origin: Origin::Copy(Box::new(copy)),
@@ -143,7 +143,7 @@ mod tests {
             ..source.clone()
         };
         let mut state = ClusterState::default();
-        for volume in [&source, &coming] {
+        for volume in [&source, &incoming] {
             let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
             state.members.insert(volume.owner, testing::member(volume.owner, &format!("node{}", volume.owner.0)));
             state.volume_names.insert(key, volume.id);
@@ -151,6 +151,6 @@ mod tests {
         }
         let view = StateView::new(Version(1), Arc::new(state));
         let found = |member| named(&view, (&source.pool, &source.project), "data", member).unwrap().id;
-        assert_eq!((found(None), found(Some("node2"))), (source.id, coming.id));
+        assert_eq!((found(None), found(Some("node2"))), (source.id, incoming.id));
     }
 }

@@ -12,7 +12,7 @@ use basalt_types::backup_file::Index;
 use super::{config, edit, record};
 use crate::backup::progress::Arrived;
 use crate::backup::restore::{Record, Restore};
-use crate::backup::{moment, told};
+use crate::backup::{moment, reported};
 use crate::call::Call;
 use crate::error::Error;
 use crate::migration::snapshot_name;
@@ -100,7 +100,7 @@ pub(crate) fn record(
             size: 0,
         });
     }
-    Ok((volume, snapshots, told(left_out)))
+    Ok((volume, snapshots, reported(left_out)))
 }
 
 /// Keeps the keys that all members accept.

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::migration::{self, Mode, receive};
 use crate::outcome::Outcome;
 use crate::volume_resource::operation;
-use wanted::Wanted;
+use wanted::ReceiveRequest;
 
 /// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
 /// was when the snapshot in the path was taken.
@@ -68,7 +68,7 @@ pub(crate) async fn receive(call: Call, pool: &Pool, mut body: Post) -> Outcome 
         secrets: std::mem::take(&mut source.secrets),
     };
     let mode = Mode::of(&call, &source.mode, other)?;
-    let wanted = Wanted::of(old, pool, body)?;
+    let wanted = ReceiveRequest::of(old, pool, body)?;
     receive::receive(call, mode, wanted).await
 }
 

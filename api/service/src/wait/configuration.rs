@@ -68,9 +68,9 @@ pub fn waits_for_start(reason: &str) -> bool {
 
 /// Whether the owner had already reported all of `reason` in the state `before`: if so, no later change caused it.
 pub fn is_older(reason: &str, before: &Instance) -> bool {
-    let Some(told) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
+    let Some(reported) = before.current_report().and_then(|report| report.reason.as_deref()) else { return false };
     // The first part may follow an introduction.
-    let is_same = |part: &str| parts(told).any(|old| part.ends_with(old) || old.ends_with(part));
+    let is_same = |part: &str| parts(reported).any(|old| part.ends_with(old) || old.ends_with(part));
     parts(reason).all(is_same)
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_what_was_told_is_nothing_new() {
+    fn a_part_of_what_was_reported_is_nothing_new() {
         let (epoch, generation, phase) = (Epoch(1), Generation(1), Phase::Running);
         let mut before = testing::instance("c1");
         before.placement = Placement::On { node: NodeId(1), epoch };
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_told_when_it_changes() {
+    fn what_waits_is_reported_when_it_changes() {
         let [cpu, memory] = ["cpu", "memory"].map(|limit| format!("could not apply limits.{limit}: at its next start"));
         let mut before = testing::instance("v1");
         let epoch = Epoch(1);
@@ -171,15 +171,15 @@ mod tests {
             reason: Some(cpu.clone()),
             at: Timestamp(1),
         });
-        let told = |key: &str, reason: &str| {
+        let reported = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
             news(Outcome::Late(format!("{WAITS}{reason}")), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
-        assert_eq!(told("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
-        assert_eq!(told("limits.memory", &cpu), Outcome::AppliedVersions);
-        assert_eq!(told("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
+        assert_eq!(reported("limits.cpu", &cpu), Outcome::Late(format!("{WAITS}{cpu}")));
+        assert_eq!(reported("limits.memory", &cpu), Outcome::AppliedVersions);
+        assert_eq!(reported("limits.memory", &both), Outcome::Late(format!("{WAITS}{memory}")));
         let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Late(offline);
         assert_eq!(news(offline.clone(), &before, &before.spec), offline);
@@ -195,12 +195,12 @@ mod tests {
         before.report = Some(Report { epoch, generation, phase, made: true, request: 0, reason, at: Timestamp(1) });
         let mut after = before.spec.clone();
         after.devices.insert("cd".to_owned(), testing::map(&[("type", "disk")]));
-        let told = |reason: String| news(Outcome::Refused(reason), &before, &after);
+        let reported = |reason: String| news(Outcome::Refused(reason), &before, &after);
         let missing = "device cd: no such file (the log of member node1 has the details)";
-        assert_eq!(told(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
+        assert_eq!(reported(format!("{old}; {missing}")), Outcome::Refused(missing.to_owned()));
         let waits = "device cd: it comes at its next start";
-        assert_eq!(told(format!("{waits}; {old}")), Outcome::Late(format!("{WAITS}{waits}")));
-        assert_eq!(told(old.to_owned()), Outcome::Refused(old.to_owned()));
+        assert_eq!(reported(format!("{waits}; {old}")), Outcome::Late(format!("{WAITS}{waits}")));
+        assert_eq!(reported(old.to_owned()), Outcome::Refused(old.to_owned()));
     }
 
     #[test]

@@ -84,6 +84,7 @@ fn fate(view: &StateView, node: NodeId, lost: (&Instance, Epoch), is_decided: bo
 fn refusal(view: &StateView, instance: &Instance) -> Option<String> {
     let (project, entity) = (Some(instance.project.clone()), format!("/1.0/instances/{}", instance.name));
     let cause = Cause { kind: Kind::Failover, project, entity, node: None };
-    let told = view.warnings.values().find(|told| told.cause == cause && told.status != Status::Resolved);
-    told.map(|told| told.message.clone())
+    let reported =
+        view.warnings.values().find(|reported| reported.cause == cause && reported.status != Status::Resolved);
+    reported.map(|reported| reported.message.clone())
 }

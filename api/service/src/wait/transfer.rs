@@ -84,14 +84,14 @@ fn receiver(view: &StateView, volume: VolumeId) -> Option<NodeId> {
     match view.instances.get(&InstanceId(volume.0)) {
         Some(instance) => match instance.placement.moving() {
             Some(moving) => moving.to,
-            None => instance.placement.owner().filter(|_| is_coming(instance)).map(|(node, _)| node),
+            None => instance.placement.owner().filter(|_| is_incoming(instance)).map(|(node, _)| node),
         },
         None => view.volumes.get(&volume).map(|volume| volume.owner),
     }
 }
 
 /// Whether the instance gets its content from another one, or from a backup.
-fn is_coming(instance: &Instance) -> bool {
+fn is_incoming(instance: &Instance) -> bool {
     let comes = matches!(instance.spec.origin, Origin::Copy(_) | Origin::External);
     instance.pending.refresh.is_some() || comes && !instance.made()
 }
@@ -104,11 +104,11 @@ mod tests {
     fn the_last_changes_are_estimated_after_two_rounds() {
         let transfer = Some(Transfer { done: 10, total: 20, took: Duration::from_secs(1) });
         let rounds = |count| Some(Rounds { count, last: Duration::from_millis(420) });
-        let told = |transfer, rounds| text("Copying to b", transfer, rounds).unwrap_or_default();
-        assert_eq!(told(transfer, rounds(1)), "Copying to b: 50% (10.00B/s), 1s left");
+        let reported = |transfer, rounds| text("Copying to b", transfer, rounds).unwrap_or_default();
+        assert_eq!(reported(transfer, rounds(1)), "Copying to b: 50% (10.00B/s), 1s left");
         let estimate = "; after 3 rounds, the last changes would take 0.4 s";
-        assert_eq!(told(transfer, rounds(3)), format!("Copying to b: 50% (10.00B/s), 1s left{estimate}"));
-        assert_eq!(told(None, rounds(3)), format!("Copying to b{estimate}"));
+        assert_eq!(reported(transfer, rounds(3)), format!("Copying to b: 50% (10.00B/s), 1s left{estimate}"));
+        assert_eq!(reported(None, rounds(3)), format!("Copying to b{estimate}"));
         assert_eq!(text("Copying to b", None, rounds(1)), None);
     }
 }

@@ -113,16 +113,16 @@ async fn a_call_that_is_given_up_ends_its_stream() {
 }
 
 /// SFTP server that returns these lists for any directory, one after the other, and repeats the last one forever.
-struct Telling(Vec<Vec<&'static [u8]>>);
+struct ListingServer(Vec<Vec<&'static [u8]>>);
 
 #[async_trait]
-impl FileServers for Telling {
+impl FileServers for ListingServer {
     async fn connect(&self, _: Tree) -> Result<Box<dyn ByteStream>, PortError> {
         let (client, mut server) = tokio::io::duplex(64 * 1024);
         let lists = self.0.clone();
         let of = FileAttributes { kind: FileKind::File, mode: 0, uid: 0, gid: 0, size: 0, links: 1, modified: 0 };
         tokio::spawn(async move {
-            let mut told = 0;
+            let mut reported = 0;
             while let Ok(length) = server.read_u32().await {
                 let mut packet = vec![0; length as usize];
                 server.read_exact(&mut packet).await.unwrap();
@@ -133,11 +133,11 @@ impl FileServers for Telling {
                     1 => out.version(),
                     ask::OPENDIR => out.handle(id, 1),
                     _ => {
-                        let list = &lists[told.min(lists.len() - 1)];
+                        let list = &lists[reported.min(lists.len() - 1)];
                         let names: Vec<_> =
                             list.iter().map(|name| (OsStr::from_bytes(name), String::new(), Some(&of))).collect();
                         out.names(id, &names);
-                        told += 1;
+                        reported += 1;
                     }
                 }
                 if server.write_all(out.bytes()).await.is_err() {
@@ -153,22 +153,22 @@ impl FileServers for Telling {
 async fn names_of_a_guest_are_names_or_end_the_listing() {
     const LONG: &[u8] = &[b'x'; 256];
     let list = async |lists: Vec<Vec<&'static [u8]>>| {
-        let files = ServedFiles(Telling(lists));
+        let files = ServedFiles(ListingServer(lists));
         let mut listing = files.open_dir(nobody(), Path::new("/")).await.unwrap();
         let first = listing.next(10).await.map(|all| all.into_iter().map(|entry| entry.name).collect::<Vec<_>>());
         (first, listing)
     };
     let odd: Vec<&[u8]> = vec![b"", b"a/b", b"/etc/passwd", b"a\0b", LONG];
-    let (told, _) = list(vec![[odd.clone(), vec![b"good", &LONG[1..], b".."]].concat()]).await;
-    assert_eq!(told.unwrap(), [OsStr::new("good"), OsStr::from_bytes(&LONG[1..])]);
+    let (reported, _) = list(vec![[odd.clone(), vec![b"good", &LONG[1..], b".."]].concat()]).await;
+    assert_eq!(reported.unwrap(), [OsStr::new("good"), OsStr::from_bytes(&LONG[1..])]);
     // Normal start of a listing.
     for begin in [vec![vec![&b"."[..], b".."]], vec![vec![&b"."[..]], vec![b".."]]] {
-        let (told, _) = list([begin, vec![vec![&b"good"[..]]]].concat()).await;
-        assert_eq!(told.unwrap(), ["good"]);
+        let (reported, _) = list([begin, vec![vec![&b"good"[..]]]].concat()).await;
+        assert_eq!(reported.unwrap(), ["good"]);
     }
     for endless in [vec![], vec![&b"."[..], b".."], odd] {
-        let (told, mut listing) = list(vec![endless]).await;
-        assert!(matches!(told, Err(FileError::Guest(_))), "{told:?}");
+        let (reported, mut listing) = list(vec![endless]).await;
+        assert!(matches!(reported, Err(FileError::Guest(_))), "{reported:?}");
         assert!(matches!(listing.next(10).await, Err(FileError::Guest(_))), "the session has ended");
     }
 }

@@ -9,7 +9,7 @@ use super::*;
 fn vms_have_the_metrics_of_incus() {
     let seen = LiveState { cpu_ns: 3_000_000_000, steal_ns: 500_000_000, memory_total: 100, ..LiveState::default() };
     let root = LiveFileSystem { path: "/".into(), size: 9, free: 7, available: 5, ..LiveFileSystem::default() };
-    let told = LiveState {
+    let reported = LiveState {
         cpu_times: vec![LiveCpuTime { cpu: 1, mode: "iowait".into(), ns: 250_000_000 }],
         memory_free: Some((20, 30)),
         file_systems: vec![root],
@@ -21,18 +21,18 @@ fn vms_have_the_metrics_of_incus() {
         page(Names::Incus, &[sample], None, None)
     };
     let own = "name=\"v1\",project=\"default\",type=\"virtual-machine\"}";
-    let (seen, told) = (page(seen), page(told));
+    let (seen, reported) = (page(seen), page(reported));
     for (page, line) in [
         (&seen, format!("incus_cpu_seconds_total{{cpu=\"0\",mode=\"steal\",{own} 0.5\n")),
         (&seen, format!("incus_memory_MemAvailable_bytes{{{own} 100\n")),
-        (&told, format!("incus_cpu_seconds_total{{cpu=\"1\",mode=\"iowait\",{own} 0.25\n")),
-        (&told, format!("incus_memory_MemAvailable_bytes{{{own} 30\n")),
-        (&told, format!("incus_memory_MemFree_bytes{{{own} 20\n")),
-        (&told, format!("incus_filesystem_avail_bytes{{device=\"\",fstype=\"\",mountpoint=\"/\",{own} 5\n")),
+        (&reported, format!("incus_cpu_seconds_total{{cpu=\"1\",mode=\"iowait\",{own} 0.25\n")),
+        (&reported, format!("incus_memory_MemAvailable_bytes{{{own} 30\n")),
+        (&reported, format!("incus_memory_MemFree_bytes{{{own} 20\n")),
+        (&reported, format!("incus_filesystem_avail_bytes{{device=\"\",fstype=\"\",mountpoint=\"/\",{own} 5\n")),
     ] {
         assert!(page.contains(&line), "{line} {page}");
     }
-    assert!(!told.contains("mode=\"user\"") && !told.contains("device=\"root\""), "{told}");
+    assert!(!reported.contains("mode=\"user\"") && !reported.contains("device=\"root\""), "{reported}");
 }
 
 #[test]

@@ -12,11 +12,11 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/cluster/groups", Access::Admin, create, "Creates a group.").takes::<wire::Group>().creates(),
         Route::get("/1.0/cluster/groups/{name}", Access::Admin, get, "A group.").returns_editable::<wire::Group>(),
         Route::put("/1.0/cluster/groups/{name}", Access::Admin, put, "Replaces a group.")
-            .in_turn("groups")
+            .serialized("groups")
             .takes::<wire::GroupPut>()
             .edits(),
         Route::patch("/1.0/cluster/groups/{name}", Access::Admin, patch, "Changes a group.")
-            .in_turn("groups")
+            .serialized("groups")
             .takes::<wire::GroupPut>()
             .edits(),
         Route::post("/1.0/cluster/groups/{name}", Access::Admin, rename, "Renames a group.")

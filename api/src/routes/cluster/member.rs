@@ -17,11 +17,11 @@ pub(crate) fn routes() -> Vec<Route> {
             .starts_operation(),
         Route::get(ONE, Access::Admin, get, "A member.").returns_editable::<wire::Member>(),
         Route::put(ONE, Access::Admin, put, "Replaces the editable fields of a member.")
-            .in_turn(MEMBERS)
+            .serialized(MEMBERS)
             .takes::<wire::MemberPut>()
             .edits(),
         Route::patch(ONE, Access::Admin, patch, "Changes a member.")
-            .in_turn(MEMBERS)
+            .serialized(MEMBERS)
             .takes::<wire::MemberPut>()
             .edits(),
         Route::post(ONE, Access::Admin, rename, "Renames a member.").takes::<wire::MemberName>().creates(),

@@ -16,11 +16,11 @@ pub(crate) fn routes() -> Vec<Route> {
             .creates(),
         Route::get("/1.0/images/aliases/{name}", Access::Public, get, "An alias.").returns_editable::<wire::Alias>(),
         Route::put("/1.0/images/aliases/{name}", Access::Owner(Feature::Images), put, "Replaces an alias.")
-            .in_turn("aliases")
+            .serialized("aliases")
             .takes::<wire::AliasPut>()
             .edits(),
         Route::patch("/1.0/images/aliases/{name}", Access::Owner(Feature::Images), patch, "Changes an alias.")
-            .in_turn("aliases")
+            .serialized("aliases")
             .takes::<wire::AliasPut>()
             .edits(),
         Route::post("/1.0/images/aliases/{name}", Access::Owner(Feature::Images), rename, "Renames an alias.")

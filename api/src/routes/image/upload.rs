@@ -96,7 +96,7 @@ fn rest(first: Bytes, body: BodyDataStream) -> Body {
 
 /// Adds an image from a source other than the body.
 async fn from_source(call: HttpCall, body: Body) -> Reply {
-    let (request, _room) = call.api.bodies.read(&call.who, Request::new(body)).await?;
+    let (request, _reservation) = call.api.bodies.read(&call.who, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
         Err(Error::Elsewhere(node)) => elsewhere(&call, node, &post).await,

@@ -3,7 +3,7 @@
 mod volumes;
 
 use basalt_model::target::Target;
-use basalt_service::instance::import::{Wanted, owner, restore};
+use basalt_service::instance::import::{ImportOptions, owner, restore};
 use basalt_service::instance::new_instance;
 use basalt_service::outcome::Outcome;
 
@@ -23,7 +23,7 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     call.on(owner)?;
     let wanted = {
         let text = |name: &str| name_header(&call.headers, name).map(str::to_owned);
-        Wanted { project, target, name: text("name")?, pool: text("pool")? }
+        ImportOptions { project, target, name: text("name")?, pool: text("pool")? }
     };
     receive(&call, |file, arrived| restore((*call).clone(), wanted, file, arrived)).await
 }

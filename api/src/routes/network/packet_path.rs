@@ -5,7 +5,7 @@ use basalt_model::{ClusterState, NodeId};
 use basalt_port::diagnostics::{Bound, Seen};
 use basalt_service::network::logical;
 use basalt_service::render;
-use basalt_types::network::{Gateway, Way, WayPort};
+use basalt_types::network::{Gateway, PacketPath, PathPort};
 
 use crate::call::HttpCall;
 use crate::reply::{self, Reply};
@@ -39,19 +39,19 @@ pub(super) async fn better_placed(call: &HttpCall) -> Option<NodeId> {
     others.find(|m| call.view.online(m.id)).map(|m| m.id)
 }
 
-fn way(call: &HttpCall, network: &Network, seen: &Seen) -> Way {
+fn way(call: &HttpCall, network: &Network, seen: &Seen) -> PacketPath {
     let gateway = |chassis: &String| Gateway {
         location: member(call, seen, chassis),
         active: seen.active.as_ref() == Some(chassis),
     };
-    let mut ports: Vec<WayPort> = Vec::new();
+    let mut ports: Vec<PathPort> = Vec::new();
     for port in port::all(&call.view) {
         if !port.network.is(network) || !call.who.sees(&port.instance.project) {
             continue;
         }
         let bound = seen.ports.get(&port.name()).cloned().unwrap_or_default();
         let Bound { chassis, up } = bound;
-        ports.push(WayPort {
+        ports.push(PathPort {
             instance: port.instance.name.to_string(),
             project: port.instance.project.to_string(),
             device: port.device.clone(),
@@ -62,7 +62,7 @@ fn way(call: &HttpCall, network: &Network, seen: &Seen) -> Way {
         });
     }
     ports.sort_by(|a, b| (&a.project, &a.instance, &a.device).cmp(&(&b.project, &b.instance, &b.device)));
-    Way {
+    PacketPath {
         uplink: network.uplink().map(|uplink| uplink.name.to_string()).unwrap_or_default(),
         gateways: seen.gateways.iter().map(gateway).collect(),
         ports,

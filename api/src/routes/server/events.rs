@@ -69,18 +69,18 @@ impl Interest {
 struct Listener {
     socket: WebSocket,
     /// Last version sent to a member's relay; `None` for a client, which gets only events.
-    told: Option<Version>,
+    reported: Option<Version>,
     /// The stream ends with it.
     lease: Lease,
 }
 
 impl Listener {
     /// Sends an event. A relay first learns which version this member had applied by then.
-    async fn tell(&mut self, api: &Api, event: &Published) -> Result<(), axum::Error> {
-        if let Some(told) = &mut self.told {
+    async fn notify(&mut self, api: &Api, event: &Published) -> Result<(), axum::Error> {
+        if let Some(reported) = &mut self.reported {
             let applied = api.latest().version;
-            if *told < applied {
-                *told = applied;
+            if *reported < applied {
+                *reported = applied;
                 self.socket.send(Message::Binary(relay::version_message(applied))).await?;
             }
         }
@@ -102,9 +102,9 @@ async fn listen(call: HttpCall) -> Reply {
     let missed = if call.flag(MISSED) { call.tasks.operations.endings() } else { Vec::new() };
     let (api, lease) = (call.api.clone(), call.lease());
     Ok(upgrade.on_upgrade(move |socket| async move {
-        let mut listener = Listener { socket, told: (!everywhere).then(Version::default), lease };
+        let mut listener = Listener { socket, reported: (!everywhere).then(Version::default), lease };
         for event in missed.iter().filter(|event| interest.covers(&api.latest(), event)) {
-            if listener.tell(&api, event).await.is_err() {
+            if listener.notify(&api, event).await.is_err() {
                 return;
             }
         }
@@ -154,7 +154,7 @@ async fn stream(
             () = shutdown.cancelled() => break,
             () = &mut withdrawn => break,
             event = events.recv() => match event {
-                Ok(event) if interest.covers(&api.latest(), &event) => listener.tell(&api, &event).await,
+                Ok(event) if interest.covers(&api.latest(), &event) => listener.notify(&api, &event).await,
                 Ok(_) => continue,
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "disconnecting an event listener that is too slow");

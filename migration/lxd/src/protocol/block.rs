@@ -12,14 +12,19 @@ use super::socket::{Message, Socket, closed, pass_out};
 /// Holes are made in multiples of this.
 const HOLE: usize = 4096;
 
-/// Sends a whole disk. `tell` counts the bytes.
-pub async fn send(socket: &mut Socket, disk: File, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
-    pass_out(disk, &mut socket.out, tell).await
+/// Sends a whole disk. `notify` counts the bytes.
+pub async fn send(socket: &mut Socket, disk: File, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+    pass_out(disk, &mut socket.out, notify).await
 }
 
 /// Writes what the other side sends to an empty disk, and leaves holes for zeros. Returns the number of bytes; more than
-/// `most` are an error. `tell` counts them.
-pub async fn receive(socket: &mut Socket, disk: &mut File, most: u64, tell: &(dyn Fn(u64) + Sync)) -> io::Result<u64> {
+/// `most` are an error. `notify` counts them.
+pub async fn receive(
+    socket: &mut Socket,
+    disk: &mut File,
+    most: u64,
+    notify: &(dyn Fn(u64) + Sync),
+) -> io::Result<u64> {
     let mut length = 0;
     loop {
         let piece = match socket.input.next().await.transpose()?.ok_or_else(closed)? {
@@ -36,7 +41,7 @@ pub async fn receive(socket: &mut Socket, disk: &mut File, most: u64, tell: &(dy
             }
             length += part.len() as u64;
         }
-        tell(piece.len() as u64);
+        notify(piece.len() as u64);
     }
     disk.flush().await?;
     disk.sync_all().await?;

@@ -59,16 +59,16 @@ pub fn is_good(code: Option<i32>, runs: bool) -> bool {
     code == Some(0) || runs && code == Some(VANISHED)
 }
 
-/// Connects the output and the input of a program with the other side, until both have ended. `tell` counts the bytes in the
+/// Connects the output and the input of a program with the other side, until both have ended. `notify` counts the bytes in the
 /// direction of the target.
 pub async fn connect(
     socket: &mut Socket,
     (output, input): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     is_source: bool,
-    tell: &(dyn Fn(u64) + Sync),
+    notify: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
     let silent: &(dyn Fn(u64) + Sync) = &|_| ();
-    let (sent, received) = if is_source { (tell, silent) } else { (silent, tell) };
+    let (sent, received) = if is_source { (notify, silent) } else { (silent, notify) };
     let Socket { out, input: messages } = socket;
     tokio::try_join!(pass_out(output, out, sent), pass_in(messages, input, received)).map(drop)
 }
@@ -105,13 +105,13 @@ mod tests {
     async fn both_directions_end_by_themselves() {
         let (mut near, mut far) = pair();
         let (question, answer) = (vec![1; 200_000], vec![2; 100]);
-        let (mut heard, mut told) = (Vec::new(), Vec::new());
+        let (mut heard, mut reported) = (Vec::new(), Vec::new());
         let (sent, received) = tokio::join!(
-            connect(&mut near, (&question[..], &mut told), true, &|_| ()),
+            connect(&mut near, (&question[..], &mut reported), true, &|_| ()),
             connect(&mut far, (&answer[..], &mut heard), false, &|_| ()),
         );
         sent.and(received).unwrap();
-        assert!(heard == question && told == answer);
+        assert!(heard == question && reported == answer);
         // The next stream follows on the same socket.
         near.send_text(b"next".to_vec()).await.unwrap();
         assert_eq!(far.receive_text(4).await.unwrap(), "next");

@@ -81,28 +81,32 @@ pub(super) fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the other server closed the connection")
 }
 
-/// Sends all that `from` has as one stream. `tell` counts the bytes.
-pub async fn pass_out(mut from: impl AsyncRead + Unpin, out: &mut Out, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+/// Sends all that `from` has as one stream. `notify` counts the bytes.
+pub async fn pass_out(
+    mut from: impl AsyncRead + Unpin,
+    out: &mut Out,
+    notify: &(dyn Fn(u64) + Sync),
+) -> io::Result<()> {
     let mut piece = BytesMut::new();
     loop {
         piece.reserve(PIECE);
         if from.read_buf(&mut piece).await? == 0 {
             return out.send(Message::End).await;
         }
-        tell(piece.len() as u64);
+        notify(piece.len() as u64);
         out.send(Message::Bytes(piece.split().freeze())).await?;
     }
 }
 
-/// Writes one stream to `to`, and ends that. The stream is read to its end, even if nobody takes it any more. `tell` counts
+/// Writes one stream to `to`, and ends that. The stream is read to its end, even if nobody takes it any more. `notify` counts
 /// the bytes.
-pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, tell: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
+pub async fn pass_in(input: &mut In, mut to: impl AsyncWrite + Unpin, notify: &(dyn Fn(u64) + Sync)) -> io::Result<()> {
     let mut is_open = true;
     loop {
         match input.next().await.transpose()?.ok_or_else(closed)? {
             Message::End => break,
             Message::Bytes(piece) => {
-                tell(piece.len() as u64);
+                notify(piece.len() as u64);
                 // Why a program has ended is in its status.
                 is_open = is_open && to.write_all(&piece).await.is_ok();
             }

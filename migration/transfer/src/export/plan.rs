@@ -13,7 +13,7 @@ use crate::request::{Base, Offer, Request};
 
 /// A state to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct StateToSend {
     pub(super) point: Point,
     /// The snapshot that it becomes at the receiver; `None` for the last state.
     pub(super) snapshot: Option<SnapshotId>,
@@ -31,7 +31,7 @@ pub(super) struct Plan {
     /// Whether the receiver describes what it has.
     pub(super) describes: bool,
     /// Oldest first.
-    pub(super) states: Vec<Wanted>,
+    pub(super) states: Vec<StateToSend>,
     bytes: u64,
 }
 
@@ -51,7 +51,7 @@ impl Plan {
         }
         states.push(match request.point.or(frozen) {
             Some(point) => wanted(&taken, point, None)?,
-            None => Wanted { point: Point::Now, snapshot: None, guid: request.last.into() },
+            None => StateToSend { point: Point::Now, snapshot: None, guid: request.last.into() },
         });
         let have: BTreeSet<Guid> = request.have.iter().copied().collect();
         let places: Vec<Option<usize>> = states.iter().map(|state| place(&taken, state.point)).collect();
@@ -126,10 +126,10 @@ pub(crate) async fn state(store: &Store, volume: VolumeId, point: Point) -> Resu
     Ok(State { view: Arc::new(view), live: point == Point::Now })
 }
 
-fn wanted(taken: &[(SnapshotId, Guid)], from: SnapshotId, to: Option<SnapshotId>) -> Result<Wanted, Error> {
+fn wanted(taken: &[(SnapshotId, Guid)], from: SnapshotId, to: Option<SnapshotId>) -> Result<StateToSend, Error> {
     let found = taken.iter().find(|(snapshot, _)| *snapshot == from);
     let (_, guid) = found.ok_or_else(|| Error::NotFound { what: format!("snapshot {from}") })?;
-    Ok(Wanted { point: Point::Snapshot(from), snapshot: to, guid: *guid })
+    Ok(StateToSend { point: Point::Snapshot(from), snapshot: to, guid: *guid })
 }
 
 fn place(taken: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_told_apart() {
+    fn errors_are_distinguished() {
         let text = || "it".to_owned();
         let source = || std::io::Error::other("why").into();
         let (found, wanted) = (Epoch(2), Epoch(1));

@@ -7,7 +7,7 @@ use basalt_model::SnapshotId;
 use basalt_storage::{Attached, Build, Built, Guid, NativeBuild, Point, Progress, delta};
 use uuid::Uuid;
 
-use super::{Target, Way};
+use super::{StreamFormat, Target};
 use crate::error::Error;
 use crate::export::{remember, state};
 use crate::frame::bad;
@@ -74,7 +74,7 @@ impl<'a> IncomingVolume<'a> {
             making: Making::Nothing,
             begin: None,
             is_changed: false,
-            takes_native: target.store.native.is_some() && target.way != Way::Changes,
+            takes_native: target.store.native.is_some() && target.way != StreamFormat::Changes,
             is_native: false,
             is_remembered: false,
             temporary: Vec::new(),
@@ -101,7 +101,7 @@ impl<'a> IncomingVolume<'a> {
         };
         check(&offer, &request)?;
         self.is_native = offer.format.is_some();
-        if !self.is_native && self.target.way == Way::Native {
+        if !self.is_native && self.target.way == StreamFormat::Native {
             return Err(Error::Unfit);
         }
         let described = match resumed {
@@ -171,7 +171,7 @@ impl<'a> IncomingVolume<'a> {
             snapshots: self.snapshots[self.arrived..].to_vec(),
             have,
             replaces: self.replaces.clone(),
-            describes: is_resumed || self.target.refresh && self.target.way != Way::Native,
+            describes: is_resumed || self.target.refresh && self.target.way != StreamFormat::Native,
             formats,
             last,
             rate: *rate,
@@ -278,7 +278,7 @@ impl<'a> IncomingVolume<'a> {
 
     /// From now on, asks for changes between trees, if they will do.
     pub(super) fn compare_instead(&mut self) -> Result<(), Error> {
-        if self.target.way == Way::Native {
+        if self.target.way == StreamFormat::Native {
             return Err(Error::Unfit);
         }
         self.takes_native = false;

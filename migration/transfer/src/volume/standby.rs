@@ -33,14 +33,14 @@ const AWAY: u64 = 24 * 3600;
 #[derive(Debug)]
 pub struct Exporter {
     sender: Arc<VolumeSender>,
-    turns: Turns,
+    slots: SendSlots,
 }
 
 impl VolumeSender {
     /// Returns sessions in which this host's volumes can be had.
     pub fn sessions(self: &Arc<Self>) -> Arc<Sessions> {
         Sessions::new(
-            Arc::new(Exporter { sender: self.clone(), turns: Turns::default() }),
+            Arc::new(Exporter { sender: self.clone(), slots: SendSlots::default() }),
             self.scratch(),
             self.supervisor.clone(),
         )
@@ -91,7 +91,7 @@ impl Exporter {
     async fn export_to(&self, keeper: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
         let Request { source, epoch, point, .. } = *request;
         let (pools, me) = (&self.sender.pools, self.sender.cluster.standing().me);
-        let turn = self.turns.wait(!request.describes && request.have.is_empty()).await;
+        let acquired = self.slots.wait(!request.describes && request.have.is_empty()).await;
         // The states for two copies are taken sequentially. This owner keeps none, so nothing else needs the lock.
         let _alone = pools.lock(VolumeId::standby(InstanceId(source.0), me)).write().await;
         let ask = VolumeRequest { source, epoch, point, snapshots: Vec::new(), target_epoch: None };
@@ -113,7 +113,7 @@ impl Exporter {
         let freeze = if at_once { Freeze::Always } else { Freeze::Never };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
-        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((exported, sent, turn)) })
+        Ok(VolumeExport { store, freeze, rate, compress, held: Box::new((exported, sent, acquired)) })
     }
 }
 
@@ -130,25 +130,25 @@ pub fn is_sent(pools: &Pools, snapshot: SnapshotId) -> bool {
 
 /// Limits how many volumes are sent at once. Initial copies are slow, and leave a permit for the others.
 #[derive(Debug)]
-struct Turns {
+struct SendSlots {
     all: Arc<Semaphore>,
     first: Arc<Semaphore>,
 }
 
-impl Default for Turns {
+impl Default for SendSlots {
     fn default() -> Self {
-        Turns { all: Arc::new(Semaphore::new(AT_ONCE)), first: Arc::new(Semaphore::new(AT_ONCE - 1)) }
+        SendSlots { all: Arc::new(Semaphore::new(AT_ONCE)), first: Arc::new(Semaphore::new(AT_ONCE - 1)) }
     }
 }
 
-impl Turns {
+impl SendSlots {
     async fn wait(&self, is_first: bool) -> Vec<OwnedSemaphorePermit> {
-        let mut turn = Vec::new();
+        let mut acquired = Vec::new();
         for permits in is_first.then_some(&self.first).into_iter().chain([&self.all]) {
             // Nobody closes them.
-            turn.extend(permits.clone().acquire_owned().await);
+            acquired.extend(permits.clone().acquire_owned().await);
         }
-        turn
+        acquired
     }
 }
 
@@ -255,10 +255,10 @@ mod tests {
 
     #[tokio::test]
     async fn first_copies_leave_a_turn_to_the_others() {
-        let turns = Turns::default();
-        let _sent: Vec<_> = (1..AT_ONCE).map(|_| turns.wait(true).now_or_never().expect("there are turns")).collect();
-        assert!(turns.wait(true).now_or_never().is_none());
-        assert!(turns.wait(false).now_or_never().is_some());
+        let slots = SendSlots::default();
+        let _sent: Vec<_> = (1..AT_ONCE).map(|_| slots.wait(true).now_or_never().expect("there are turns")).collect();
+        assert!(slots.wait(true).now_or_never().is_none());
+        assert!(slots.wait(false).now_or_never().is_some());
     }
 
     #[tokio::test]

@@ -161,10 +161,10 @@ async fn work(ctx: &Context, view: &StateView, volume: &Volume, store: &Store) -
 
 /// Whether a refresh was complete before this program was killed: its snapshots appear together with the content.
 async fn has_arrived(state: &ClusterState, volume: &Volume, store: &Store) -> Result<bool, StepError> {
-    let coming = state.snapshots_of_volume(volume.id).filter(|found| found.stage == snapshot::Stage::Receiving);
-    let coming: Vec<SnapshotId> = coming.map(|found| found.id).collect();
+    let incoming = state.snapshots_of_volume(volume.id).filter(|found| found.stage == snapshot::Stage::Receiving);
+    let incoming: Vec<SnapshotId> = incoming.map(|found| found.id).collect();
     let held = store.snapshots.list(volume.id).await?;
-    Ok(!coming.is_empty() && coming.iter().all(|id| held.contains(id)))
+    Ok(!incoming.is_empty() && incoming.iter().all(|id| held.contains(id)))
 }
 
 /// Removes a volume, once a quorum confirms that nobody wants it any more.

@@ -26,7 +26,7 @@ pub(super) enum Step {
     /// Changes something on this host. Its result is reported.
     Host(HostStep),
     /// Reports something to the cluster; changes nothing on the host.
-    Tell(Report),
+    Notify(Report),
 }
 
 /// Action on this host.
@@ -49,14 +49,14 @@ pub(super) fn plan(wanted: &Volume, snapshots: &[SnapshotRequest], actual: Actua
     let is_complete = actual.volume.is_some_and(|found| found.complete && found.epoch == wanted.epoch);
     match (&wanted.stage, actual.volume) {
         (Stage::Deleting | Stage::Failed { .. }, Some(_)) => vec![Step::Host(HostStep::Destroy)],
-        (Stage::Deleting, None) => vec![Step::Tell(Report::Gone)],
+        (Stage::Deleting, None) => vec![Step::Notify(Report::Gone)],
         (Stage::Failed { .. }, None) => Vec::new(),
-        (Stage::Pending, _) if is_complete => vec![Step::Tell(Report::Ready)],
+        (Stage::Pending, _) if is_complete => vec![Step::Notify(Report::Ready)],
         (Stage::Pending, _) => vec![Step::Host(HostStep::Ensure)],
         (Stage::Ready, _) if is_complete => with_volume(wanted, snapshots, actual.has_size),
         (Stage::Ready, _) => {
             let removed = deleting(snapshots).map(Report::Removed);
-            give_up(wanted, snapshots, MISSING).into_iter().chain(removed).map(Step::Tell).collect()
+            give_up(wanted, snapshots, MISSING).into_iter().chain(removed).map(Step::Notify).collect()
         }
     }
 }
@@ -140,7 +140,7 @@ mod tests {
         for (stage, actual, steps) in [
             (Stage::Pending, NOTHING, host(HostStep::Ensure)),
             (Stage::Pending, broken, host(HostStep::Ensure)),
-            (Stage::Pending, THERE, vec![Step::Tell(Report::Ready)]),
+            (Stage::Pending, THERE, vec![Step::Notify(Report::Ready)]),
             (Stage::Ready, THERE, Vec::new()),
             // It may come back with its disk: nothing is made in its place.
             (Stage::Ready, NOTHING, Vec::new()),
@@ -148,7 +148,7 @@ mod tests {
             (failed(), broken, host(HostStep::Destroy)),
             (failed(), NOTHING, Vec::new()),
             (Stage::Deleting, THERE, host(HostStep::Destroy)),
-            (Stage::Deleting, NOTHING, vec![Step::Tell(Report::Gone)]),
+            (Stage::Deleting, NOTHING, vec![Step::Notify(Report::Gone)]),
         ] {
             assert_eq!(plan(&at(stage.clone()), &[], actual), steps, "{stage:?} {actual:?}");
         }
@@ -174,12 +174,12 @@ mod tests {
         let mut volume = at(Stage::Ready);
         volume.job = Job { number: 3, work: Some(Work::Receive), failed: None };
         let all = [SnapshotRequest::Remove(ONE), SnapshotRequest::Take(TWO)];
-        let told = [
+        let reported = [
             Report::Ended { job: 3, failed: Some(MISSING.into()) },
             Report::NotTaken { snapshot: TWO, reason: MISSING.into() },
             Report::Removed(ONE),
         ];
-        assert_eq!(plan(&volume, &all, NOTHING), told.map(Step::Tell));
+        assert_eq!(plan(&volume, &all, NOTHING), reported.map(Step::Notify));
         assert_eq!(give_up(&at(Stage::Pending), &[], "why"), [Report::Failed { reason: "why".into() }]);
         assert_eq!(give_up(&at(Stage::Deleting), &all, "why"), [Report::Gone]);
     }

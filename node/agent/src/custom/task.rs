@@ -51,7 +51,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
     let mut stays = None;
     for step in steps {
         let report = match step {
-            Step::Tell(report) => Some(report),
+            Step::Notify(report) => Some(report),
             Step::Host(step) => match run_steps(agent, &view, volume, step, patient).await {
                 Ok(report) => report,
                 Err(StepError::Overtaken) => return Pass::Again,
@@ -64,7 +64,7 @@ async fn pass(agent: &Arc<Agent>, id: VolumeId, patient: bool) -> Pass {
             },
         };
         if let Some(report) = report
-            && let Err(why) = tell(ctx, volume, report).await
+            && let Err(why) = notify(ctx, volume, report).await
         {
             return Pass::Later(why);
         }
@@ -104,7 +104,7 @@ async fn without_pool(
     if !patient || volume.stage == Stage::Deleting && is_closed() {
         let reason = hinted(view, ctx.me, &why.to_string(), &[]);
         for report in plan::give_up(volume, snapshots, &reason) {
-            if let Err(why) = tell(ctx, volume, report).await {
+            if let Err(why) = notify(ctx, volume, report).await {
                 return Pass::Later(why);
             }
         }
@@ -121,12 +121,12 @@ async fn run_steps(
     patient: bool,
 ) -> Result<Option<Report>, StepError> {
     let ctx = &agent.ctx;
-    let (turns, is_long) = match step {
+    let (semaphore, is_long) = match step {
         HostStep::Ensure | HostStep::Work(_) => (&agent.making, true),
         HostStep::Resize(_) | HostStep::Take(_) | HostStep::Remove(_) | HostStep::Destroy => (&agent.working, false),
     };
     // A sender outside takes any time, and must not keep others waiting.
-    let _permit = if awaits_content(volume) { None } else { turns.acquire().await.ok() };
+    let _permit = if awaits_content(volume) { None } else { semaphore.acquire().await.ok() };
     tracing::debug!(volume = %volume.id, ?step, "working");
     ctx.metrics.steps.inc();
     let done = tokio::select! {
@@ -154,7 +154,7 @@ async fn overtaken(cluster: &dyn Cluster, volume: &Volume) {
 }
 
 /// Reports to the cluster. A rejection because the state has moved on is not an error: the next pass makes a new plan.
-async fn tell(ctx: &Context, volume: &Volume, report: Report) -> Result<(), StepError> {
+async fn notify(ctx: &Context, volume: &Volume, report: Report) -> Result<(), StepError> {
     let command = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report };
     match ctx.cluster.propose(Command::Volume(command)).await {
         Ok(_) | Err(ProposeError::Rejected(Rejected::Stale(_) | Rejected::NotFound { .. })) => Ok(()),

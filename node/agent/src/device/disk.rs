@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_folders_are_not_disks_of_virtual_machines() {
+    fn only_directories_are_not_disks_of_virtual_machines() {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("disk.raw");
         std::fs::write(&image, "").unwrap();

@@ -14,7 +14,7 @@ use rand::Rng;
 use sha2::{Digest, Sha256};
 
 use crate::Context;
-use crate::device::Lacking;
+use crate::device::MissingDevices;
 use crate::volatile::Drawn;
 
 /// Prefix of our interface names on the host, followed by a digest of instance and device.
@@ -55,13 +55,13 @@ pub(crate) fn names(devices: &[(String, Device)], drawn: &mut Drawn<'_>) -> BTre
 
 /// Removes from `devices` the interfaces that would get a name that another one has by default: the running instance
 /// would briefly lose that one. At the next start, it gets another name.
-pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> Lacking {
+pub(super) fn take_blocked(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
     let drawn = |(device, parsed): &(String, Device)| {
         let name = instance.spec.config.get(&keys::inside_name(device))?;
         parsed.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
     };
     let holders: BTreeMap<String, String> = devices.iter().filter_map(drawn).collect();
-    let mut blocked = Lacking::new();
+    let mut blocked = MissingDevices::new();
     devices.retain(|(device, parsed)| {
         let name = parsed.nic().and_then(|nic| nic.name.as_ref());
         let Some((name, holder)) = name.and_then(|name| holders.get_key_value(name)) else { return true };
@@ -85,8 +85,8 @@ pub(super) async fn build(
     let (attachment, usual_mtu) = match (logical, &nic.parent) {
         (Some(port), _) => {
             let overlay = ctx.overlay.as_ref();
-            let lack = "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
-            let (attachment, mtu) = overlay.ok_or(lack)?.interface(&port).await;
+            let shortfall = "this member has no switch for logical networks (Open vSwitch; [ovn] in basaltd.toml)";
+            let (attachment, mtu) = overlay.ok_or(shortfall)?.interface(&port).await;
             (attachment, Some(mtu))
         }
         (None, Parent::Network(network)) => (Attachment::Bridge(network.to_string()), None),

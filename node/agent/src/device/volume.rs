@@ -44,9 +44,9 @@ pub(super) async fn build(
         Ok(found) => return Ok(Some(found)),
         Err(error) => error,
     };
-    let may_lack = !wanted.required && matches!(error, StepError::Host(_));
+    let is_optional = !wanted.required && matches!(error, StepError::Host(_));
     // Otherwise a guest that runs would lose a volume that is still there.
-    if may_lack && (!runs || answers(ctx, view, instance, wanted).await) {
+    if is_optional && (!runs || answers(ctx, view, instance, wanted).await) {
         tracing::info!(device, why = %error, "skipping a storage volume that is not there");
         return Ok(None);
     }

@@ -29,7 +29,7 @@ use super::{desired, observe};
 use crate::{Agent, Context};
 
 /// How long one guest may take to start before the next one is started.
-const TURN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts that the host's boot has brought about.
 #[derive(Debug, Default)]
@@ -192,7 +192,7 @@ pub(crate) async fn run(agent: Arc<Agent>, queue: StartQueue) {
         };
         tokio::select! {
             () = shutdown.cancelled() => return,
-            outcome = tokio::time::timeout(TURN, reported) => {
+            outcome = tokio::time::timeout(START_TIMEOUT, reported) => {
                 if outcome.is_err() {
                     tracing::warn!(instance = %next.id, "slow to start after boot; continuing with the next");
                 }

@@ -66,7 +66,7 @@ pub(crate) async fn all(
             return Ok(());
         }
         match step {
-            Step::Tell(message) => tell(ctx, &view, wanted, message).await.map_err(Stopped::Later)?,
+            Step::Notify(message) => notify(ctx, &view, wanted, message).await.map_err(Stopped::Later)?,
             Step::Host(step) => {
                 ctx.metrics.steps.inc();
                 let done = host::perform(agent, (&view, instance), (wanted, actual), *step).await;
@@ -244,7 +244,7 @@ fn consequence(wanted: &Desired, step: HostStep, error: &StepError) -> Consequen
 }
 
 /// Converts a message to a command, and proposes it.
-async fn tell(ctx: &Context, view: &StateView, wanted: &Desired, message: &Message) -> Result<(), StepError> {
+async fn notify(ctx: &Context, view: &StateView, wanted: &Desired, message: &Message) -> Result<(), StepError> {
     let (id, epoch) = (wanted.id, wanted.epoch);
     let command = match message {
         Message::SnapshotTaken(snapshot) => {

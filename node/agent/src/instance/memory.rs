@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   stop, shutdown of the host   save, then end the VM            its name is that of the disk's history
-//!   snapshot                     save, take it, then go on        its name is that of the snapshot
-//!   start                        the engine goes on with it, if its name is known; any other is deleted
+//!   snapshot                     save, take it, then continue        its name is that of the snapshot
+//!   start                        the engine continues with it, if its name is known; any other is deleted
 //! ```
 //! **Invariants.** An engine never reads memory that this cluster has not saved: volumes and their snapshots may come from
 //! other servers. These cannot know the names, which are in the instance's configuration.
@@ -87,7 +87,7 @@ pub(super) async fn while_saved<T>(
 ) -> Result<T, StepError> {
     let driver = agent.ctx.drivers.of(instance).ok_or("this member can no longer run it")?;
     // Nobody else resumes it.
-    let turn = agent.migration.paused.turn(instance.id).await;
+    let lock = agent.migration.paused.lock(instance.id).await;
     let done = match save(&**driver, view, instance, name).await {
         Ok(()) => work.await,
         Err(why) => Err(why),
@@ -98,7 +98,7 @@ pub(super) async fn while_saved<T>(
     {
         tracing::error!(instance = %instance.name, %error, "cannot resume the VM after a snapshot: start it");
     }
-    drop(turn);
+    drop(lock);
     agent.wake(instance.id);
     done
 }

@@ -114,7 +114,7 @@ pub enum Step {
     /// Changes something on this host.
     Host(HostStep),
     /// Reports something to the cluster; changes nothing on the host.
-    Tell(Message),
+    Notify(Message),
 }
 
 /// Action on this host.
@@ -179,7 +179,7 @@ impl From<HostStep> for Step {
 
 impl From<Message> for Step {
     fn from(message: Message) -> Self {
-        Step::Tell(message)
+        Step::Notify(message)
     }
 }
 

@@ -37,10 +37,10 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
         offer: announced.and_then(|announced| announced.offer),
         runs_microvms: announced.is_none_or(|announced| announced.drivers.contains_key(Engine::Vmm.as_str())),
     };
-    lack(instance.spec.kind, &config, host).map_or(Ok(()), |lack| Err(StepError::Refused(lack)))
+    shortfall(instance.spec.kind, &config, host).map_or(Ok(()), |shortfall| Err(StepError::Refused(shortfall)))
 }
 
-fn lack(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: Host) -> Option<String> {
+fn shortfall(kind: Kind, config: &Config, Host { old_groups, offer, runs_microvms }: Host) -> Option<String> {
     let needs = |name: &str, wanted: fn(&str) -> bool| {
         config.get(&IMAGE.with(format_args!("requirements.{name}"))).is_some_and(|value| wanted(value))
     };
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn what_the_image_needs_is_there_or_named() {
         let (container, vm) = (Kind::Container, Kind::VirtualMachine);
-        for (kind, needs, given, told) in [
+        for (kind, needs, given, reported) in [
             (container, ("image.requirements.cgroup", "v1"), ("user.x", ""), "systemd.unified_cgroup_hierarchy=0"),
             (container, ("image.requirements.nesting", "true"), ("user.x", ""), "set security.nesting=true"),
             (container, ("image.requirements.nesting", "true"), ("security.nesting", "true"), ""),
@@ -107,13 +107,13 @@ mod tests {
             (container, ("image.requirements.secureboot", "false"), ("user.x", ""), ""),
         ] {
             let host = Host { old_groups: false, offer: Some(Offer::default()), runs_microvms: false };
-            let lack = lack(kind, &map(&[needs, given]), host);
-            assert_eq!(lack.is_none(), told.is_empty(), "{needs:?} {given:?}");
-            assert!(lack.unwrap_or_default().contains(told), "{needs:?} {given:?}");
+            let shortfall = shortfall(kind, &map(&[needs, given]), host);
+            assert_eq!(shortfall.is_none(), reported.is_empty(), "{needs:?} {given:?}");
+            assert!(shortfall.unwrap_or_default().contains(reported), "{needs:?} {given:?}");
         }
         let host = Host { old_groups: true, offer: None, runs_microvms: true };
-        assert_eq!(lack(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
-        assert_eq!(lack(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
-        assert_eq!(lack(vm, &map(&[("hardware.nested", "true")]), host), None);
+        assert_eq!(shortfall(vm, &map(&[("vm.engine", "micro"), ("security.csm", "true")]), host), None);
+        assert_eq!(shortfall(container, &map(&[("image.requirements.cgroup", "v1")]), host), None);
+        assert_eq!(shortfall(vm, &map(&[("hardware.nested", "true")]), host), None);
     }
 }

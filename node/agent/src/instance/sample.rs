@@ -95,8 +95,8 @@ impl Samples {
         let due = |sample: &Sample| {
             let age = now.duration_since(sample.first_seen);
             // Of a virtual machine without an answer from its agent, the host only sees some interfaces without addresses.
-            let is_told = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
-            let period = match !sample.live.interfaces.iter().any(is_told) {
+            let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
+            let period = match !sample.live.interfaces.iter().any(is_reported) {
                 _ if age < EARLY_FOR => EARLY,
                 // A virtual machine reports its addresses once its agent runs.
                 true if age < BOOTING_FOR => BOOTING,

@@ -27,7 +27,7 @@ const END: Duration = Duration::from_secs(20);
 /// How long it may take to save the memory of a guest.
 const SAVE: Duration = Duration::from_secs(15 * 60);
 /// Name of the task that reports to the cluster which guests others may take over.
-pub const TELLS: &str = "guests under a lease";
+pub const REPORT_TASK: &str = "guests under a lease";
 
 /// Whether the host is shutting down or rebooting, and not just this program. Without systemd the answer is no. A soft
 /// reboot counts, too: systemd would kill the guests without waiting for them.
@@ -49,7 +49,7 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 pub async fn keep_on_owner(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let released = async {
         // What the agent says last would otherwise count after the guard has ended.
-        shutdown.gate().without(TELLS).await;
+        shutdown.gate().without(REPORT_TASK).await;
         release(cluster).await
     };
     match tokio::time::timeout(TIMEOUT, released).await {
@@ -103,10 +103,10 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
         for guest in guests.into_iter().filter(|guest| guest.state != State::Stopped) {
             let known = state.instances.get(&guest.id);
             let config = known.map(|found| state.expanded_config(&found.project, &found.spec)).unwrap_or_default();
-            let turn =
+            let wave_key =
                 (Reverse(instance::BOOT_STOP_PRIORITY.of(&config)), instance::BOOT_AUTOSTART_PRIORITY.of(&config));
             let saved = known.filter(|_| is_saved(&config));
-            waves.entry(turn).or_default().push(async move {
+            waves.entry(wave_key).or_default().push(async move {
                 if !suspend(&**driver, state, saved).await {
                     stop(&**driver, guest.id, timeout(&config)).await;
                 }

@@ -65,9 +65,9 @@ pub(crate) async fn build(
     let config = view.expanded_config(&instance.project, &instance.spec);
     let mut drawn = Drawn::new(instance);
     let stays = matches!(purpose, Purpose::Change(_)) && instance.spec.kind == Kind::Container;
-    let GuestDevices { nics, mut disks, files, proxies, volumes, mut lacking } =
+    let GuestDevices { nics, mut disks, files, proxies, volumes, mut missing } =
         device::build(ctx, view, instance, &mut drawn, stays).await?;
-    fail_for(&lacking, stays)?;
+    fail_for(&missing, stays)?;
     let cloud_init_id = identify(view, &config, (wanted, purpose), &mut drawn);
     let mut limits = limits(&config, ctx, instance.id)?;
     let own = match instance.spec.kind {
@@ -92,12 +92,12 @@ pub(crate) async fn build(
             let container = container::build(ctx, instance, &config, chosen).await?;
             limits.disks = disk_limits::by_disk(view, instance, &container.root.path, &disks)?;
             if !container.privileged {
-                lacking.extend(shift::take_refused(&mut disks));
+                missing.extend(shift::take_refused(&mut disks));
             }
             let refused = owners::own(ctx, view, instance, container.id_map, volumes).await;
             disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
-            lacking.extend(refused);
-            fail_for(&lacking, stays)?;
+            missing.extend(refused);
+            fail_for(&missing, stays)?;
             Guest::Container(container)
         }
         Own::Vm(chosen) => {
@@ -123,7 +123,7 @@ pub(crate) async fn build(
         disks,
         device_files: files,
         proxies,
-        lacking: lacking.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
+        missing: missing.into_iter().map(|(device, error)| (device, error.to_string())).collect(),
         guest,
     })
 }
@@ -158,8 +158,8 @@ fn identify(
 }
 
 /// Fails with the first reason, unless the guest stays as it is.
-fn fail_for(lacking: &[(String, StepError)], stays: bool) -> Result<(), StepError> {
-    match lacking.first() {
+fn fail_for(missing: &[(String, StepError)], stays: bool) -> Result<(), StepError> {
+    match missing.first() {
         Some((_, error)) if !stays => Err(error.clone()),
         Some(_) | None => Ok(()),
     }
@@ -207,7 +207,7 @@ pub(super) async fn went_back(ctx: &Context, wanted: &Desired) -> Result<(), Ste
 }
 
 /// Records the machine type of a virtual machine that was just started, for the scheduler.
-pub(super) async fn tell_machine_type(
+pub(super) async fn report_machine_type(
     ctx: &Context,
     wanted: &Desired,
     instance: &Instance,

@@ -108,8 +108,8 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
     if let Err(stopped) = execute::all(agent, (&wanted, &actual), ask, patient).await {
         return ended(stopped);
     }
-    let _permit = match turns(agent, instance, &steps) {
-        Some(turns) => turns.acquire().await.ok(),
+    let _permit = match semaphore(agent, instance, &steps) {
+        Some(semaphore) => semaphore.acquire().await.ok(),
         None => None,
     };
     if ctx.cluster.view().instances.get(&id).is_none_or(|instance| instance.run != wanted.run) {
@@ -123,7 +123,7 @@ async fn pass(agent: &Arc<Agent>, id: InstanceId, patient: bool) -> Pass {
 }
 
 /// Returns what limits how many instances take such steps at once.
-fn turns<'a>(agent: &'a Agent, instance: Option<&Instance>, steps: &[Step]) -> Option<&'a Semaphore> {
+fn semaphore<'a>(agent: &'a Agent, instance: Option<&Instance>, steps: &[Step]) -> Option<&'a Semaphore> {
     let fills = |step: &Step| matches!(step, Step::Host(HostStep::EnsureVolume | HostStep::Refresh(_)));
     match steps.iter().any(fills) {
         // A sender outside takes any time, and must not keep others waiting.

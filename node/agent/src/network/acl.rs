@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_told_in_runs() {
+    fn ports_are_reported_in_runs() {
         let port = |protocol, listen: &str, target: &str| balance::ForwardPort {
             description: String::new(),
             protocol,
@@ -136,10 +136,10 @@ mod tests {
         };
         let mut network = network();
         network.forwards.insert(listen, forward);
-        let told: Vec<_> = forwards(&network).into_iter().map(|f| (f.ports, f.port)).collect();
+        let reported: Vec<_> = forwards(&network).into_iter().map(|f| (f.ports, f.port)).collect();
         let tcp = |first, last, to| (Some((Transport::Tcp, first, last)), to);
         assert_eq!(
-            told,
+            reported,
             [
                 tcp(20, 20, Some(30)),
                 tcp(21, 21, Some(31)),
@@ -201,10 +201,10 @@ mod tests {
         acl.ingress = vec![rule(RuleState::Enabled), rule(RuleState::Enabled)];
         acl.ingress[0].source = "$office,10.0.0.1".into();
         acl.ingress[1].source = "$nobody".into();
-        let told: Vec<Vec<Subject>> = rules(&state, &acl).map(|rule| rule.terms.sources).collect();
+        let reported: Vec<Vec<Subject>> = rules(&state, &acl).map(|rule| rule.terms.sources).collect();
         let net = |text: &str| Subject::Net(text.parse().unwrap());
         let office = vec![net("192.0.2.9/32"), net("2001:db8::/32"), net("10.0.0.1/32")];
         // A rule for an empty address set must not become a rule for every address.
-        assert_eq!(told, [office, vec![Subject::Set(SetName::new("nobody").unwrap())]]);
+        assert_eq!(reported, [office, vec![Subject::Set(SetName::new("nobody").unwrap())]]);
     }
 }

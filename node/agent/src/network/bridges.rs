@@ -29,7 +29,7 @@ pub struct Networks {
     /// Spec that each bridge was last built from, and the error if guests cannot use it.
     made: Mutex<BTreeMap<NetworkName, (BridgeSpec, Option<String>)>>,
     /// Locked from reading the state until a bridge matches it: an older state would end the leases of newer guests.
-    turn: tokio::sync::Mutex<()>,
+    lock: tokio::sync::Mutex<()>,
     /// Locked while the rules are applied, so that the latest ones win.
     held: tokio::sync::Mutex<InterfaceRules>,
     /// Interfaces with ACLs of their own, by instance, as last applied to their bridges.
@@ -49,9 +49,9 @@ struct InterfaceRules {
 impl Networks {
     /// Creates the value; no bridge is made yet.
     pub fn new(host: Arc<Host>) -> Self {
-        let (made, turn, held, guards) = Default::default();
+        let (made, lock, held, guards) = Default::default();
         let proxies = Translations::new(Arc::clone(&host));
-        Networks { host, made, turn, held, guards, proxies, applied: AppliedVersions::default() }
+        Networks { host, made, lock, held, guards, proxies, applied: AppliedVersions::default() }
     }
 
     /// Returns the DHCP leases of this host: MAC address, IP address, host name.
@@ -132,7 +132,7 @@ impl Networks {
 
     /// Brings all of a bridge to the latest state.
     async fn ensure(&self, ctx: &Context, network: &Network) -> Result<(), String> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
         let done = self.host.ensure_bridge(&wanted).await;
         self.note(network, wanted, done)
@@ -141,7 +141,7 @@ impl Networks {
     /// Brings a bridge to the latest state. Every new instance adds a lease, and must not wait for the rest to be
     /// checked: that is done only if something else differs.
     async fn update(&self, ctx: &Context, view: &StateView, network: &Network) -> Result<(), String> {
-        let turn = self.turn.lock().await;
+        let lock = self.lock.lock().await;
         let wanted = latest(ctx, network)?;
         let made = self.made().get(&network.name).filter(|(_, error)| error.is_none()).map(|(made, _)| made.clone());
         if made.is_some_and(|made| with_leases_of(&made, &wanted) == wanted) {
@@ -151,7 +151,7 @@ impl Networks {
                 done => return self.note(network, wanted, done),
             }
         }
-        drop(turn);
+        drop(lock);
         let done = self.ensure(ctx, network).await;
         self.reconnect(ctx, view).await;
         done

@@ -89,14 +89,14 @@ impl Overlay {
 
     /// Binds the ports of an instance whose guest is about to be made here.
     pub(crate) async fn bind(&self, view: &ClusterState, instance: &Instance) -> Result<(), String> {
-        if let Some(lack) = self.lack(view, instance).await {
-            return Err(lack);
+        if let Some(shortfall) = self.shortfall(view, instance).await {
+            return Err(shortfall);
         }
         self.follow(view, Some(instance), instance.id, true).await
     }
 
     /// Returns the reason why a start of this instance would fail, if there is one.
-    async fn lack(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
+    async fn shortfall(&self, view: &ClusterState, instance: &Instance) -> Option<String> {
         if port::of(view, instance).is_empty() {
             return None;
         }
@@ -161,14 +161,14 @@ impl Overlay {
     pub(crate) async fn interface(&self, port: &port::Port<'_>) -> (Attachment, u32) {
         let key = keys::logical::BRIDGE_MTU;
         let mtu = u32::try_from(key.of(&port.network.config)).unwrap_or(u32::MAX);
-        let room = self.room().await;
+        let max_mtu = self.max_mtu().await;
         let mtu = match key.text(&port.network.config) {
             Some(_) => mtu,
-            None => room.map_or(mtu, |room| room.min(mtu)),
+            None => max_mtu.map_or(mtu, |max_mtu| max_mtu.min(mtu)),
         };
-        if let Some(room) = room.filter(|room| *room < mtu) {
+        if let Some(max_mtu) = max_mtu.filter(|max_mtu| *max_mtu < mtu) {
             let network = &port.network.name;
-            tracing::warn!(%network, mtu, room, "packets of this size exceed the MTU between members: set bridge.mtu");
+            tracing::warn!(%network, mtu, max_mtu, "packets of this size exceed the MTU between members: set bridge.mtu");
         }
         let to = || SwitchPort {
             database: self.options.switch.clone(),
@@ -181,7 +181,7 @@ impl Overlay {
     }
 
     /// Returns the largest guest packet that fits into a packet between chassis; `None` if the link cannot be found.
-    pub async fn room(&self) -> Option<u32> {
+    pub async fn max_mtu(&self) -> Option<u32> {
         let address: IpAddr = self.switch.facts().await.ok()?.encap_ip?.parse().ok()?;
         let links = self.host.list_links().await.ok()?;
         let link = links.iter().find(|link| link.addresses.iter().any(|a| a.ip == address))?;
@@ -191,9 +191,9 @@ impl Overlay {
 
     /// Whether the switch uses its userspace datapath, which reads packets as the guests wrote them.
     async fn plain(&self) -> bool {
-        let told = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
+        let reported = self.switch.facts().await.ok().and_then(|facts| datapath(&facts));
         // A running guest gets its new configuration even while the switch is unreachable.
-        told.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
+        reported.or_else(|| self.options.datapath.clone()).as_deref() == Some("netdev")
     }
 
     /// Returns the interfaces that are bound to a port of an instance. These are ours to unbind.
@@ -256,7 +256,7 @@ async fn chosen(cluster: &dyn Cluster, id: InstanceId) -> StateView {
     let mut view = cluster.view();
     let lacks = |view: &ClusterState| {
         let ports = view.instances.get(&id).map(|instance| port::of(view, instance)).unwrap_or_default();
-        ports.iter().find_map(|p| address::lacking(view, id, &p.device))
+        ports.iter().find_map(|p| address::missing(view, id, &p.device))
     };
     let waiting = async {
         while lacks(&view).is_some() {

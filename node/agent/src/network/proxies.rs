@@ -239,16 +239,16 @@ mod tests {
 
     #[test]
     fn rules_lead_to_the_fixed_address() {
-        let told = |listen, connect| {
+        let reported = |listen, connect| {
             let all = rules(listen, connect).into_iter().map(|(_, rule)| rule.forward);
             all.map(|f| (f.ports, f.target.to_string(), f.port)).collect::<Vec<_>>()
         };
         let tcp = |first, last, port| (Some((Transport::Tcp, first, last)), "10.0.0.5".to_owned(), port);
         assert_eq!(
-            told("tcp:192.0.2.1:80-90,443", "tcp:10.0.0.5:80-90,8443"),
+            reported("tcp:192.0.2.1:80-90,443", "tcp:10.0.0.5:80-90,8443"),
             [tcp(80, 90, None), tcp(443, 443, Some(8443))]
         );
-        assert_eq!(told("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
+        assert_eq!(reported("tcp:192.0.2.1:10000-20000", "tcp:0.0.0.0:5000"), [tcp(10_000, 20_000, Some(5000))]);
         let refused = of(&ClusterState::default(), &instance("tcp:192.0.2.1:80", "tcp:10.0.0.6:80")).unwrap_err();
         assert!(refused.to_string().starts_with("device web: connect: 10.0.0.6 "), "{refused}");
     }

@@ -93,7 +93,7 @@ async fn next(cluster: &dyn Cluster, view: StateView, served: bool) -> StateView
 async fn seen(state: &ClusterState, telemetry: &dyn Telemetry) -> Seen {
     let mut seen = Seen::new();
     let mut bridges = state.networks.values().filter(|network| network.kind == NetworkKind::Bridge);
-    if !bridges.any(zone::tells) {
+    if !bridges.any(zone::has_zones) {
         return seen;
     }
     for interface in telemetry.live().await.into_values().flat_map(|live| live.interfaces) {

@@ -24,8 +24,8 @@ pub(super) fn cause(instance: &Instance) -> Cause {
 /// Finds the instances that are not taken over from offline members because those do not guard them: there was no copy,
 /// or the host was shut down cleanly.
 pub(super) fn unguarded(view: &ClusterState, now: Timestamp) -> Stranded {
-    let told = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
-    view.instances.values().filter_map(told).collect()
+    let reported = |instance: &Instance| why(view, instance, now).map(|why| (cause(instance), why));
+    view.instances.values().filter_map(reported).collect()
 }
 
 fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<String> {
@@ -52,7 +52,7 @@ fn why(view: &ClusterState, instance: &Instance, now: Timestamp) -> Option<Strin
 
 /// Keeps the message of the present warning if only figures differ, such as free memory: that is no news.
 pub(super) fn keep_known(view: &ClusterState, cause: &Cause, message: &mut String) {
-    let known = view.warnings.values().find(|told| told.cause == *cause).map(|told| &told.message);
+    let known = view.warnings.values().find(|reported| reported.cause == *cause).map(|reported| &reported.message);
     if let Some(known) = known.filter(|known| words(known).eq(words(message))) {
         message.clone_from(known);
     }
@@ -82,30 +82,30 @@ mod tests {
         (state, web)
     }
 
-    fn told(state: &mut ClusterState, web: &Instance, after: u64) -> Option<String> {
+    fn reported(state: &mut ClusterState, web: &Instance, after: u64) -> Option<String> {
         state.instances.insert(web.id, web.clone());
         unguarded(state, SINCE.plus_secs(after)).remove(&cause(web))
     }
 
     #[test]
-    fn a_reboot_has_time_before_anybody_is_told_to_fence_the_member() {
+    fn a_reboot_has_time_before_anybody_is_asked_to_fence_the_member() {
         let (mut state, mut web) = lost();
-        assert_eq!(told(&mut state, &web, TIMEOUT - 1), None, "it may boot");
-        assert!(told(&mut state, &web, TIMEOUT).unwrap().contains("`basalt cluster fence node1`"));
+        assert_eq!(reported(&mut state, &web, TIMEOUT - 1), None, "it may boot");
+        assert!(reported(&mut state, &web, TIMEOUT).unwrap().contains("`basalt cluster fence node1`"));
         state.failover.fenced.insert(NodeId(1), SINCE);
-        assert_eq!(told(&mut state, &web, TIMEOUT), None, "others take over");
+        assert_eq!(reported(&mut state, &web, TIMEOUT), None, "others take over");
         state.standbys.remove(&web.id);
-        assert!(told(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
+        assert!(reported(&mut state, &web, 0).unwrap().contains("replication.targets"), "nobody can");
         state.failover.fenced.clear();
-        assert_eq!(told(&mut state, &web, 0), None);
+        assert_eq!(reported(&mut state, &web, 0), None);
         web.run.intent = Intent::Stopped;
-        assert_eq!(told(&mut state, &web, TIMEOUT), None, "it is not to run");
+        assert_eq!(reported(&mut state, &web, TIMEOUT), None, "it is not to run");
     }
 
     #[test]
     fn a_guarded_instance_is_taken_over() {
         let (mut state, mut web) = lost();
         web.pending.guarded = Some(Epoch(1));
-        assert_eq!(told(&mut state, &web, TIMEOUT), None);
+        assert_eq!(reported(&mut state, &web, TIMEOUT), None);
     }
 }

@@ -117,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn each_takeover_is_told_once() {
+    fn each_takeover_is_reported_once() {
         let events = EventHub::new(LocalCluster::begun(testing::init()));
-        let (mut told, heartbeats) = (events.subscribe(true), Heartbeats::default());
+        let (mut reported, heartbeats) = (events.subscribe(true), Heartbeats::default());
         let metrics = FailoverMetrics::register(&Registry::new()).unwrap();
         let mut takeovers = Takeovers::new(events, metrics.clone());
         let (mut state, mut web) = (ClusterState::default(), testing::instance("web"));
@@ -132,12 +132,12 @@ mod tests {
         takeovers.begin(&web, &heartbeats);
         // The first copy was unusable. Then another leader continues.
         for placement in [on_its_way(&web), owner, on_its_way(&web), new_owner] {
-            assert!(told.try_recv().is_err());
+            assert!(reported.try_recv().is_err());
             web.placement = placement;
             state.instances.insert(web.id, web.clone());
             takeovers.follow(&state, &heartbeats);
         }
-        let event: serde_json::Value = serde_json::from_str(&told.try_recv().unwrap().text).unwrap();
+        let event: serde_json::Value = serde_json::from_str(&reported.try_recv().unwrap().text).unwrap();
         let event = &event["metadata"];
         assert_eq!((&event["action"], &event["name"]), (&"instance-migrated".into(), &"web".into()));
         assert_eq!(event["context"], serde_json::json!({"reason": "failover", "from": "node1", "to": "node2"}));
@@ -149,6 +149,6 @@ mod tests {
         takeovers.follow(&state, &heartbeats);
         takeovers.follow(&state, &heartbeats);
         assert_eq!(counted(&metrics), (1, 1));
-        assert!(told.try_recv().is_err());
+        assert!(reported.try_recv().is_err());
     }
 }

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_failed_start_names_what_the_user_can_change() {
-        for (error, told) in [
+        for (error, reported) in [
             (
                 "conf - ../src/lxc/conf.c:mount_entry:2446 - No such file or directory - Failed to mount \"/srv/data\" \
                  on \"/usr/lib/x86_64-linux-gnu/lxc/rootfs/data\"",
@@ -161,12 +161,12 @@ mod tests {
                 "LXC failed to setup mount entries",
             ),
         ] {
-            assert_eq!(cause(&log(error), &terms(&[])).as_deref(), Some(told));
+            assert_eq!(cause(&log(error), &terms(&[])).as_deref(), Some(reported));
         }
         let unknown = log("network - ../src/lxc/network.c:f:1 - Failed to parse mtu");
-        let told = |suspects: &[&'static str]| cause(&unknown, &terms(suspects)).unwrap();
-        assert_eq!(told(&["raw.lxc"]), "LXC failed to parse mtu (raw.lxc may be the cause)");
-        assert!(told(&["raw.seccomp", "raw.lxc"]).ends_with(" (raw.seccomp or raw.lxc may be the cause)"));
+        let reported = |suspects: &[&'static str]| cause(&unknown, &terms(suspects)).unwrap();
+        assert_eq!(reported(&["raw.lxc"]), "LXC failed to parse mtu (raw.lxc may be the cause)");
+        assert!(reported(&["raw.seccomp", "raw.lxc"]).ends_with(" (raw.seccomp or raw.lxc may be the cause)"));
         assert_eq!(cause("", &terms(&["raw.lxc"])), None);
     }
 

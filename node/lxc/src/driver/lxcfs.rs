@@ -15,7 +15,7 @@ use crate::record::{Directory, ignore_missing};
 use crate::{lxcfs, mount};
 
 /// Lists the guest's init, then the files that the guest is missing until lxcfs runs again: a later init has its own.
-const LACKING: &str = "lxcfs.json";
+const MISSING: &str = "lxcfs.json";
 
 impl LxcDriver {
     /// Replaces the files of an lxcfs that has ended. Does nothing while another operation works on the guest.
@@ -24,7 +24,7 @@ impl LxcDriver {
         let mounts = std::fs::read_to_string(format!("/proc/{}/mountinfo", init.pid)).unwrap_or_default();
         let (source, directory) = (&self.host.lxcfs, self.directory(found.id));
         let ended = ended(&mounts, &device(source));
-        if ended.is_empty() && !(directory.file(LACKING).exists() && lxcfs::runs(source)) {
+        if ended.is_empty() && !(directory.file(MISSING).exists() && lxcfs::runs(source)) {
             return;
         }
         let Some(_lock) = self.locks.try_lock(found.id) else { return };
@@ -38,7 +38,7 @@ impl LxcDriver {
         let failed = |file: &str, error: std::io::Error| {
             tracing::warn!(instance = %found.id, file, %error, "cannot replace a stale lxcfs file");
         };
-        let mut files = lacking(&directory, init);
+        let mut files = missing(&directory, init);
         for file in ended {
             match mount::detach(init, disk(&file), directory.path()).await {
                 Ok(()) => files.push(file),
@@ -51,27 +51,27 @@ impl LxcDriver {
                     failed(file, error);
                 }
             }
-            ignore_missing(std::fs::remove_file(directory.file(LACKING)))
+            ignore_missing(std::fs::remove_file(directory.file(MISSING)))
         } else {
-            note_lacking(&directory, init, &files)
+            note_missing(&directory, init, &files)
         };
         if let Err(error) = noted {
-            failed(LACKING, error);
+            failed(MISSING, error);
         }
     }
 }
 
 /// Reads which files are missing in this run of the guest.
-fn lacking(directory: &Directory, init: Process) -> Vec<String> {
-    let noted = std::fs::read(directory.file(LACKING)).unwrap_or_default();
+fn missing(directory: &Directory, init: Process) -> Vec<String> {
+    let noted = std::fs::read(directory.file(MISSING)).unwrap_or_default();
     match serde_json::from_slice::<(Process, Vec<String>)>(&noted) {
         Ok((of, files)) if of == init => files,
         Ok(_) | Err(_) => Vec::new(),
     }
 }
 
-fn note_lacking(directory: &Directory, init: Process, files: &[String]) -> std::io::Result<()> {
-    directory.write_if_changed(LACKING, &serde_json::to_string(&(init, files))?)
+fn note_missing(directory: &Directory, init: Process, files: &[String]) -> std::io::Result<()> {
+    directory.write_if_changed(MISSING, &serde_json::to_string(&(init, files))?)
 }
 
 /// Number of the device that a directory is on, as in a mount table. Asks only the kernel: lxcfs may hang.
@@ -102,10 +102,10 @@ mod tests {
         let directory = Directory::of(place.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
         let (init, other) = (Process::find(std::process::id()).unwrap(), Process::find(1).unwrap());
-        assert!(lacking(&directory, init).is_empty());
-        note_lacking(&directory, init, &["proc/uptime".to_owned()]).unwrap();
-        assert_eq!(lacking(&directory, init), ["proc/uptime"]);
-        assert!(lacking(&directory, other).is_empty());
+        assert!(missing(&directory, init).is_empty());
+        note_missing(&directory, init, &["proc/uptime".to_owned()]).unwrap();
+        assert_eq!(missing(&directory, init), ["proc/uptime"]);
+        assert!(missing(&directory, other).is_empty());
     }
 
     #[test]

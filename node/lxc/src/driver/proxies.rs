@@ -42,7 +42,7 @@ impl LxcDriver {
     pub(super) async fn renew_proxies(&self, found: &GuestStatus) {
         let id = found.id;
         let Some(init) = found.pid.and_then(Process::find) else { return };
-        if self.lacking(id, init).is_empty() {
+        if self.missing(id, init).is_empty() {
             self.faults().remove(&id);
             return;
         }
@@ -50,7 +50,7 @@ impl LxcDriver {
         let directory = self.directory(id);
         let mut faults = Vec::new();
         // Again, as they may have changed until the lock was taken.
-        for proxy in self.lacking(id, init) {
+        for proxy in self.missing(id, init) {
             let renewed = async {
                 proxy.end(directory.path()).await?;
                 proxy.listen()?.serve(&*self.runner, directory.path(), init).await
@@ -72,7 +72,7 @@ impl LxcDriver {
     }
 
     /// Returns the proxies in the guest's config that no process serves.
-    fn lacking(&self, id: InstanceId, init: Process) -> Vec<Proxy> {
+    fn missing(&self, id: InstanceId, init: Process) -> Vec<Proxy> {
         let directory = self.directory(id);
         let config = std::fs::read_to_string(directory.file("config")).unwrap_or_default();
         proxies(&config).filter(|proxy| !proxy.works(directory.path(), init)).collect()

@@ -246,7 +246,7 @@ async fn a_device_that_the_host_has_lost_holds_up_no_other_change() {
     guest.disks = vec![disk(&data, "/data", false)];
     launch(&driver, &guest).await;
     let mut changed = GuestSpec { disks: Vec::new(), ..guest.clone() };
-    changed.lacking.insert("data".into(), "device data: source: it is gone".into());
+    changed.missing.insert("data".into(), "device data: source: it is gone".into());
     changed.limits.processes = Some(77);
     let error = driver.prepare(&changed).await.unwrap_err();
     assert!(matches!(&error, Error::Unsupported(why) if why == "device data: source: it is gone"), "{error}");

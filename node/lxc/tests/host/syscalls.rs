@@ -76,8 +76,8 @@ async fn the_profile_holds_if_the_agent_has_a_filter_of_its_own() {
         launch(&driver, &guest).await;
         // Once as a child of the guest's init, and once in a command that enters the guest.
         let script = format!("until [ -s /dev/told ]; do sleep 0.1; done; cat /dev/told; {attempt}");
-        let told = text(&sh(&driver, guest.id, &script).await);
+        let reported = text(&sh(&driver, guest.id, &script).await);
         driver.destroy(guest.id).await.unwrap();
-        assert_eq!(told.matches("Function not implemented").count(), 2, "{kind:?}: {told}");
+        assert_eq!(reported.matches("Function not implemented").count(), 2, "{kind:?}: {reported}");
     }
 }

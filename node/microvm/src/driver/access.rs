@@ -112,7 +112,7 @@ impl GuestCalls for MicroDriver {
         Ok(Box::new(agent::accept(stream, &keys).await?))
     }
 
-    async fn tell(&self, id: InstanceId, event: Value) -> Result<(), Error> {
-        self.enter(id).await?.tell(&event).await.map_err(|error| error.into_driver_error(id))
+    async fn notify(&self, id: InstanceId, event: Value) -> Result<(), Error> {
+        self.enter(id).await?.notify(&event).await.map_err(|error| error.into_driver_error(id))
     }
 }

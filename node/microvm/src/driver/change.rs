@@ -67,7 +67,7 @@ impl MicroDriver {
         failed.extend(lost.into_iter().map(keeps));
         for disk in wanted.disks.iter().filter(|disk| has.disks.iter().any(|own| own.name == disk.name)) {
             let update = Request::UpdateDisk { name: disk.name.clone(), limits: disk.limits };
-            failed.extend(self.host.monitor(id).tell(CHANGE, update).await.err());
+            failed.extend(self.host.monitor(id).notify(CHANGE, update).await.err());
         }
         failed.extend(self.limit_memory(id, wanted.memory.min(has.memory)).await.err());
         failed
@@ -76,7 +76,7 @@ impl MicroDriver {
     /// Asks the guest to use this many bytes, and waits until it does.
     async fn limit_memory(&self, id: InstanceId, memory: u64) -> Result<(), Error> {
         let (monitor, mut least, mut since) = (self.host.monitor(id), u64::MAX, Instant::now());
-        monitor.tell(CHANGE, Request::Balloon { memory }).await?;
+        monitor.notify(CHANGE, Request::Balloon { memory }).await?;
         loop {
             let status = monitor.status().await?;
             if status.memory <= memory {

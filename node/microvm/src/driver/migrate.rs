@@ -89,8 +89,8 @@ impl Migratable for MicroDriver {
     }
 
     async fn check(&self, description: &str) -> Result<(), Error> {
-        let lacking = parse(description)?.processor.lacking(&self.offer().await?.1.processor);
-        lacking.map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running VM: {why}"))))
+        let missing = parse(description)?.processor.missing(&self.offer().await?.1.processor);
+        missing.map_or(Ok(()), |why| Err(Error::Host(format!("this member cannot take over the running VM: {why}"))))
     }
 
     async fn track(&self, id: InstanceId, volume: Option<&Disk>) -> Result<(), Error> {
@@ -106,7 +106,7 @@ impl Migratable for MicroDriver {
         };
         let why = || format!("device {name} was added or changed, but this is not applied to the VM: restart it first");
         disks.iter().find(is_it).ok_or_else(|| Error::Unsupported(why()))?;
-        self.host.monitor(id).tell("follow its disk", Request::Track { name }).await
+        self.host.monitor(id).notify("follow its disk", Request::Track { name }).await
     }
 
     async fn expect(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
@@ -166,6 +166,6 @@ impl Migratable for MicroDriver {
     async fn stay(&self, id: InstanceId) -> Result<(), Error> {
         self.running(id).await?;
         self.resume_guest(id).await?;
-        self.host.monitor(id).tell("resume", Request::Stay).await
+        self.host.monitor(id).notify("resume", Request::Stay).await
     }
 }

@@ -227,8 +227,8 @@ impl MicroDriver {
         }
         match &plan.source {
             Source::Kernel => {
-                monitor.tell("start", Request::Boot).await?;
-                monitor.tell("start", Request::Resume).await?;
+                monitor.notify("start", Request::Boot).await?;
+                monitor.notify("start", Request::Resume).await?;
             }
             Source::File(file) => {
                 let restored =
@@ -256,12 +256,12 @@ impl MicroDriver {
         let state = record.state.clone();
         blocking(move || saved::remove(&state)).await.map_err(step(id, "delete its saved memory"))?;
         if !record.arrives {
-            return self.host.monitor(id).tell("resume", Request::Resume).await;
+            return self.host.monitor(id).notify("resume", Request::Resume).await;
         }
         for card in &record.hardware.cards {
             card.tap.bring_up(&*self.host.runner).await.map_err(command_error(id, "attach to the network"))?;
         }
-        self.host.monitor(id).tell("resume", Request::Resume).await?;
+        self.host.monitor(id).notify("resume", Request::Resume).await?;
         self.carers.welcome(id);
         self.host.write_record(id, &Record { arrives: false, ..record })
     }

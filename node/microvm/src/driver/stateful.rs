@@ -45,7 +45,7 @@ impl MicroDriver {
         let refuse = |why: String| format!("it cannot restore its saved memory: {why}. {REMEDY}");
         let unread = |error: std::io::Error| Error::Unsupported(refuse(error.to_string()));
         let Some(Head { content, vm, .. }) = head(&directory).await.map_err(unread)? else { return Ok(None) };
-        if let Some(why) = vm.processor.lacking(&self.offer().await?.1.processor) {
+        if let Some(why) = vm.processor.missing(&self.offer().await?.1.processor) {
             // Another member may have what is missing on this one.
             return Err(Error::Host(refuse(format!("on this member, {why}"))));
         }

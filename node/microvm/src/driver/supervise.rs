@@ -78,7 +78,7 @@ impl Carers {
             for delay in ANNOUNCEMENTS {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
                 // It may have ended.
-                let _ = monitor.tell("announce it", Request::Announce).await;
+                let _ = monitor.notify("announce it", Request::Announce).await;
             }
         };
         if let Some(carer) = self.all().get_mut(&id) {

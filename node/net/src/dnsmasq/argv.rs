@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_are_told() {
+    fn what_clients_are_shown() {
         let spec = BridgeSpec {
             ipv6: "fd00:1::1/64".parse().ok(),
             ipv6_dhcp_stateful: true,

@@ -25,7 +25,7 @@ fn bridge(name: &str) -> BridgeSpec {
 }
 
 /// What the warning about the bridge `lab` says.
-fn told(listings: &[Value]) -> Option<String> {
+fn reported(listings: &[Value]) -> Option<String> {
     let mut ruleset = Ruleset::default();
     listings.iter().for_each(|listing| ruleset.add(listing));
     obstacles(&ruleset, &bridge("lab"), UPLINKS)
@@ -33,7 +33,7 @@ fn told(listings: &[Value]) -> Option<String> {
 
 #[test]
 fn docker_drops_what_is_routed() {
-    let why = told(&[rules(DOCKER)]).unwrap();
+    let why = reported(&[rules(DOCKER)]).unwrap();
     let expected = "the firewall table \"ip filter\" drops connections to other networks, replies from other networks: \
                     run `iptables -I DOCKER-USER -i lab -j ACCEPT` and `iptables -I DOCKER-USER -o lab -m conntrack \
                     --ctstate RELATED,ESTABLISHED -j ACCEPT`";
@@ -41,20 +41,20 @@ fn docker_drops_what_is_routed() {
     // Half of the remedy, then all of it; both rules come before those of Docker.
     let out = rule("DOCKER-USER -i lab -j ACCEPT");
     let back = rule("DOCKER-USER -o lab -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT");
-    let why = told(&[out.clone(), rules(DOCKER)]).unwrap();
+    let why = reported(&[out.clone(), rules(DOCKER)]).unwrap();
     assert!(why.contains("drops replies from other networks:"), "{why}");
-    assert_eq!(told(&[out, back, rules(DOCKER)]), None);
+    assert_eq!(reported(&[out, back, rules(DOCKER)]), None);
 }
 
 #[test]
 fn ufw_drops_dhcp_and_dns_too() {
-    let why = told(&[rules(UFW)]).unwrap();
+    let why = reported(&[rules(UFW)]).unwrap();
     let expected = "the firewall table \"ip filter\" drops DHCP requests, DNS requests, connections to other networks: \
                     run `ufw allow in on lab`, `ufw route allow in on lab` and `ufw route allow out on lab`";
     assert_eq!(why, expected);
     let remedy = ["ufw-user-input", "ufw-user-forward"].map(|chain| rule(&format!("{chain} -i lab -j ACCEPT")));
     let [input, forward] = remedy;
-    assert_eq!(told(&[rules(UFW), input, forward]), None);
+    assert_eq!(reported(&[rules(UFW), input, forward]), None);
 }
 
 #[test]
@@ -84,21 +84,21 @@ fn rules_written_by_hand() {
     let port = json!({"payload": {"protocol": "udp", "field": "dport"}});
     let other_protocol = rule(json!([{"match": {"op": "!=", "left": port, "right": 53}}, {"accept": null}]));
     let closed = json!({"nftables": [base("mine"), states, other_protocol]});
-    let why = told(std::slice::from_ref(&closed)).unwrap();
+    let why = reported(std::slice::from_ref(&closed)).unwrap();
     let end = "\"inet mine\" drops connections to other networks: add rules there that accept packets from and to lab";
     assert!(why.ends_with(end), "{why}");
-    assert_eq!(told(&[closed.clone(), json!({"nftables": [from_subnet]})]), None);
-    assert_eq!(told(&[json!({"nftables": [base("basalt_lab")]})]), None, "our own tables");
+    assert_eq!(reported(&[closed.clone(), json!({"nftables": [from_subnet]})]), None);
+    assert_eq!(reported(&[json!({"nftables": [base("basalt_lab")]})]), None, "our own tables");
     // The elements of a named map are not listed.
     let interface = json!({"meta": {"key": "iifname"}});
     let named = rule(json!([{"vmap": {"key": interface, "data": "@zones"}}]));
-    assert_eq!(told(&[closed, json!({"nftables": [named]})]), None);
+    assert_eq!(reported(&[closed, json!({"nftables": [named]})]), None);
 }
 
 #[test]
 fn what_may_let_guests_pass_is_no_reason_for_a_warning() {
     let closed = "*filter\n:INPUT DROP [0:0]\n:FORWARD DROP [0:0]\n";
-    assert!(told(&[rules(closed)]).is_some());
+    assert!(reported(&[rules(closed)]).is_some());
     for (inward, routed) in [
         ("-i lab -p udp -m multiport --dports 53,67", "-i lab -m conntrack --ctstate NEW"),
         ("-m set --match-set guests src", "-m mark --mark 0x1"),
@@ -108,10 +108,10 @@ fn what_may_let_guests_pass_is_no_reason_for_a_warning() {
         let input = rule(&format!("INPUT {inward} -j ACCEPT"));
         let forward = rule(&format!("FORWARD {routed} -j ACCEPT"));
         let replies = rule("FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT");
-        assert_eq!(told(&[rules(closed), input, forward, replies]), None, "{inward}; {routed}");
+        assert_eq!(reported(&[rules(closed), input, forward, replies]), None, "{inward}; {routed}");
     }
     let others = rule("INPUT -m comment --comment \"as \\\"we\\\" said: -j ACCEPT\" -p tcp -j ACCEPT");
-    assert!(told(&[rules(closed), others]).unwrap().contains("drops DHCP requests, DNS requests"));
+    assert!(reported(&[rules(closed), others]).unwrap().contains("drops DHCP requests, DNS requests"));
 }
 
 #[test]
@@ -127,12 +127,12 @@ fn the_old_interface_of_iptables() {
 -A office ! -i lab -j ACCEPT
 COMMIT
 ";
-    let why = told(&[saved::listing("iptables-legacy", saved)]).unwrap();
+    let why = reported(&[saved::listing("iptables-legacy", saved)]).unwrap();
     assert!(why.contains("\"iptables-legacy filter\" drops connections to other networks:"), "{why}");
     let open = saved.replace("! -i lab", "-i lab");
-    assert_eq!(told(&[saved::listing("iptables-legacy", &open)]), None);
+    assert_eq!(reported(&[saved::listing("iptables-legacy", &open)]), None);
     let other_family = saved::listing("ip6tables-legacy", saved);
-    assert_eq!(told(&[other_family]), None, "the bridge has no IPv6");
+    assert_eq!(reported(&[other_family]), None, "the bridge has no IPv6");
 }
 
 #[test]

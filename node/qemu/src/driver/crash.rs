@@ -17,7 +17,7 @@ pub(super) fn begin(directory: &Directory) -> io::Result<()> {
 }
 
 /// Why the system of a running guest is down.
-pub(super) fn told(directory: &Directory) -> Option<String> {
+pub(super) fn reported(directory: &Directory) -> Option<String> {
     std::fs::read_to_string(directory.file(FILE)).ok().filter(|text| !text.is_empty())
 }
 
@@ -33,17 +33,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_is_told_until_the_guest_reboots() {
+    fn a_crash_is_reported_until_the_guest_reboots() {
         let root = tempfile::tempdir().unwrap();
         let directory = Directory::of(root.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();
-        assert_eq!((told(&directory), end(&directory).unwrap()), (None, false));
+        assert_eq!((reported(&directory), end(&directory).unwrap()), (None, false));
         begin(&directory).unwrap();
-        assert_eq!(told(&directory).unwrap(), format!("{CRASHED} (panic)"), "it has printed nothing");
+        assert_eq!(reported(&directory).unwrap(), format!("{CRASHED} (panic)"), "it has printed nothing");
         std::fs::write(directory.file("console.log"), "1\n2\n3\n4\n\r\n5\r\n\x1b[31mpanic\x1b[0m\x07\n").unwrap();
         begin(&directory).unwrap();
         let words = r"2 | 3 | 4 | 5 | \u{1b}[31mpanic\u{1b}[0m\u{7}";
-        assert_eq!(told(&directory).unwrap(), format!("{CRASHED} (panic). Its console ended with: {words}"));
-        assert_eq!((end(&directory).unwrap(), told(&directory)), (true, None));
+        assert_eq!(reported(&directory).unwrap(), format!("{CRASHED} (panic). Its console ended with: {words}"));
+        assert_eq!((end(&directory).unwrap(), reported(&directory)), (true, None));
     }
 }

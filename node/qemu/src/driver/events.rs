@@ -4,7 +4,7 @@
 //!   STOP, RESUME    the agent inspects the instance again: QEMU pauses a VM whose disk is full
 //!   GUEST_PANICKED  its system has crashed: the agent tells that until it reboots
 //!   RESET           the guest reboots: its agent must not take the files of this start for new ones, and the
-//!                   program that carries its vsock needs a new device. Its kernel must be told to use all memory
+//!                   program that carries its vsock needs a new device. Its kernel must be asked to use all memory
 //!   DEVICE_TRAY_MOVED    the guest has ejected a CD: it must not find it again when it reboots, as after an installation
 //! ```
 //! **Failure.** A reboot that is missed costs the guest one more, if its image has files for cloud-init. Whether its
@@ -54,7 +54,7 @@ impl Listeners {
         Listeners { host, wakeups, tasks: Mutex::default() }
     }
 
-    /// Makes sure that the guest has a vsock device that works, and listens anew.
+    /// Makes sure that the guest has a vsock device that works, and listens again.
     pub(super) fn look_after(&self, id: InstanceId, process: Process) {
         self.leave(id);
         self.listen(id, process, EventsSince::Now);
@@ -111,7 +111,7 @@ async fn receive(
             // Without a receiver, no one needs the event.
             "STOP" | "RESUME" => drop(wakeups.send(Event { id }).await),
             // A guest can say so again and again.
-            "GUEST_PANICKED" if crash::told(&host.directory(id)).is_none() => {
+            "GUEST_PANICKED" if crash::reported(&host.directory(id)).is_none() => {
                 if let Err(error) = crash::begin(&host.directory(id)) {
                     tracing::warn!(instance = %id, %error, "cannot record the guest crash");
                 }

@@ -93,12 +93,12 @@ impl GuestCalls for QemuDriver {
         Ok(Box::new(agent::accept(stream, &keys.map_err(io::Error::other)?).await?))
     }
 
-    async fn tell(&self, id: InstanceId, event: Value) -> Result<(), Error> {
+    async fn notify(&self, id: InstanceId, event: Value) -> Result<(), Error> {
         // The agent would mount the directory, which this driver does itself.
         if event["metadata"]["config"]["path"].is_string() {
             return Ok(());
         }
-        self.host.agent(id)?.tell(&event).await.map_err(|error| error.into_driver_error(id))
+        self.host.agent(id)?.notify(&event).await.map_err(|error| error.into_driver_error(id))
     }
 }
 

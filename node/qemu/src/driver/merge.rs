@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_kernel_that_does_nothing_is_told_to_merge() {
+    fn only_a_kernel_that_does_nothing_is_asked_to_merge() {
         let directory = tempfile::tempdir().unwrap();
         let switch = directory.path().join("run");
         assert!(begin(&switch).is_err(), "it cannot");

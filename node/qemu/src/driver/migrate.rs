@@ -193,7 +193,7 @@ impl QemuDriver {
         let cannot = |why: String| Error::Unsupported(format!("{refusal}: {why}"));
         let devices = vm.devices.as_ref();
         let devices = devices.ok_or_else(|| cannot("it was started by an earlier release: restart it first".into()))?;
-        if let Some(why) = devices.anchor() {
+        if let Some(why) = devices.migration_blocker() {
             return Err(cannot(why));
         }
         let asked = async {

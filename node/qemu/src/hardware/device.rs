@@ -160,7 +160,7 @@ impl Device {
     }
 
     /// Why a VM with it can neither be moved while it runs, nor have its memory saved.
-    pub(super) fn anchor(&self) -> Option<String> {
+    pub(super) fn migration_blocker(&self) -> Option<String> {
         match self {
             Device::FileSystem(directory) => Some(format!("host directory {} is shared with it", directory.name)),
             Device::Drive(drive) => Some(UnsavableDevice::disk(drive.io.bus)?.reason(&drive.name)),

@@ -218,9 +218,9 @@ impl Devices {
     }
 
     /// Why the VM can neither be moved while it runs, nor have its memory saved.
-    pub(crate) fn anchor(&self) -> Option<String> {
+    pub(crate) fn migration_blocker(&self) -> Option<String> {
         let tpm = self.tpm.as_ref().map(|name| UnsavableDevice::TPM.reason(name));
-        self.plugged.iter().find_map(|held| held.device.anchor()).or(tpm)
+        self.plugged.iter().find_map(|held| held.device.migration_blocker()).or(tpm)
     }
 
     /// The TPM change that is deferred until a running VM's next start, given the `wanted` TPM.

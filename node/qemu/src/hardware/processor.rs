@@ -82,7 +82,7 @@ impl Processor {
     }
 
     /// Says what a VM on `self` would miss on `other`.
-    pub(crate) fn lacking(&self, other: &Self) -> Option<String> {
+    pub(crate) fn missing(&self, other: &Self) -> Option<String> {
         if self.vendor != other.vendor {
             return Some(format!("its processor is made by {}, not by {}", other.vendor, self.vendor));
         }
@@ -174,7 +174,7 @@ mod tests {
         let seen = old.on(&new);
         assert_eq!(seen.flags, ["avx", "sse4_1", "ssbd", "x2apic"].map(str::to_owned).into());
         assert_eq!((seen.address_bits, &seen.model), (40, &old.model));
-        assert!(new.lacking(&old).is_some(), "one that was first started there cannot go to the old host");
+        assert!(new.missing(&old).is_some(), "one that was first started there cannot go to the old host");
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
         // As members of an earlier release describe theirs.
         let earlier: Processor = serde_json::from_str(r#"{"vendor":"AMD","flags":["avx"]}"#).unwrap();
         assert_eq!(earlier.options(&here, &BTreeSet::new()), "");
-        assert_eq!((earlier.lacking(&here), earlier.on(&here).address_bits), (None, 48));
+        assert_eq!((earlier.missing(&here), earlier.on(&here).address_bits), (None, 48));
         let unread = Processor::parse("");
         assert!(!unread.hides_flags(&here) && unread.options(&here, &["avx".to_owned()].into()).is_empty());
         let forged = Processor {

@@ -80,7 +80,14 @@ fn old() -> ClusterState {
 fn find(state: &ClusterState, id: VolumeId) -> Find {
     let due = Record::due(state, A, id).unwrap();
     let snapshots = if id == instance().into() { vec![SHOT] } else { Vec::new() };
-    Find { pool: due.pool, id, epoch: Epoch(1), snapshots, running: None, told: Told::Record(Box::new(due.record)) }
+    Find {
+        pool: due.pool,
+        id,
+        epoch: Epoch(1),
+        snapshots,
+        running: None,
+        reported: Reported::Record(Box::new(due.record)),
+    }
 }
 
 /// The pool of that cluster with both volumes, on the first member.
@@ -92,9 +99,9 @@ fn finds() -> Finds {
 }
 
 fn record(find: &mut Find) -> &mut Record {
-    match &mut find.told {
-        Told::Record(record) => record,
-        Told::Nothing { why } => panic!("{why}"),
+    match &mut find.reported {
+        Reported::Record(record) => record,
+        Reported::Nothing { why } => panic!("{why}"),
     }
 }
 
@@ -134,7 +141,7 @@ fn guests_run_if_they_still_do_or_the_operator_wants_it() {
         let plan = plan(&state, &[(A, finds)].into(), start);
         let run = execute(&mut state, &plan).unwrap().run;
         assert_eq!(run.intent, intent);
-        assert!(running.is_none_or(|count| run.start == count), "it goes on, and is not started again");
+        assert!(running.is_none_or(|count| run.start == count), "it continues, and is not started again");
     }
 }
 
@@ -150,16 +157,16 @@ fn of_two_copies_the_newer_one_comes_back() {
 
 /// Its member was away when the other copy came back.
 #[test]
-fn a_newer_copy_than_the_cluster_has_is_told() {
+fn a_newer_copy_than_the_cluster_has_is_reported() {
     let (mut state, mut newer) = (fresh(), finds());
     let first = plan(&state, &[(A, finds())].into(), false);
     execute(&mut state, &first).unwrap();
     newer.volumes.iter_mut().for_each(|find| find.epoch = Epoch(2));
     let plan = plan(&state, &[(A, finds()), (B, newer)].into(), false);
     assert!(plan.volumes.is_empty(), "{plan:?}");
-    let told =
+    let reported =
         plan.notes.iter().filter(|note| note.contains("on node2 stays as it is: the cluster continues with an older"));
-    assert_eq!(told.count(), 2, "{:?}", plan.notes);
+    assert_eq!(reported.count(), 2, "{:?}", plan.notes);
 }
 
 #[test]

@@ -26,8 +26,8 @@ impl Planner {
             ..volume.clone()
         };
         let there = snapshots.iter().filter(|s| s.volume == volume.id && chosen.find.snapshots.contains(&s.id));
-        let (late, coming) = fitting(there.cloned().collect());
-        let create = VolumeCommand::Create { volume: Box::new(fresh), snapshots: coming };
+        let (late, incoming) = fitting(there.cloned().collect());
+        let create = VolumeCommand::Create { volume: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Volume(create)) {
             return;
         }
@@ -56,8 +56,8 @@ impl Planner {
             ..instance.clone()
         };
         let there = snapshots.iter().filter(|s| s.instance == instance.id && find.snapshots.contains(&s.id));
-        let (late, coming) = fitting(there.cloned().collect());
-        let import = InstanceCommand::Import { instance: Box::new(fresh), snapshots: coming };
+        let (late, incoming) = fitting(there.cloned().collect());
+        let import = InstanceCommand::Import { instance: Box::new(fresh), snapshots: incoming };
         if !self.bring_back(chosen, Command::Instance(import)) {
             return;
         }
@@ -102,6 +102,6 @@ fn fitting<T: Serialize>(mut snapshots: Vec<T>) -> (Vec<T>, Vec<T>) {
         space > 0
     };
     let count = snapshots.iter().rev().take_while(fits).count();
-    let coming = snapshots.split_off(snapshots.len() - count);
-    (snapshots, coming)
+    let incoming = snapshots.split_off(snapshots.len() - count);
+    (snapshots, incoming)
 }

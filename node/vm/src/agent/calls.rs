@@ -61,7 +61,7 @@ impl Agent {
     ///
     /// # Errors
     /// The agent is absent or refuses.
-    pub async fn tell(&self, event: &Value) -> Result<(), Error> {
+    pub async fn notify(&self, event: &Value) -> Result<(), Error> {
         self.client.send(http::Method::POST, "/1.0/events", event, TIMEOUT).await
     }
 }

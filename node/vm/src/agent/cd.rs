@@ -24,7 +24,7 @@ pub fn image(state: &Path) -> PathBuf {
     state.join("agent.iso")
 }
 
-/// Writes the image anew, in the same file: the engine may have it open.
+/// Writes the image again, in the same file: the engine may have it open.
 pub async fn write(runner: &dyn CommandRunner, state: &Path) -> Result<(), BoxError> {
     check()?;
     let image = image(state);

@@ -40,7 +40,7 @@ pub async fn probe_port(socket: &Path, time_limit: Duration) -> Port {
                 // Without a driver, the program closes a connection unread. It passes on a refusal after it has read the line.
                 ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => break Port::NoDriver,
                 ErrorKind::UnexpectedEof | ErrorKind::Other => break Port::Closed,
-                // The program makes its socket anew when QEMU has left.
+                // The program makes its socket again when QEMU has left.
                 _ => tokio::time::sleep(RETRY).await,
             }
         }

@@ -70,11 +70,11 @@ fn link((name, interface): (String, Interface)) -> Link {
     }
 }
 
-fn measured(told: Metrics) -> Measured {
+fn measured(reported: Metrics) -> Measured {
     let name = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(LONGEST_NAME).collect() };
-    let bytes = |of: &str| told.memory.get(&format!("memory_{of}_bytes")).copied();
+    let bytes = |of: &str| reported.memory.get(&format!("memory_{of}_bytes")).copied();
     let mut cpu_ns = BTreeMap::new();
-    for cpu in told.cpus.iter().take(MOST) {
+    for cpu in reported.cpus.iter().take(MOST) {
         let Some(number) = cpu.cpu.strip_prefix("cpu").and_then(|number| number.parse().ok()) else { continue };
         for mode in MODES {
             if let Some(seconds) = cpu.seconds.get(&format!("cpu_seconds_{mode}")) {
@@ -103,13 +103,13 @@ fn measured(told: Metrics) -> Measured {
         ((used.device.clone(), used.path.clone()), used)
     };
     // One that is mounted twice counts once.
-    let file_systems: BTreeMap<_, _> = told.filesystem.iter().take(MOST).map(file_system).collect();
+    let file_systems: BTreeMap<_, _> = reported.filesystem.iter().take(MOST).map(file_system).collect();
     let parts = MEMORY.into_iter().filter_map(|(theirs, ours)| Some((ours.to_owned(), bytes(theirs)?)));
     Measured {
         cpu_ns,
         memory_parts: parts.collect(),
         memory_free: bytes("mem_free").zip(bytes("mem_available")),
-        disks: told.disk.iter().take(MOST).map(disk).collect(),
+        disks: reported.disk.iter().take(MOST).map(disk).collect(),
         file_systems: file_systems.into_values().collect(),
     }
 }
@@ -119,13 +119,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_tells_what_its_guest_does() {
-        let told = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5,"cpu_seconds_steal":0.25},{"cpu":"x"}],
+    fn an_agent_reports_what_its_guest_does() {
+        let reported = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5,"cpu_seconds_steal":0.25},{"cpu":"x"}],
             "cpus":2,"disk":[{"device":"sda\n","disk_read_bytes":1,"disk_reads_completed":2,"disk_written_bytes":3,
             "disk_writes_completed":4}],"filesystem":[{"device":"/dev/sda1","mountpoint":"/","fstype":"ext4",
             "filesystem_avail_bytes":7,"filesystem_free_bytes":8,"filesystem_size_bytes":9}],"network":null,
             "memory":{"memory_cached_bytes":5,"memory_mem_free_bytes":6,"memory_mem_available_bytes":7},"procs_total":3}"#;
-        let found = measured(serde_json::from_str(told).unwrap());
+        let found = measured(serde_json::from_str(reported).unwrap());
         assert_eq!(found.cpu_ns, [((1, "steal"), 250_000_000), ((1, "user"), 1_500_000_000)].into());
         assert_eq!((found.memory_parts["file"], found.memory_free), (5, Some((6, 7))));
         assert_eq!(found.disks["sda"], DiskUsage { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 });
@@ -134,8 +134,8 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_of_lxd_tells_the_same_in_maps() {
-        let measured = |told| measured(serde_json::from_str(told).unwrap());
+    fn the_agent_of_lxd_reports_the_same_in_maps() {
+        let measured = |reported| measured(serde_json::from_str(reported).unwrap());
         let maps = r#"{"cpu_seconds_total":{"cpu1":{"cpu_seconds_user":1.5}},"disk":{"sda":{"disk_read_bytes":1}},
             "filesystem":{"/dev/sda1":{"mountpoint":"/","filesystem_size_bytes":9}}}"#;
         let lists = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5}],"disk":[{"device":"sda","disk_read_bytes":1}],

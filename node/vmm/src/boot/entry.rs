@@ -82,7 +82,7 @@ pub(super) fn find(systems: &[FileSystem]) -> Option<Linux<'_>> {
 mod tests {
     use super::*;
 
-    fn told(text: &str) -> String {
+    fn reported(text: &str) -> String {
         let entry = parse(text).unwrap();
         format!("{} | {} | {}", entry.kernel, entry.initrds.join(" "), entry.arguments.join(" "))
     }
@@ -92,9 +92,9 @@ mod tests {
         let grub = "function load_video {\n insmod all_video\n}\nmenuentry 'Debian' {\n\tlinux\t/boot/vmlinuz-6.1 \
                     root=/dev/sda2 ro $vt_handoff\r\n\tinitrd /boot/ucode.img ($root)/boot/initrd.img-6.1\n}\n\
                     menuentry 'Old' {\n linux /old\n initrd /older\n}";
-        assert_eq!(told(grub), "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro");
+        assert_eq!(reported(grub), "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro");
         let fedora = "title Fedora\noptions root=UUID=1 ro\nlinux /vmlinuz\ninitrd /initramfs.img $tuned_initrd\n";
-        assert_eq!(told(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
+        assert_eq!(reported(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
         assert_eq!(parse("search.fs_uuid 1 root\nconfigfile $prefix/grub.cfg"), None);
     }
 

@@ -115,7 +115,7 @@ impl Device for Block {
     fn work(&mut self, queues: &mut Queues<'_>) -> Result<Wait> {
         while let Some(mut chain) = queues.pop(0)? {
             let header: [u8; 16] = chain.readable.header()?;
-            let status = chain.writable.split_last().context("a request has no room for its status")?;
+            let status = chain.writable.split_last().context("a request has no space for its status")?;
             let done = match number(&header[..4]) {
                 kind @ (READ | WRITE) => {
                     let direction = if kind == READ { Direction::Read } else { Direction::Write };
@@ -136,8 +136,10 @@ impl Device for Block {
                 // Never a flush: the host has dropped the pages then, and a second one would only seem to succeed.
                 Err(error) if is_full(&error) => {
                     queues.put_back(0);
-                    let why =
-                        format!("the host has no room for its disk {}: make room, then resume it", self.disk.name());
+                    let why = format!(
+                        "the host has no room for its disk {}: free some space, then resume it",
+                        self.disk.name()
+                    );
                     return Ok(Wait { full: Some(why), ..Wait::default() });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => UNSUPPORTED,

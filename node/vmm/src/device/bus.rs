@@ -143,8 +143,8 @@ impl Bus {
         self.functions.iter().for_each(|function| function.reset());
     }
 
-    pub(crate) fn tell_of_change(&self) {
-        self.functions.iter().for_each(|function| function.tell_of_change());
+    pub(crate) fn notify_change(&self) {
+        self.functions.iter().for_each(|function| function.notify_change());
     }
 
     pub(crate) fn save(&self) -> Result<BusState> {

@@ -175,7 +175,7 @@ impl Function {
         inner.registers = initial(self.kind);
     }
 
-    pub(super) fn tell_of_change(&self) {
+    pub(super) fn notify_change(&self) {
         let Registers { common, msix, .. } = &mut lock(&self.inner).registers;
         if let Some(vector) = common.config_changed() {
             msix.send(vector, &*self.interrupts);
@@ -248,8 +248,8 @@ impl Function {
         let common = &saved.registers.common;
         let fits = saved.id == self.kind.id && [saved.positions.len(), common.queues()] == [self.kind.queues; 2];
         ensure!(fits, "it had another device in place of a {name}");
-        let lacking = common.accepted().unwrap_or(0) & !self.features;
-        ensure!(lacking == 0, "its {name} had features that are unsupported here ({lacking:#x})");
+        let missing = common.accepted().unwrap_or(0) & !self.features;
+        ensure!(missing == 0, "its {name} had features that are unsupported here ({missing:#x})");
         for (index, position) in saved.positions.into_iter().enumerate() {
             let queue = common.is_enabled(index).then(|| common.queue(index, position, self.kind, self.memory));
             inner.queues[index] = queue.transpose()?;

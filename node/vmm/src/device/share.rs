@@ -50,7 +50,7 @@ impl Device for Share {
             let (kind, body) = self.0.answer(kind, &body);
             let header = [&(7 + body.len() as u32).to_le_bytes()[..], &[kind, low, high]].concat();
             let written = chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&body));
-            ensure!(written.is_ok(), "a request has no room for its answer");
+            ensure!(written.is_ok(), "a request has no space for its answer");
             queues.finish(0, &chain)?;
         }
         Ok(Wait::default())

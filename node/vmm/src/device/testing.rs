@@ -179,12 +179,13 @@ impl Driver {
 
     /// Makes a request available with these bytes and this much space for the response. Returns the address of the
     /// response.
-    pub(super) fn offer(&mut self, queue: usize, request: &[u8], room: u32) -> Result<u64> {
+    pub(super) fn offer(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<u64> {
         self.buffers += 1;
         let address = BUFFERS + self.buffers % 12 * 0x2_0000;
         self.memory.write_slice(request, GuestAddress(address))?;
         let answer = address + request.len() as u64;
-        self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (answer, room, WRITE, 0)]).map(|()| answer)
+        self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (answer, capacity, WRITE, 0)])
+            .map(|()| answer)
     }
 
     pub(super) fn work(&self) -> Result<Wait> {
@@ -200,8 +201,8 @@ impl Driver {
     }
 
     /// Offers a request, and lets the device work. Returns the answer, if there is one yet.
-    pub(super) fn ask(&mut self, queue: usize, request: &[u8], room: u32) -> Result<Option<Vec<u8>>> {
-        let (before, address) = (self.finished(queue), self.offer(queue, request, room)?);
+    pub(super) fn ask(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<Option<Vec<u8>>> {
+        let (before, address) = (self.finished(queue), self.offer(queue, request, capacity)?);
         self.work()?;
         if self.finished(queue) == before {
             return Ok(None);

@@ -125,9 +125,9 @@ impl Vsock {
 
     fn send_waiting(&mut self, queues: &mut Queues<'_>) -> Result<()> {
         while let Some(&(ports, operation, flags)) = self.waiting.front()
-            && let Some(mut chain) = room(queues)?
+            && let Some(mut chain) = receive_buffers(queues)?
         {
-            let forwarded = self.connections.get_mut(&ports).map_or(0, Connection::tell_forwarded);
+            let forwarded = self.connections.get_mut(&ports).map_or(0, Connection::report_forwarded);
             chain.writable.write_all(&packet::for_guest(ports, operation, (0, flags), forwarded))?;
             queues.finish(TO_GUEST, &chain)?;
             self.waiting.pop_front();
@@ -140,13 +140,13 @@ impl Vsock {
     fn send_data(&mut self, queues: &mut Queues<'_>) -> Result<bool> {
         let mut ready: VecDeque<_> = self.connections.iter_mut().collect();
         while let Some((ports, connection)) = ready.pop_front() {
-            let Some(mut chain) = room(queues)? else { return Ok(false) };
+            let Some(mut chain) = receive_buffers(queues)? else { return Ok(false) };
             let most = (chain.writable.len() - HEADER).min(MAX_PAYLOAD);
             match connection.read(&mut self.buffer[..most]) {
                 0 => queues.put_back(TO_GUEST),
                 count => {
                     let header =
-                        packet::for_guest(*ports, Operation::Data, (count as u32, 0), connection.tell_forwarded());
+                        packet::for_guest(*ports, Operation::Data, (count as u32, 0), connection.report_forwarded());
                     chain.writable.write_all(&header).and_then(|()| chain.writable.write_all(&self.buffer[..count]))?;
                     queues.finish(TO_GUEST, &chain)?;
                     ready.push_back((ports, connection));
@@ -158,7 +158,7 @@ impl Vsock {
 }
 
 /// Takes buffers for one packet.
-fn room<'a>(queues: &mut Queues<'a>) -> Result<Option<Chain<'a>>> {
+fn receive_buffers<'a>(queues: &mut Queues<'a>) -> Result<Option<Chain<'a>>> {
     let chain = queues.pop(TO_GUEST)?;
     ensure!(chain.as_ref().is_none_or(|chain| chain.writable.len() > HEADER), "a buffer is too small for a packet");
     Ok(chain)

@@ -34,7 +34,7 @@ fn a_thread_cannot_leave_its_role() {
         }
         sys::fail("it was allowed");
     }
-    let told = |attempt: &str| {
+    let reported = |attempt: &str| {
         let mut again = Command::new(std::env::current_exe().unwrap());
         let output = again
             .args(["--exact", "jail::tests::a_thread_cannot_leave_its_role"])
@@ -49,7 +49,7 @@ fn a_thread_cannot_leave_its_role() {
                 ("Share", "open") => "it was allowed\n".to_owned(),
                 _ => format!("the monitor made system call {call}, which its thread may not make\n"),
             };
-            assert_eq!(told(&format!("{role} {attempt}")), wanted, "{role} {attempt}");
+            assert_eq!(reported(&format!("{role} {attempt}")), wanted, "{role} {attempt}");
         }
     }
 }

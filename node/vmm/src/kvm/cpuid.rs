@@ -133,17 +133,17 @@ mod tests {
 
     #[test]
     fn a_guest_does_not_go_where_it_would_need_defences_that_it_has_left_out() {
-        let lacking = |guest, host| describe(&[], guest).lacking(&describe(&[], host));
+        let missing = |guest, host| describe(&[], guest).missing(&describe(&[], host));
         let (no_meltdown, rsba) = (1, 1 << 2);
-        assert_eq!([lacking(0, no_meltdown), lacking(rsba, 0), lacking(rsba, rsba)], [None, None, None]);
-        assert!(lacking(no_meltdown, 0).unwrap().ends_with("(IA32_ARCH_CAPABILITIES:eax, 0x1)"));
-        assert!(lacking(0, rsba).is_some() && lacking(1 << 62, 0).is_some());
+        assert_eq!([missing(0, no_meltdown), missing(rsba, 0), missing(rsba, rsba)], [None, None, None]);
+        assert!(missing(no_meltdown, 0).unwrap().ends_with("(IA32_ARCH_CAPABILITIES:eax, 0x1)"));
+        assert!(missing(0, rsba).is_some() && missing(1 << 62, 0).is_some());
     }
 
     #[test]
     fn nor_where_addresses_are_shorter() {
         let with = |bits| describe(&[kvm_cpuid_entry2 { eax: bits, ..full(0x8000_0008, 0) }], 0);
-        assert_eq!(with(39).lacking(&with(46)), None);
-        assert!(with(46).lacking(&with(39)).unwrap().contains("address bits"));
+        assert_eq!(with(39).missing(&with(46)), None);
+        assert!(with(46).missing(&with(39)).unwrap().contains("address bits"));
     }
 }

@@ -83,7 +83,7 @@ impl Vcpus {
     }
 
     /// Keeps the guest from taking a pause for a lockup.
-    pub(crate) fn tell_of_pause(&self) {
+    pub(crate) fn notify_pause(&self) {
         // It fails until the guest uses KVM's clock.
         for vcpu in self.each() {
             let _ = vcpu.kvmclock_ctrl();

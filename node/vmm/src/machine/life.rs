@@ -78,7 +78,7 @@ impl Machine {
             Stage::Empty => anyhow::bail!("the VM has no guest"),
             Stage::Running => return Ok(()),
             Stage::Loaded => {}
-            Stage::Paused => self.vm.vcpus.tell_of_pause(),
+            Stage::Paused => self.vm.vcpus.notify_pause(),
         }
         self.run();
         self.set_stage(Stage::Running);

@@ -62,7 +62,7 @@ impl Machine {
             self.vm.interrupts().pulse(GENERATION_LINE);
         }
         // A disk may have grown, and a network card may have another address.
-        self.bus.tell_of_change();
+        self.bus.notify_change();
         self.set_stage(Stage::Paused);
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(super) fn settle(state: &mut ClusterState, instance: &Instance) -> Outcome {
         let address = settled(port);
         for ip in address.addresses() {
             let field = field(port, ip);
-            free(state, &address.network, ip, &own).map_err(|taken| taken.told_to(instance, &field))?;
+            free(state, &address.network, ip, &own).map_err(|taken| taken.shown_to(instance, &field))?;
             let twice =
                 kept.iter().find(|(_, other)| other.network == address.network && other.addresses().any(|o| o == ip));
             if let Some(((_, device), _)) = twice {
@@ -83,7 +83,7 @@ struct Held {
 impl Held {
     /// Returns the refusal for `other`, which wanted the address. Users of one project must not learn the names of
     /// instances in another.
-    fn told_to(self, other: &Instance, field: &str) -> Rejected {
+    fn shown_to(self, other: &Instance, field: &str) -> Rejected {
         let Held { ip, device, instance } = self;
         match instance {
             Some((project, name)) if project == other.project => {

@@ -24,23 +24,23 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
     if let Some(point) = &copy.point {
         ready(point)?;
     }
-    let mut coming: Vec<Snapshot> = Vec::new();
+    let mut incoming: Vec<Snapshot> = Vec::new();
     for (old, new) in &copy.snapshots {
         let found = ready(old)?;
-        if coming.iter().any(|s| s.id == *new || s.name == found.name) {
+        if incoming.iter().any(|s| s.id == *new || s.name == found.name) {
             return Err(invalid("source.snapshots", format!("{new} comes twice")));
         }
-        coming.push(Snapshot { id: *new, instance: instance.id, stage: Stage::Receiving, ..found.clone() });
+        incoming.push(Snapshot { id: *new, instance: instance.id, stage: Stage::Receiving, ..found.clone() });
     }
-    Ok(coming)
+    Ok(incoming)
 }
 
 /// Registers a new instance. If it is a copy, its source is protected from now on.
-pub(super) fn begin(state: &mut ClusterState, fresh: &Instance, coming: Vec<Snapshot>) {
+pub(super) fn begin(state: &mut ClusterState, fresh: &Instance, incoming: Vec<Snapshot>) {
     if let Origin::Copy(copy) = &fresh.spec.origin {
         state.copies.insert(fresh.id, copy.source);
     }
-    for snapshot in coming {
+    for snapshot in incoming {
         state.snapshots.insert((fresh.id, snapshot.id), snapshot);
     }
 }
@@ -52,8 +52,8 @@ pub(super) fn end(state: &mut ClusterState, id: InstanceId, made: bool) {
     if !made {
         return;
     }
-    let coming: Vec<_> = state.snapshots_of(id).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
-    for snapshot in coming {
+    let incoming: Vec<_> = state.snapshots_of(id).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
+    for snapshot in incoming {
         if let Some(snapshot) = state.snapshots.get_mut(&(id, snapshot)) {
             snapshot.stage = Stage::Ready;
         }

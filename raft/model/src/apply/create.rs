@@ -47,7 +47,7 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     if instance.spec.origin == Origin::External {
         return Err(invalid("source", "an instance from elsewhere is imported, not created"));
     }
-    let coming = coming(state, instance)?;
+    let incoming = incoming(state, instance)?;
     match &instance.target {
         Target::Any => {}
         Target::Member(name) if state.members.values().any(|m| m.name == *name) => {}
@@ -55,7 +55,7 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
         Target::Group(name) if state.groups.contains_key(name) => {}
         Target::Group(name) => return Err(not_found("cluster group", name)),
     }
-    add(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, coming)
+    add(state, Instance { placement: Placement::Unplaced { refused: None }, ..instance.clone() }, incoming)
 }
 
 /// Creates an instance on the owner that the proposer has chosen. The snapshots become available with the content.
@@ -72,8 +72,8 @@ pub(super) fn import(state: &mut ClusterState, instance: &Instance, snapshots: &
             return Err(Rejected::Stale("an imported instance has a home, and its epoch is at least 1".into()));
         }
     }
-    let coming = arriving(state, instance, snapshots)?;
-    add(state, instance.clone(), coming)?;
+    let incoming = arriving(state, instance, snapshots)?;
+    add(state, instance.clone(), incoming)?;
     if state.lost_volumes.remove(&VolumeId::from(instance.id)) {
         state.tombstones.remove(&instance.id);
     }
@@ -90,7 +90,7 @@ pub(super) fn arriving(
     snapshots: &[Snapshot],
 ) -> Result<Vec<Snapshot>, Rejected> {
     let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
-    let mut coming = Vec::new();
+    let mut incoming = Vec::new();
     for snapshot in snapshots {
         if snapshot.instance != instance.id || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another instance", snapshot.name)));
@@ -98,13 +98,13 @@ pub(super) fn arriving(
         if state.snapshot_tombstones.contains_key(&snapshot.id) {
             return Err(exists("snapshot id", snapshot.id));
         }
-        coming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
+        incoming.push(Snapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
-    Ok(coming)
+    Ok(incoming)
 }
 
 /// Adds a new instance where it is, with the snapshots that arrive with its content.
-fn add(state: &mut ClusterState, instance: Instance, coming: Vec<Snapshot>) -> Outcome {
+fn add(state: &mut ClusterState, instance: Instance, incoming: Vec<Snapshot>) -> Outcome {
     check_spec(state, &instance.project, &instance.spec)?;
     let fresh = Instance {
         pending: PendingWork::default(),
@@ -119,7 +119,7 @@ fn add(state: &mut ClusterState, instance: Instance, coming: Vec<Snapshot>) -> O
     };
     super::volume::usable(state, &fresh, fresh.run.intent == Intent::Running)?;
     super::address::settle(state, &fresh)?;
-    super::copy::begin(state, &fresh, coming);
+    super::copy::begin(state, &fresh, incoming);
     if let Origin::Image(fingerprint) = &fresh.spec.origin {
         super::image::used(state, &fresh.project, fingerprint, fresh.created_at);
     }
@@ -129,7 +129,7 @@ fn add(state: &mut ClusterState, instance: Instance, coming: Vec<Snapshot>) -> O
 }
 
 /// Checks that the origin of the instance exists, and returns the snapshots to copy along.
-pub(super) fn coming(state: &ClusterState, instance: &Instance) -> Result<Vec<Snapshot>, Rejected> {
+pub(super) fn incoming(state: &ClusterState, instance: &Instance) -> Result<Vec<Snapshot>, Rejected> {
     match &instance.spec.origin {
         Origin::Empty | Origin::External => Ok(Vec::new()),
         Origin::Image(fingerprint) => {

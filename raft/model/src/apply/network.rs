@@ -210,7 +210,7 @@ fn update(state: &mut ClusterState, mut changed: Network) -> Outcome {
 fn still_leads_out(after: &ClusterState, uplink: &Network) -> Outcome {
     for network in after.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
         let refused = |why: String| {
-            Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.told_to(uplink)))
+            Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.shown_to(uplink)))
         };
         check::network(after, network).map_err(|e| refused(e.to_string()))?;
         if let Some(ip) = network.router.ipv4 {
@@ -228,7 +228,7 @@ fn unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
     let name = &network.name;
     for other in state.networks.values().filter(|n| !n.is(network)) {
         if let Some(peer) = other.peers.values().find(|p| p.target == *id) {
-            let why = format!("network {name} is the target of peer {} of {}", peer.name, other.told_to(network));
+            let why = format!("network {name} is the target of peer {} of {}", peer.name, other.shown_to(network));
             return Err(Rejected::Busy(why));
         }
     }

@@ -10,7 +10,7 @@
 //! stays stopped and reports the reason; the next start or rebuild retries. Below feature level 9 that happens whenever
 //! a rebuild fails.
 
-use super::create::coming;
+use super::create::incoming;
 use super::lookup::{add_tombstone, alive, find, owned};
 use super::spec::{check_spec, keep_volatile};
 use super::{Outcome, evacuation_mark, expect_generation, invalid};
@@ -41,7 +41,7 @@ pub(super) fn begin(
         return Err(Rejected::Busy(format!("instance {} has snapshots, which would be lost: delete them", found.name)));
     }
     let planned = planned(state, &found, spec)?;
-    let coming = coming(state, &planned)?;
+    let incoming = incoming(state, &planned)?;
     super::address::settle(state, &planned)?;
     let former_root = former_root(state, &found, epoch);
     for (snapshot, stage) in stages(state, id) {
@@ -62,7 +62,7 @@ pub(super) fn begin(
     super::backup::end(state, id.into());
     // Left by a copy that failed.
     state.copies.remove(&id);
-    super::copy::begin(state, &planned, coming);
+    super::copy::begin(state, &planned, incoming);
     if let Origin::Image(fingerprint) = &planned.spec.origin {
         super::image::used(state, &planned.project, fingerprint, at);
     }

@@ -31,11 +31,11 @@ pub(super) fn begin(
         return Err(invalid("source", "an instance cannot be refreshed from itself"));
     }
     at_rest(state, &found)?;
-    let coming = super::copy::check(state, &found, source)?;
+    let incoming = super::copy::check(state, &found, source)?;
     let of_point = source.point.and_then(|point| state.snapshots.get(&(source.source, point))).map(|s| &s.spec);
     let spec = of_point.or_else(|| state.instances.get(&source.source).map(|i| &i.spec));
     let image = spec.map(Spec::about_image).unwrap_or_default();
-    start(state, &found, (coming, obsolete), (Some(source.clone()), image))?;
+    start(state, &found, (incoming, obsolete), (Some(source.clone()), image))?;
     state.copies.insert(id, source.source);
     Ok(())
 }
@@ -57,24 +57,24 @@ pub(super) fn receive(
     if found.run.request + 1 != request {
         return Err(Rejected::Stale(format!("somebody else has just used instance {}: try again", found.name)));
     }
-    let coming = super::create::arriving(state, &found, snapshots)?;
+    let incoming = super::create::arriving(state, &found, snapshots)?;
     // Nothing here knows the image of the new content.
-    start(state, &found, (coming, obsolete), (None, found.spec.about_image()))
+    start(state, &found, (incoming, obsolete), (None, found.spec.about_image()))
 }
 
 /// Starts a refresh of an instance at rest from `source`, which is none if the content comes from outside.
 fn start(
     state: &mut ClusterState,
     found: &Instance,
-    (coming, obsolete): (Vec<Snapshot>, &[SnapshotId]),
+    (incoming, obsolete): (Vec<Snapshot>, &[SnapshotId]),
     (source, image): (Option<CopyOf>, Config),
 ) -> Outcome {
     let id = found.id;
     if !found.made() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", found.name)));
     }
-    are_free(state, found, &coming, obsolete)?;
-    for snapshot in coming {
+    are_free(state, found, &incoming, obsolete)?;
+    for snapshot in incoming {
         state.snapshots.insert((id, snapshot.id), snapshot);
     }
     for (snapshot, stage) in stages(state, id) {
@@ -91,8 +91,8 @@ fn start(
 }
 
 /// Checks that the ids and names of new snapshots are free once the obsolete ones are gone.
-fn are_free(state: &ClusterState, found: &Instance, coming: &[Snapshot], obsolete: &[SnapshotId]) -> Outcome {
-    for new in coming {
+fn are_free(state: &ClusterState, found: &Instance, incoming: &[Snapshot], obsolete: &[SnapshotId]) -> Outcome {
+    for new in incoming {
         if state.snapshots.contains_key(&(found.id, new.id)) || state.snapshot_tombstones.contains_key(&new.id) {
             return Err(exists("snapshot id", new.id));
         }

@@ -114,10 +114,10 @@ impl Change for SnapshotCommand {
                 broken.push(format!("copy {copy} is being made, and is not there"));
             }
         }
-        let coming = |s: &&Snapshot| matches!(s.stage, Stage::Receiving | Stage::Former);
+        let incoming = |s: &&Snapshot| matches!(s.stage, Stage::Receiving | Stage::Former);
         let stuck =
             |s: &&Snapshot| state.instances.get(&s.instance).is_some_and(|i| i.made() && i.pending.refresh.is_none());
-        if let Some(snapshot) = state.snapshots.values().filter(coming).find(stuck) {
+        if let Some(snapshot) = state.snapshots.values().filter(incoming).find(stuck) {
             broken.push(format!("snapshot {} still comes or goes with an instance that is made", snapshot.name));
         }
         for instance in state.instances.values() {

@@ -149,7 +149,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
         Origin::Empty if !snapshots.is_empty() => return Err(invalid("snapshots", "an empty volume has none")),
         Origin::Empty | Origin::External | Origin::Recovered | Origin::Abandoned => {}
     }
-    let coming = snapshot::coming(state, volume.id, snapshots)?;
+    let incoming = snapshot::incoming(state, volume.id, snapshots)?;
     let fresh = Volume { generation: Generation(1), stage: Stage::Pending, job: Job::default(), ..volume.clone() };
     let mut after = state.clone();
     if after.lost_volumes.remove(&fresh.id) {
@@ -157,7 +157,7 @@ fn create(state: &mut ClusterState, volume: &Volume, snapshots: &[VolumeSnapshot
     }
     after.volume_names.insert(key(&fresh), fresh.id);
     after.volumes.insert(fresh.id, fresh);
-    snapshot::insert(&mut after, coming);
+    snapshot::insert(&mut after, incoming);
     // If it will replace another volume, the users of that volume must be able to use it.
     let mut complete = after.clone();
     copy::complete(&mut complete, volume.id)?;

@@ -37,15 +37,15 @@ pub fn wanted(state: &ClusterState) -> Vec<NetworkCommand> {
 }
 
 /// Returns why the interface cannot be used yet: it is missing an address that its network provides.
-pub fn lacking(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
+pub fn missing(state: &ClusterState, instance: InstanceId, device: &str) -> Option<String> {
     let instance = state.instances.get(&instance)?;
     let port = port::of(state, instance).into_iter().find(|p| p.device == device)?;
     let held = port.address.map_or((None, None), |a| (a.ipv4, a.ipv6));
-    let lack =
+    let shortfall =
         |family: &str| Some(format!("device {device} has no {family} address of network {} yet", port.network.name));
     match (port.network.subnet4(), port.network.subnet6(), held) {
-        (Some(_), _, (None, _)) => lack("IPv4"),
-        (_, Some(_), (_, None)) => lack("IPv6"),
+        (Some(_), _, (None, _)) => shortfall("IPv4"),
+        (_, Some(_), (_, None)) => shortfall("IPv6"),
         _ => None,
     }
 }

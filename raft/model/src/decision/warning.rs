@@ -80,9 +80,9 @@ fn backups(state: &ClusterState, found: &mut BTreeMap<Cause, String>) {
         };
         let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
         // There may be several targets.
-        let told = found.entry(cause).or_default();
-        let separator = if told.is_empty() { "" } else { "; " };
-        told.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
+        let reported = found.entry(cause).or_default();
+        let separator = if reported.is_empty() { "" } else { "; " };
+        reported.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
     }
     for backup_target in state.backup_targets.values() {
         let Some(verified) = &backup_target.verified else { continue };

@@ -117,29 +117,32 @@ fn lists_what_it_refers_to() {
     let answered = [ROUTED, &[("parent", "eth0")]].concat();
     let [at_address, at_path] = ["tcp:192.0.2.1:80", "unix:/run/web"]
         .map(|listen| [("type", "proxy"), ("listen", listen), ("connect", "tcp:127.0.0.1:80")]);
-    let told = |pairs| {
+    let reported = |pairs| {
         let device = parse(&map(pairs)).unwrap();
         device.references().iter().map(|r| (r.to_string(), r.is_local())).collect::<Vec<_>>()
     };
-    assert_eq!(told(ROOT), [("storage pool default".to_owned(), false)]);
-    assert_eq!(told(MOUNT), [("path /srv".to_owned(), true)]);
-    assert_eq!(told(DRIVE), [("path /dev/sdb".to_owned(), true)]);
-    assert_eq!(told(SERIAL), [("path /dev/ttyS0".to_owned(), true)]);
+    assert_eq!(reported(ROOT), [("storage pool default".to_owned(), false)]);
+    assert_eq!(reported(MOUNT), [("path /srv".to_owned(), true)]);
+    assert_eq!(reported(DRIVE), [("path /dev/sdb".to_owned(), true)]);
+    assert_eq!(reported(SERIAL), [("path /dev/ttyS0".to_owned(), true)]);
     let volume = ["storage pool p", "storage volume old data in pool p"];
-    assert_eq!(told(VOLUME), volume.map(|text| (text.to_owned(), false)));
-    assert_eq!(told(NIC), ["network br0", "network ACL web", "network ACL dns"].map(|text| (text.to_owned(), false)));
-    assert_eq!(told(BRIDGED), [("bridge br7".to_owned(), true)]);
-    assert_eq!(told(P2P), [("the member's own network".to_owned(), true)]);
-    assert_eq!(told(ROUTED), [("the member's own network".to_owned(), true)]);
-    assert!(told(PROXY).is_empty(), "it listens at all addresses");
+    assert_eq!(reported(VOLUME), volume.map(|text| (text.to_owned(), false)));
+    assert_eq!(
+        reported(NIC),
+        ["network br0", "network ACL web", "network ACL dns"].map(|text| (text.to_owned(), false))
+    );
+    assert_eq!(reported(BRIDGED), [("bridge br7".to_owned(), true)]);
+    assert_eq!(reported(P2P), [("the member's own network".to_owned(), true)]);
+    assert_eq!(reported(ROUTED), [("the member's own network".to_owned(), true)]);
+    assert!(reported(PROXY).is_empty(), "it listens at all addresses");
     let inside = [PROXY, &[("bind", "instance")]].concat();
     for proxy in [&at_address[..], &at_path, &inside] {
-        assert_eq!(told(proxy), [("the member's own network".to_owned(), true)]);
+        assert_eq!(reported(proxy), [("the member's own network".to_owned(), true)]);
     }
     for device in [MACVLAN, PHYSICAL, &answered] {
-        assert_eq!(told(device), [("interface eth0".to_owned(), true)]);
+        assert_eq!(reported(device), [("interface eth0".to_owned(), true)]);
     }
-    assert!(told(&[("type", "none")]).is_empty());
+    assert!(reported(&[("type", "none")]).is_empty());
 }
 
 #[test]
@@ -388,7 +391,7 @@ fn new_kinds_of_interfaces_wait_until_all_members_know_them() {
 }
 
 #[test]
-fn routed_interfaces_lead_out_unless_told_otherwise() {
+fn routed_interfaces_lead_out_unless_configured_otherwise() {
     let Device::Nic(nic) = parse(&map(ROUTED)).unwrap() else { panic!("it is an interface") };
     assert_eq!(nic.parent, Parent::Routed(Routed { parent: None, ipv4_gateway: true, ipv6_gateway: false }));
     let key = |base: &[(&str, &str)], more: (&str, &str)| parse(&map(&[base, &[more]].concat())).unwrap_err().key;

@@ -33,10 +33,10 @@ pub fn free_on_uplink(state: &ClusterState, uplink: &Network, network: &Network,
     let beside = |n: &&Network| !n.is(network) && n.uplink().as_ref() == Some(&id);
     let others: Vec<&Network> = state.networks.values().filter(beside).collect();
     if let Some(other) = others.iter().copied().find(has) {
-        return Err(format!("{ip} is taken by the router of {}", other.told_to(network)));
+        return Err(format!("{ip} is taken by the router of {}", other.shown_to(network)));
     }
     match others.into_iter().chain([network]).find(|n| listen::listens(n, ip)) {
-        Some(other) => Err(format!("{ip} is listened on by {}", other.told_to(network))),
+        Some(other) => Err(format!("{ip} is listened on by {}", other.shown_to(network))),
         None => Ok(()),
     }
 }
@@ -74,12 +74,12 @@ fn no_overlap(state: &ClusterState, network: &Network) -> Outcome {
             if let Ok(Some(theirs)) = subnet(other, v4)
                 && (theirs.contains(&mine) || mine.contains(&theirs))
             {
-                return Err(invalid(key, format!("{mine} overlaps {theirs} of {}", other.told_to(network))));
+                return Err(invalid(key, format!("{mine} overlaps {theirs} of {}", other.shown_to(network))));
             }
         }
         let listens = |n: &Network| n.listening().find(|ip| network.kind != NetworkKind::Physical && mine.contains(ip));
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
-            let other = other.told_to(network);
+            let other = other.shown_to(network);
             return Err(invalid(key, format!("{mine} contains {ip}, on which {other} listens")));
         }
     }

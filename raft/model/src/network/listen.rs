@@ -30,21 +30,21 @@ pub fn allowed(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<()
     }
     let bridge = |n: &&Network| n.kind == NetworkKind::Bridge && n.forwards.contains_key(&ip);
     if let Some(other) = state.networks.values().find(bridge) {
-        return Err(format!("{ip} is listened on by {}", other.told_to(network)));
+        return Err(format!("{ip} is listened on by {}", other.shown_to(network)));
     }
     let behind = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
     for other in behind {
         let router = [other.router.ipv4.map(IpAddr::V4), other.router.ipv6.map(IpAddr::V6)];
         if router.contains(&Some(ip)) {
-            return Err(format!("{ip} is taken by the router of {}", other.told_to(network)));
+            return Err(format!("{ip} is taken by the router of {}", other.shown_to(network)));
         }
         if !other.is(network) && listens(other, ip) {
-            return Err(format!("{ip} is listened on by {}", other.told_to(network)));
+            return Err(format!("{ip} is listened on by {}", other.shown_to(network)));
         }
     }
     let has = |n: &&Network| n.kind == NetworkKind::Ovn && n.subnets().any(|net| net.contains(&ip));
     if let Some(other) = state.networks.values().find(has) {
-        return Err(format!("{ip} is in the subnet of {}", other.told_to(network)));
+        return Err(format!("{ip} is in the subnet of {}", other.shown_to(network)));
     }
     for instance in state.instances.values() {
         for port in port::of(state, instance) {
@@ -94,7 +94,7 @@ fn inside(network: &Network, ip: IpAddr) -> bool {
 pub(crate) fn free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
     let ip = forward.listen;
     for other in state.networks.values().filter(|other| !other.is(network)) {
-        let name = other.told_to(network);
+        let name = other.shown_to(network);
         let routers = match ip {
             IpAddr::V4(ip) => subnet::router4(other, ip).is_ok(),
             IpAddr::V6(ip) => !other.ranges(&uplink::IPV6_OVN_RANGES).is_empty() && subnet::router6(other, ip).is_ok(),

@@ -178,7 +178,7 @@ fn routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<
         let overlaps =
             |n: &&Network| n.subnets().any(|net| net.contains(&route.network()) || route.contains(&net.network()));
         if let Some(other) = state.networks.values().find(overlaps) {
-            let why = format!("{route} overlaps the subnet of {}", other.told_to(network));
+            let why = format!("{route} overlaps the subnet of {}", other.shown_to(network));
             return Err(InvalidKey { key: key(route, external), why });
         }
     }
@@ -202,7 +202,7 @@ fn routes(state: &ClusterState, network: &Network, logical: &Logical) -> Result<
         }
         let listens = |n: &Network| n.listening().find(|ip| route.contains(ip));
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listens(n)?))) {
-            return bad(format!("{route} contains {ip}, on which {} listens", other.told_to(network)));
+            return bad(format!("{route} contains {ip}, on which {} listens", other.shown_to(network)));
         }
     }
     Ok(())

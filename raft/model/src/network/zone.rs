@@ -88,7 +88,7 @@ impl Zone {
     }
 
     /// Whether the zone includes subnets whose outgoing traffic is translated (NAT).
-    pub fn tells_of_nat(&self) -> bool {
+    pub fn publishes_nat(&self) -> bool {
         keys::zone::NETWORK_NAT.of(&self.config)
     }
 }
@@ -180,7 +180,7 @@ fn check_record(zone: &Zone, record: &Record, level: u32) -> Result<(), InvalidK
 }
 
 /// Whether the network names any zone.
-pub fn tells(network: &Network) -> bool {
+pub fn has_zones(network: &Network) -> bool {
     [FORWARD, REVERSE4, REVERSE6].into_iter().any(|key| network.config.contains_key(key))
 }
 

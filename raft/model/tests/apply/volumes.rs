@@ -103,11 +103,11 @@ fn copy(
     let source = (*ready.get(usize::from(a) % ready.len().max(1))?).clone();
     let taken = state.snapshots_of_volume(source.id).filter(|s| s.is_ready() || c % 8 == 0).enumerate();
     let snapshots: Vec<_> = taken.map(|(number, s)| (s.id, fresh(at, number))).collect();
-    let coming = snapshots.iter().enumerate();
-    let coming = coming.map(|(number, (_, new))| snapshot(to, *new, &format!("c{}-{number}", at.0), at)).collect();
+    let incoming = snapshots.iter().enumerate();
+    let incoming = incoming.map(|(number, (_, new))| snapshot(to, *new, &format!("c{}-{number}", at.0), at)).collect();
     let point = snapshots.first().map(|(old, _)| *old).filter(|_| c % 4 == 1);
     let id = source.id;
-    Some((source, CopyOf { source: id, point, snapshots, moves: b % 2 == 0 }, coming))
+    Some((source, CopyOf { source: id, point, snapshots, moves: b % 2 == 0 }, incoming))
 }
 
 fn volume_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timestamp) -> VolumeCommand {

@@ -31,7 +31,7 @@ fn copy_of_b() -> Origin {
 }
 
 #[test]
-fn a_root_that_is_made_anew_has_an_epoch_of_its_own() {
+fn a_root_that_is_recreated_has_an_epoch_of_its_own() {
     let mut world = with_b();
     world.snapshot(1);
     let lossy = rebuild(&world, Origin::Empty, false);
@@ -222,7 +222,7 @@ fn a_refresh_may_come_from_outside() {
 }
 
 #[test]
-fn what_cannot_be_made_anew() {
+fn what_cannot_be_recreated() {
     let mut world = with_b();
     let itself = rebuild(&world, copy_of_a(&[], None), true);
     assert!(matches!(world.refused(itself), Rejected::Invalid { field, .. } if field == "source"));

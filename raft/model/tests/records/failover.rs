@@ -216,14 +216,15 @@ fn a_warning_names_each_disk_that_was_kept_until_it_is_deleted() {
     world.0.feature_level = 2;
     assert!(matches!(world.refused(create.clone()), Rejected::FeatureLevel { .. }));
     world.0.feature_level = LEVEL_9;
-    let told = |world: &World| causes(&world.0, &[], Timestamp(9)).into_iter().find(|(c, _)| c.kind == Kind::LostDisk);
-    assert!(told(&world).is_none());
+    let reported =
+        |world: &World| causes(&world.0, &[], Timestamp(9)).into_iter().find(|(c, _)| c.kind == Kind::LostDisk);
+    assert!(reported(&world).is_none());
     world.ok(create);
-    let (cause, message) = told(&world).unwrap();
+    let (cause, message) = reported(&world).unwrap();
     assert_eq!((cause.entity.as_str(), cause.node), ("/1.0/storage-pools/p/volumes/custom/a-lost-1", Some(A)));
     assert!(message.contains("a-lost-1"), "{message}");
     world.ok(Command::Volume(VolumeCommand::Delete { id }));
-    assert!(told(&world).is_none());
+    assert!(reported(&world).is_none());
 }
 
 #[test]

@@ -61,15 +61,15 @@ impl World {
     }
 
     pub(crate) fn report(&mut self, id: InstanceId, epoch: u64, request: u64) {
-        self.tell(id, epoch, (Phase::Stopped, request));
+        self.notify(id, epoch, (Phase::Stopped, request));
     }
 
     /// The first owner reports the phase of `a` after a request.
     pub(crate) fn phase(&mut self, phase: Phase, request: u64) {
-        self.tell(id("a"), 1, (phase, request));
+        self.notify(id("a"), 1, (phase, request));
     }
 
-    fn tell(&mut self, id: InstanceId, epoch: u64, (phase, request): (Phase, u64)) {
+    fn notify(&mut self, id: InstanceId, epoch: u64, (phase, request): (Phase, u64)) {
         let report = Report {
             epoch: Epoch(epoch),
             generation: Generation(1),

@@ -21,9 +21,9 @@ fn remove(volume: VolumeId, number: u128) -> Command {
 }
 
 /// What the owner of instance `a` reports on a backup.
-fn told(world: &World, number: u128, tell: impl FnOnce(Epoch, SnapshotId) -> SnapshotCommand) -> Command {
+fn reported(world: &World, number: u128, notify: impl FnOnce(Epoch, SnapshotId) -> SnapshotCommand) -> Command {
     let (_, epoch) = world.get("a").placement.owner().unwrap();
-    Command::Snapshot(tell(epoch, shot(number)))
+    Command::Snapshot(notify(epoch, shot(number)))
 }
 
 fn stages(world: &World, volume: VolumeId) -> Vec<Stage> {
@@ -38,13 +38,13 @@ fn a_backup_of_an_instance_comes_and_goes() {
     world.ok(new.clone());
     world.ok(new.clone());
     assert!(matches!(world.refused(backup(instance.into(), 2, "backup0")), Rejected::AlreadyExists { .. }));
-    world.ok(told(&world, 1, |epoch, id| SnapshotCommand::Taken { instance, id, epoch, size: 1 }));
+    world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Taken { instance, id, epoch, size: 1 }));
     assert_eq!(stages(&world, instance.into()), [Stage::Ready]);
     assert_eq!(world.0.snapshots_of(instance).count(), 0, "users do not see it among the snapshots");
     let kept = world.0.backups_of(instance).next().unwrap().subject.clone();
     assert_eq!(kept, Subject::Instance(Box::new(world.get("a").spec.clone())));
     world.ok(remove(instance.into(), 1));
-    world.ok(told(&world, 1, |epoch, id| SnapshotCommand::Forget { instance, id, epoch }));
+    world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Forget { instance, id, epoch }));
     assert!(world.0.backups.is_empty());
     world.ok(remove(instance.into(), 1));
     assert!(matches!(world.refused(new), Rejected::Stale(_)), "it does not come back");
@@ -56,7 +56,7 @@ fn a_backup_that_cannot_be_taken_frees_its_name() {
     let instance = world.get("a").id;
     world.ok(backup(instance.into(), 1, "daily"));
     let reason = "no space".to_owned();
-    world.ok(told(&world, 1, |epoch, id| SnapshotCommand::Failed { instance, id, epoch, reason: reason.clone() }));
+    world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Failed { instance, id, epoch, reason: reason.clone() }));
     assert_eq!(stages(&world, instance.into()), [Stage::Failed { reason }]);
     world.ok(backup(instance.into(), 2, "daily"));
 }
@@ -92,7 +92,7 @@ fn a_move_ends_backups() {
     let mut world = World::new();
     let found = world.get("a").clone();
     world.ok(backup(found.id.into(), 1, "backup0"));
-    world.ok(told(&world, 1, |epoch, id| SnapshotCommand::Taken { instance: found.id, id, epoch, size: 1 }));
+    world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Taken { instance: found.id, id, epoch, size: 1 }));
     let plan = MovePlan { target: Target::Any, project: found.project, name: found.name, spec: found.spec };
     let begin = InstanceCommand::Move { id: found.id, to: Some(B), plan: Box::new(plan), expect: None };
     world.ok(Command::Instance(begin));

@@ -147,7 +147,7 @@ fn a_running_vm_keeps_its_disks_and_no_files() {
     world.made(Volume { content: Content::Block, ..volume(2, "disk") });
     let stops = |instance: &Instance, spec| world.0.volume_that_stops(instance, (&instance.project, &spec));
     let mut vm = world.get("a").clone();
-    assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts anew");
+    assert_eq!(stops(&vm, vm.spec.clone()), None, "a container starts again");
     vm.spec.kind = Kind::VirtualMachine;
     assert!(stops(&vm, vm.spec.clone()).unwrap().contains("storage volume data holds files"));
     let disk = |source| map(&[("type", "disk"), ("pool", "p"), ("source", source)]);

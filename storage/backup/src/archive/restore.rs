@@ -36,7 +36,7 @@ pub struct Snapshot {
     pub name: String,
     /// Its id in the new volume.
     pub id: SnapshotId,
-    /// How its owner ids were shifted: a later start of the instance may have shifted them anew.
+    /// How its owner ids were shifted: a later start of the instance may have shifted them again.
     pub ids: Ids,
 }
 

@@ -45,7 +45,7 @@ fn month(at: Timestamp) -> u64 {
 /// The backups that one made at this time can build on, the best first. Without any, it has to be whole.
 pub(super) fn bases(all: &[Saved], at: Timestamp) -> Vec<&Saved> {
     let first = |same: &dyn Fn(Timestamp) -> bool| all.iter().find(|saved| same(saved.at) && saved.at < at);
-    // Each month begins anew, even in the middle of a week.
+    // Each month begins again, even in the middle of a week.
     let this_month = |other: Timestamp| month(other) == month(at);
     let mut bases = vec![
         first(&|other| day(other) == day(at)),

@@ -262,7 +262,7 @@ async fn altered_and_missing_objects_are_found() {
 }
 
 /// A target with the backups of two days, as the first release writes it. It has to open for ever: backups are needed when
-/// nothing else is left. `BASALT_BLESS=1` makes it anew, which is right only before that release.
+/// nothing else is left. `BASALT_BLESS=1` makes it again, which is right only before that release.
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples/vault");
 
 #[tokio::test(flavor = "multi_thread")]

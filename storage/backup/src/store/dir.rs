@@ -22,7 +22,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// The directory is opened anew by each call: its disk may come and go.
+    /// The directory is opened again by each call: its disk may come and go.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Directory { path: path.into() }
     }

@@ -43,27 +43,27 @@ fn age(volume: &Path) {
 
 /// How the sender learns what the receiver has.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Way {
+enum Method {
     Nothing,
     Tree,
     Described,
 }
 
-const WAYS: [Way; 3] = [Way::Nothing, Way::Tree, Way::Described];
+const WAYS: [Method; 3] = [Method::Nothing, Method::Tree, Method::Described];
 
 /// Makes `to`, which is equal to `old`, equal to `new`; returns the stream.
-async fn update(way: Way, (old, new): (&Path, &Path), to: &Attached) -> Vec<u8> {
+async fn update(way: Method, (old, new): (&Path, &Path), to: &Attached) -> Vec<u8> {
     let (mut stream, mut description) = (Vec::new(), Vec::new());
     let describes = TreeView::new(to.volume().to_owned(), None, None);
     describe(State { view: Arc::new(describes), live: false }, &mut description).await.unwrap();
     let mut description = description.as_slice();
     let before = match way {
-        Way::Nothing => Before::Nothing,
-        Way::Tree => Before::Tree(state(old)),
-        Way::Described => Before::Described(&mut description),
+        Method::Nothing => Before::Nothing,
+        Method::Tree => Before::Tree(state(old)),
+        Method::Described => Before::Described(&mut description),
     };
     send_changes(before, &state(new), &mut stream).await.unwrap();
-    assert!(way != Way::Described || description.is_empty(), "a description is read to its end");
+    assert!(way != Method::Described || description.is_empty(), "a description is read to its end");
     if !stream.is_empty() {
         let mut input = stream.as_slice();
         receive_changes("test", to, &mut input, &Progress::new()).await.unwrap();
@@ -105,13 +105,13 @@ async fn a_volume_becomes_that_of_the_sender() {
         duplicate(&old, &new);
         change(&new.join("rootfs"));
         match way {
-            Way::Nothing => std::fs::create_dir_all(to.join("rootfs")).unwrap(),
-            Way::Tree | Way::Described => duplicate(&old, &to),
+            Method::Nothing => std::fs::create_dir_all(to.join("rootfs")).unwrap(),
+            Method::Tree | Method::Described => duplicate(&old, &to),
         }
         update(way, (&old, &new), &files(&to)).await;
         assert_eq!(shown(&to), shown(&new), "{way:?}");
         let stream = update(way, (&new, &new), &files(&to)).await;
-        assert!(stream.is_empty() || way == Way::Nothing, "{way:?}: nothing differs any more");
+        assert!(stream.is_empty() || way == Method::Nothing, "{way:?}: nothing differs any more");
         assert_eq!(shown(&to), shown(&new), "{way:?}");
     }
 }
@@ -129,7 +129,7 @@ async fn any_content_can_be_described() {
     volume(&old);
     change(&old.join("rootfs"));
     duplicate(&old, &to);
-    update(Way::Described, (&old, &new), &files(&to)).await;
+    update(Method::Described, (&old, &new), &files(&to)).await;
     assert_eq!(shown(&to), shown(&new));
 }
 
@@ -147,7 +147,7 @@ async fn only_the_parts_that_differ_are_sent() {
     }
     let large = File::options().write(true).open(new.join("rootfs/large")).unwrap();
     large.write_all_at(b"x", 5_000_000).unwrap();
-    let stream = update(Way::Tree, (&old, &new), &files(&to)).await;
+    let stream = update(Method::Tree, (&old, &new), &files(&to)).await;
     assert!(stream.len() < 300_000, "{}", stream.len());
     assert_eq!(shown(&to), shown(&new));
     assert!(is_same(state(&new), state(&to)).await.unwrap());
@@ -169,7 +169,7 @@ fn write_at(volume: &Path, text: &str, time: (i64, u32)) {
 /// `rsync -t` gives a new file the old time, and so does a package that was built again.
 #[tokio::test]
 async fn a_file_that_was_replaced_under_its_old_time_is_sent() {
-    for way in [Way::Tree, Way::Described] {
+    for way in [Method::Tree, Method::Described] {
         for time in [(499_162_500, 0), (1_500_000_000, 5)] {
             let dir = tempfile::tempdir().unwrap();
             let [old, new, to] = ["old", "new", "to"].map(|name| dir.path().join(name));
@@ -212,7 +212,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         keep_all(&volume).await;
         assert!(has("rootfs/a/same") && has("rootfs/library"));
     }
-    assert!(update(Way::Described, (&volume, &volume), &files(&to)).await.is_empty());
+    assert!(update(Method::Described, (&volume, &volume), &files(&to)).await.is_empty());
     let changed = || Tree::open(&volume).unwrap().stat("rootfs/library").unwrap().changed;
     let before = changed();
     // The clock of a file system goes in steps.
@@ -220,7 +220,7 @@ async fn checksums_are_kept_until_a_file_changes() {
         write_at(&volume, "two", TIME);
     }
     assert!(has("rootfs/a/same") && !has("rootfs/library"));
-    update(Way::Described, (&volume, &volume), &files(&to)).await;
+    update(Method::Described, (&volume, &volume), &files(&to)).await;
     assert_eq!(std::fs::read(to.join("rootfs/library")).unwrap(), b"two");
     assert!(!to.join(crate::transfer::CHECKSUMS).exists(), "they are never sent");
     // Another directory has taken the place of the old one. Its files are as old as before.
@@ -253,10 +253,10 @@ async fn disks_are_compared_piece_by_piece() {
         let before = [(0, 1), (10 << 20, 2), (20 << 20, 3), (30 << 20, 4)];
         disk(&old, &before);
         disk(&new, &[(0, 1), (10 << 20, 5), (30 << 20, 4), (40 << 20, 6)]);
-        disk(&to, if way == Way::Nothing { &[] } else { &before });
+        disk(&to, if way == Method::Nothing { &[] } else { &before });
         let attached = Attached::Device { disk: to.join("root.img"), state: to.join("state"), size: SIZE };
         let stream = update(way, (&old, &new), &attached).await;
-        assert!(stream.len() < if way == Way::Nothing { 5 << 20 } else { 3 << 20 }, "{way:?}: {}", stream.len());
+        assert!(stream.len() < if way == Method::Nothing { 5 << 20 } else { 3 << 20 }, "{way:?}: {}", stream.len());
         let [there, here] = [&to, &new].map(|volume| std::fs::read(volume.join("root.img")).unwrap());
         assert!(there == here, "{way:?}");
         let blocks = std::fs::metadata(to.join("root.img")).unwrap().blocks();

@@ -87,7 +87,7 @@ pub(super) fn soften(directory: &Node) -> io::Result<()> {
     directory.chmod(0o700)
 }
 
-/// Removes the attributes that a stream sets anew.
+/// Removes the attributes that a stream sets again.
 fn clear_xattrs(node: &Node) -> io::Result<()> {
     let mut names = node.xattrs()?.into_iter().filter(|name| is_sent_xattr(name.as_bytes()));
     names.try_for_each(|name| node.remove_xattr(name))

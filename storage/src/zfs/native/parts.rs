@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn parts_are_told_apart() {
+    async fn parts_are_distinguished() {
         let (mut stream, progress) = (Vec::new(), Progress::new());
         let mut out = Output { out: &mut stream, progress: &progress, in_pieces: true };
         for part in [&b"volume"[..], b"disk"] {

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::ticker;
 use crate::{Report, Sample, Target, repeats};
+use basalt_tests::migration;
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel;
 
 const MOVES: usize = repeats(5);
 const IDLE_MOVES: usize = 2;
@@ -26,7 +26,7 @@ fn down(report: &mut Report, bed: &Testbed) -> Result<()> {
     let mut gaps = Sample::default();
     for round in 1..=MOVES {
         let begun = SystemTime::now();
-        travel::relocate(&api, name, &bed.nodes[round % 3].name, None)?;
+        migration::relocate(&api, name, &bed.nodes[round % 3].name, None)?;
         gaps.push_time(ticker::gap(&api, name, begun)?);
     }
     report.check("move of a container, down", &gaps, "ms", Target::AtMost(1000.0));
@@ -43,7 +43,7 @@ fn sent(report: &mut Report, bed: &Testbed) -> Result<()> {
     for round in 1..=IDLE_MOVES {
         let (from, to) = (&bed.nodes[(round - 1) % 3], &bed.nodes[round % 3]);
         let before = sent_by(from)?;
-        travel::relocate(&api, name, &to.name, None)?;
+        migration::relocate(&api, name, &to.name, None)?;
         bytes.push(sent_by(from)? - before);
         let size = first.basalt(&["exec", name, "--", "du", "-xsk", "/"])?;
         let kib: f64 = size.split_whitespace().next().context("a size")?.parse()?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::{travel, wait};
+use basalt_tests::{migration, wait};
 use serde_json::json;
 
 use super::ticker;
@@ -38,7 +38,7 @@ pub(super) fn with_short_leases(report: &mut Report, bed: &Testbed, shortened: I
     let config = json!({"replication.targets": "1", "replication.interval": "1s", "replication.failover": "true"});
     ticker::start(&bed.nodes[1], NAME, &ticker::program(WRITES, ""), config)?;
     report.check_worst("age of a standby copy", &ages(bed)?, "ms", Target::AtMost(5000.0));
-    travel::wait_for_leases(shortened)?;
+    migration::wait_for_leases(shortened)?;
     let mut times = Sample::default();
     for _ in 0..LOSSES {
         times.push_time(lose(bed, SHORT_LEASE)?);
@@ -58,15 +58,15 @@ pub(super) fn with_default_leases(report: &mut Report, bed: &Testbed) -> Result<
 
 /// A member that the next loss does not hit.
 pub(super) fn survivor(bed: &Testbed) -> Result<&Node> {
-    let home = home(bed)?;
-    bed.nodes.iter().find(|node| node.name != home.name).context("another member")
+    let owner = owner(bed)?;
+    bed.nodes.iter().find(|node| node.name != owner.name).context("another member")
 }
 
 /// The member that runs the container, once all members name the same. One that has just restarted answers from its own
 /// log, which ends before the failover, and so still names itself.
-fn home(bed: &Testbed) -> Result<&Node> {
+fn owner(bed: &Testbed) -> Result<&Node> {
     wait::until("all members know where the container runs", LIMIT, || {
-        let named = bed.nodes.iter().map(|node| travel::home(&node.api(), NAME)).collect::<Result<Vec<_>>>()?;
+        let named = bed.nodes.iter().map(|node| migration::owner(&node.api(), NAME)).collect::<Result<Vec<_>>>()?;
         named.iter().all(|name| *name == named[0]).then(|| bed.node(&named[0])).transpose()
     })
 }
@@ -74,7 +74,7 @@ fn home(bed: &Testbed) -> Result<&Node> {
 /// How long ago the last tick was that the copy has, again and again.
 fn ages(bed: &Testbed) -> Result<Sample> {
     let copy = wait::until("a member has the copy", LIMIT, || {
-        bed.nodes.iter().find_map(|node| travel::standby_file(node, ticker::TICKS).transpose()).transpose()
+        bed.nodes.iter().find_map(|node| migration::standby_file(node, ticker::TICKS).transpose()).transpose()
     })?;
     let newest = || -> Result<SystemTime> {
         let ticks = std::fs::read_to_string(&copy).context("the copy")?;
@@ -94,13 +94,13 @@ fn ages(bed: &Testbed) -> Result<Sample> {
 /// Cuts the power of the member that runs the container. Returns how long it takes until a command runs in the container on
 /// another member.
 fn lose(bed: &Testbed, lease: Duration) -> Result<Duration> {
-    let lost = home(bed)?;
-    let api = travel::beside(bed, lost);
-    travel::wait_for_guard(lost)?;
-    travel::wait_for_copy(&api, NAME)?;
+    let lost = owner(bed)?;
+    let api = migration::beside(bed, lost);
+    migration::wait_for_guard(lost)?;
+    migration::wait_for_copy(&api, NAME)?;
     let begun = Instant::now();
     lost.lose_power()?;
-    let successor = travel::successor(bed, &api, NAME, lost)?;
+    let successor = migration::successor(bed, &api, NAME, lost)?;
     wait::until_true("the container answers", LIMIT, || successor.basalt(&["exec", NAME, "--", "true"]).map(|_| true))?;
     let took = begun.elapsed();
     // Members renew their leases every second, and nobody may take over before the end of one.
@@ -112,7 +112,7 @@ fn lose(bed: &Testbed, lease: Duration) -> Result<Duration> {
     );
     lost.start()?;
     lost.wait_ready()?;
-    home(bed)?;
+    owner(bed)?;
     bed.wait_online(bed.nodes.len())?;
     Ok(took)
 }

@@ -25,10 +25,10 @@ pub(super) fn program(meanwhile: &str, last: &str) -> String {
 }
 
 /// Makes such a container, and waits until it ticks.
-pub(super) fn start(home: &Node, name: &str, program: &str, mut config: Value) -> Result<()> {
-    let api = home.api();
+pub(super) fn start(owner: &Node, name: &str, program: &str, mut config: Value) -> Result<()> {
+    let api = owner.api();
     config["raw.lxc"] = json!("lxc.init.cmd = /bin/sh /root/ticker");
-    api.create(name, "busybox", Some(&home.name), &config)?;
+    api.create(name, "busybox", Some(&owner.name), &config)?;
     api.write_file(name, "/root/ticker", program.as_bytes())?;
     api.act(name, "start", false)?;
     wait::until_true(&format!("{name} ticks"), LIMIT, || Ok(last(&ticks(&api, name)?).is_some()))

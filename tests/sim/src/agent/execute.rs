@@ -27,7 +27,7 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failu
     match step {
         HostStep::TakeSnapshot(snapshot) => {
             end(world);
-            tell(world, at, target, Message::SnapshotFailed(snapshot, failure.reason));
+            notify(world, at, target, Message::SnapshotFailed(snapshot, failure.reason));
         }
         HostStep::RemoveSnapshot(_) => {
             world.node(at).tasks.remove(&id);
@@ -49,7 +49,7 @@ pub(super) fn fail(world: &mut World, at: NodeId, target: &Desired, (step, failu
 }
 
 /// Proposes a message of the plan to the cluster.
-pub(super) fn tell(world: &mut World, at: NodeId, target: &Desired, message: Message) {
+pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: Message) {
     let (id, epoch) = (target.id, target.epoch);
     let command = match message {
         Message::Report { phase, made, reason } => {

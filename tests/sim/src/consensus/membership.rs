@@ -96,7 +96,7 @@ mod tests {
             consensus::commit_abandoned,
             fault::kill_agent,
             fault::partition,
-            fault::lose_machine,
+            fault::lose_host,
         ];
         let work = [
             consensus::deliver,
@@ -130,7 +130,7 @@ mod tests {
             }
         }
         println!("{counts:?}");
-        for what in ["votes moved", "members removed", "machines lost", "roles changed"] {
+        for what in ["votes moved", "members removed", "hosts lost", "roles changed"] {
             assert!(counts.get(what).is_some_and(|count| *count >= 20), "too few {what}: {counts:?}");
         }
     }

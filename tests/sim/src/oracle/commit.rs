@@ -202,7 +202,7 @@ fn check_kept(old: &Instance, new: &Instance) -> Result<(), String> {
     let name = &old.name;
     if let Some((node, epoch)) = old.placement.owner() {
         match new.placement.owner() {
-            None => return Err(format!("instance {name} has lost its home")),
+            None => return Err(format!("instance {name} has lost its owner")),
             Some(owner) if owner != (node, epoch) && owner.1 <= epoch => {
                 return Err(format!("instance {name} has moved without a new epoch"));
             }

@@ -36,7 +36,7 @@ pub(crate) fn after_convergence(world: &World) -> Result<(), String> {
 fn check_instance(world: &World, instance: &Instance) -> Result<(), String> {
     let name = &instance.name;
     let Placement::On { node, epoch } = instance.placement else {
-        return Err(format!("instance {name} has no home in the end"));
+        return Err(format!("instance {name} has no owner in the end"));
     };
     let Some(report) = instance.current_report().filter(|_| instance.settled()) else {
         return Err(format!("instance {name} is not settled in the end"));

@@ -40,7 +40,7 @@ pub(crate) fn may_start(world: &World, at: NodeId, target: &Desired) -> Result<(
         return Err(format!("{at} starts {id}, which was deleted"));
     };
     if instance.placement.owner() != Some((at, target.epoch)) {
-        return Err(format!("{at} starts {id}, whose home is {:?}", instance.placement));
+        return Err(format!("{at} starts {id}, whose owner is {:?}", instance.placement));
     }
     let stopped = instance.run.intent == Intent::Stopped && instance.settled();
     if stopped && target.autostart != Some(true) {

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_of_one_name_are_told_apart() {
+    fn volumes_of_one_name_are_distinguished() {
         let volume = |series: &str, location: &str, day| StoredBackup {
             id: format!("{series}.{day}"),
             series: series.into(),

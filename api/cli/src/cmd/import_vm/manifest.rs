@@ -52,7 +52,7 @@ fn parse(line: &str) -> Option<(&'static Algorithm, &str, &str)> {
 ///
 /// # Errors
 /// Names the file that is damaged.
-pub(super) fn verify(sums: &[Sum], mut tell: Progress) -> Result<()> {
+pub(super) fn verify(sums: &[Sum], mut notify: Progress) -> Result<()> {
     let all = sums.iter().map(|sum| sum.file.length().unwrap_or(0)).sum();
     let mut done = 0;
     let mut chunk = vec![0; CHUNK];
@@ -67,7 +67,7 @@ pub(super) fn verify(sums: &[Sum], mut tell: Progress) -> Result<()> {
             }
             context.update(&chunk[..got]);
             done += got as u64;
-            tell(done, all);
+            notify(done, all);
         }
         let found: Vec<String> = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
         ensure!(

@@ -30,7 +30,7 @@ const OWN: [&str; 4] = ["hwaddr", "ipv4.address", "ipv6.address", "name"];
 
 /// What the user wants.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct ImportOptions {
     pub(super) name: Option<String>,
     pub(super) profiles: Vec<String>,
     pub(super) pool: Option<String>,
@@ -79,11 +79,11 @@ impl Plan {
     /// Plans an instance for a VM whose disks have these sizes. Adds to `warnings` what will be missing.
     pub(super) fn new(
         (vm, firmware, sizes): (&Vm, Firmware, &[u64]),
-        wanted: Wanted,
+        wanted: ImportOptions,
         cluster: &Cluster,
         warnings: &mut Vec<String>,
     ) -> Result<Self> {
-        let Wanted { name, profiles, pool, networks, bus } = wanted;
+        let ImportOptions { name, profiles, pool, networks, bus } = wanted;
         let name = name.or_else(|| instance_name(&vm.name));
         let name = name.context("the VM has no name: specify one with --name")?;
         let mut config = config(vm, firmware, &cluster.keys)?;

@@ -124,7 +124,7 @@ impl Reader {
 
     /// Finds the parts with data by reading the whole disk.
     async fn search(&mut self) -> Result<Runs> {
-        let (bar, mut tell) = progress::transfer("Looking for data");
+        let (bar, mut notify) = progress::transfer("Looking for data");
         let mut runs = Runs::new(self.size);
         let mut whole = Runs::new(self.size);
         whole.add(0..self.size);
@@ -138,7 +138,7 @@ impl Reader {
                     runs.add(at..at + grain.len() as u64);
                 }
             }
-            tell(piece.end, self.size);
+            notify(piece.end, self.size);
         }
         bar.finish_and_clear();
         Ok(runs)
@@ -152,7 +152,7 @@ impl Reader {
         &mut self,
         runs: &Runs,
         out: &mut W,
-        tell: &mut Progress,
+        notify: &mut Progress,
     ) -> Result<()> {
         let (mut ready, mut done, all) = (Vec::new(), 0, runs.bytes());
         for piece in runs.pieces(PIECE) {
@@ -164,7 +164,7 @@ impl Reader {
             ready.resize(length, 0);
             answer(&mut self.socket, &mut ready).await.map_err(|error| broken(&self.image, &error))?;
             done += length as u64;
-            tell(done, all);
+            notify(done, all);
         }
         Ok(out.write_all(&ready).await?)
     }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use anyhow::Result;
 use basalt_client::{Client, Path};
-use basalt_types::network::{Ovn, State, Way};
+use basalt_types::network::{Ovn, PacketPath, State};
 
 use crate::output;
 use crate::table::Table;
@@ -44,7 +44,7 @@ fn shown(name: &str, state: &State) -> String {
 }
 
 /// The path from the uplink to the instances, with a line for each hop.
-fn path(state: &State, ovn: &Ovn, way: &Way) -> String {
+fn path(state: &State, ovn: &Ovn, way: &PacketPath) -> String {
     let mut text = "Path:\n".to_owned();
     if !way.lacking.is_empty() {
         let _ = writeln!(text, "  (the locations of ports are unknown: {})", way.lacking);
@@ -70,7 +70,7 @@ fn path(state: &State, ovn: &Ovn, way: &Way) -> String {
 }
 
 /// The active gateway, and the standby ones by priority.
-fn gateways(way: &Way) -> String {
+fn gateways(way: &PacketPath) -> String {
     let (active, rest): (Vec<_>, Vec<_>) = way.gateways.iter().partition(|gateway| gateway.active);
     let rest: Vec<&str> = rest.iter().map(|gateway| gateway.location.as_str()).collect();
     match (active.first(), rest.is_empty()) {
@@ -82,7 +82,7 @@ fn gateways(way: &Way) -> String {
     }
 }
 
-fn ports(way: &Way) -> Table {
+fn ports(way: &PacketPath) -> Table {
     let mut table = Table::new(["INSTANCE", "DEVICE", "ADDRESSES", "LOCATION", "BOUND AT", "STATE"]);
     for port in &way.ports {
         let name = match port.project.as_str() {
@@ -102,13 +102,13 @@ fn ports(way: &Way) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use basalt_types::network::{Gateway, WayPort};
+    use basalt_types::network::{Gateway, PathPort};
 
     use super::*;
 
-    fn way() -> Way {
+    fn way() -> PacketPath {
         let gateway = |name: &str, active| Gateway { location: name.into(), active };
-        let port = WayPort {
+        let port = PathPort {
             instance: "c1".into(),
             project: "default".into(),
             device: "eth0".into(),
@@ -118,7 +118,7 @@ mod tests {
             up: true,
         };
         let gateways = vec![gateway("node2", true), gateway("node1", false)];
-        Way { uplink: "outside".into(), gateways, ports: vec![port], lacking: String::new() }
+        PacketPath { uplink: "outside".into(), gateways, ports: vec![port], lacking: String::new() }
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
         let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} is not in {text}"));
         assert!(at("outside") < at("gateway node2 (standby: node1)"), "{text}");
         assert!(at("router lr") < at("switch ls") && at("switch ls") < at("c1"), "{text}");
-        let lost = Way { lacking: "southbound: no connection".into(), ..way() };
+        let lost = PacketPath { lacking: "southbound: no connection".into(), ..way() };
         let text = path(&State::default(), &ovn, &lost);
         assert!(text.contains("unknown: southbound: no connection") && !text.contains(" UP "), "{text}");
     }

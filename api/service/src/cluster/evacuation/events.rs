@@ -26,12 +26,12 @@ pub(crate) async fn announcing<T>(call: &Call, member: NodeId, end: impl Future<
     loop {
         tokio::select! {
             ended = &mut end => {
-                tell(call, &call.latest(), &mut seen);
+                notify(call, &call.latest(), &mut seen);
                 return ended;
             }
             next = call.tasks.cluster.changed_since(view.version) => view = next,
         }
-        tell(call, &view, &mut seen);
+        notify(call, &view, &mut seen);
     }
 }
 
@@ -44,7 +44,7 @@ fn is_moved(instance: &Instance, (from, epoch): Ownership, (to, _): Ownership) -
     from != to && !instance.pending.abandoned.contains(&epoch)
 }
 
-fn tell(call: &Call, view: &StateView, seen: &mut Seen) {
+fn notify(call: &Call, view: &StateView, seen: &mut Seen) {
     for (id, last) in seen {
         let Some((instance, now)) = view.instances.get(id).and_then(|instance| Some((instance, look(instance)?)))
         else {

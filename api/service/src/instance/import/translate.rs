@@ -64,7 +64,7 @@ impl Place<'_> {
         }
         let lost = adapt::lost_devices(self.view, self.project, &spec);
         spec.devices.retain(|name, _| !lost.contains_key(name));
-        left_out.extend(adapt::told(&[], &lost));
+        left_out.extend(adapt::reported(&[], &lost));
         self.add_root(&mut spec, foreign, &mut left_out);
         Translated { spec, left_out }
     }

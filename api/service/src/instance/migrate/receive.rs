@@ -17,7 +17,7 @@ use crate::instance::import::owner;
 use crate::instance::{new_instance, refresh};
 use crate::migration::{Mode, receive};
 use crate::outcome::Outcome;
-use wanted::Wanted;
+use wanted::ReceiveRequest;
 
 /// The member that handles the request owns a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
@@ -38,6 +38,6 @@ pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
         secrets: std::mem::take(&mut source.secrets),
     };
     let mode = Mode::of(&call, &source.mode, other)?;
-    let wanted = Wanted::of(&call, old, body)?;
+    let wanted = ReceiveRequest::of(&call, old, body)?;
     receive::receive(call, mode, wanted).await
 }

@@ -76,7 +76,7 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     let added = propose(&call, &zone, record, Expect::Absent).await?;
     call.happened("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.suffix();
-    call.zones_changed(added.version).await.tell(outcome::created(&location))
+    call.zones_changed(added.version).await.notify(outcome::created(&location))
 }
 
 pub async fn put(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
@@ -106,7 +106,7 @@ async fn update(call: &Call, zone: &Zone, present: &Record, record: Record) -> O
     let expect = Expect::Present(call.bound_to(present.generation));
     let updated = propose(call, zone, record, expect).await?;
     call.happened("network-zone-record-updated", path(zone, &present.name), Some(&zone.project));
-    call.zones_changed(updated.version).await.tell(outcome::done())
+    call.zones_changed(updated.version).await.notify(outcome::done())
 }
 
 async fn propose(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
@@ -120,5 +120,5 @@ pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
     let deleted = call.propose(Command::Zone(removal)).await?;
     call.happened("network-zone-record-deleted", source, Some(&zone.project));
-    call.zones_changed(deleted.version).await.tell(outcome::done())
+    call.zones_changed(deleted.version).await.notify(outcome::done())
 }

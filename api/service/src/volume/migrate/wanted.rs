@@ -25,7 +25,7 @@ use crate::volume_resource::{operation, url};
 use crate::wait;
 
 /// What a request asks for.
-pub(crate) struct Wanted {
+pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
     old: Option<Volume>,
     content: Content,
@@ -53,7 +53,7 @@ struct Chosen {
     warnings: Vec<String>,
 }
 
-impl Wanted {
+impl ReceiveRequest {
     pub(crate) fn of(old: Option<Volume>, pool: &Pool, body: wire::Post) -> Result<Self, Error> {
         let content = match (&old, body.content_type.as_str()) {
             (Some(old), _) => old.content,
@@ -73,7 +73,7 @@ impl Wanted {
             ..wire::Volume::default()
         };
         let (alone, exclude_older) = (body.source.volume_only, body.source.refresh_exclude_older);
-        Ok(Wanted { old, content, pool: pool.clone(), volume, alone, exclude_older })
+        Ok(ReceiveRequest { old, content, pool: pool.clone(), volume, alone, exclude_older })
     }
 
     /// Returns the snapshots that are missing here. All that are here stay.
@@ -87,7 +87,7 @@ impl Wanted {
             names.insert(record.id, one.name);
             missing.push((record.id, record));
         }
-        let warnings = copy::lacking(&mut missing, &held, self.exclude_older);
+        let warnings = copy::missing(&mut missing, &held, self.exclude_older);
         let names = missing.iter().filter_map(|(id, _)| names.remove(id)).collect();
         Ok(Chosen { names, records: missing.into_iter().map(|(_, record)| record).collect(), warnings })
     }
@@ -125,7 +125,7 @@ impl Wanted {
 }
 
 #[async_trait]
-impl receive::Wanted for Wanted {
+impl receive::ReceiveRequest for ReceiveRequest {
     type Record = Record;
 
     fn payload_kind(&self) -> PayloadKind {

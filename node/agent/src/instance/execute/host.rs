@@ -285,7 +285,7 @@ async fn start(
     {
         tracing::warn!(instance = %instance.name, why, "the guest may receive its first-start files again");
     }
-    if let Err(why) = spec::tell_machine_type(ctx, wanted, instance, &spec).await {
+    if let Err(why) = spec::report_machine_type(ctx, wanted, instance, &spec).await {
         tracing::warn!(instance = %instance.name, %why, "the scheduler does not know which QEMU the VM needs");
     }
     if let Some(overlay) = &ctx.overlay {

@@ -13,8 +13,8 @@ const PREPARE: Step = Step::Host(HostStep::Prepare);
 const START: Step = Step::Host(HostStep::Start);
 const DESTROY_GUEST: Step = Step::Host(HostStep::Destroy(Leftover::Guest));
 const DESTROY_VOLUME: Step = Step::Host(HostStep::Destroy(Leftover::Volume));
-const DELETE_EPHEMERAL: Step = Step::Tell(Message::DeleteEphemeral);
-const FORGET: Step = Step::Tell(Message::Forget);
+const DELETE_EPHEMERAL: Step = Step::Notify(Message::DeleteEphemeral);
+const FORGET: Step = Step::Notify(Message::Forget);
 
 fn id() -> InstanceId {
     "11111111-1111-4111-8111-111111111111".parse().unwrap()
@@ -72,11 +72,12 @@ fn a_crash_is_reported_until_the_guest_has_rebooted() {
     let why = Some(format!("{CRASHED} (panic)"));
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let crashed = host(Some(GuestStatus { failure: why.clone(), ..guest(State::Running, 1) }));
-    let told = |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, made: true, reason }.into()] };
-    assert_eq!(plan(&desired, &crashed), told(why.clone()));
+    let report_step =
+        |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, made: true, reason }.into()] };
+    assert_eq!(plan(&desired, &crashed), report_step(why.clone()));
     desired.report.as_mut().unwrap().reason = why;
     assert_eq!(plan(&desired, &crashed), Vec::<Step>::new());
-    assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), told(None));
+    assert_eq!(plan(&desired, &host(Some(guest(State::Running, 1)))), report_step(None));
 }
 
 fn host(guest: Option<GuestStatus>) -> Actual {
@@ -85,8 +86,8 @@ fn host(guest: Option<GuestStatus>) -> Actual {
 
 fn last_phase(steps: &[Step]) -> Option<Phase> {
     steps.iter().rev().find_map(|s| match s {
-        Step::Tell(Message::Report { phase, .. }) => Some(*phase),
-        Step::Tell(_) | Step::Host(_) => None,
+        Step::Notify(Message::Report { phase, .. }) => Some(*phase),
+        Step::Notify(_) | Step::Host(_) => None,
     })
 }
 
@@ -109,7 +110,7 @@ fn a_half_made_volume_is_made_again_but_lost_data_is_not() {
 }
 
 #[test]
-fn a_root_that_is_made_anew_takes_the_place_of_that_of_an_earlier_epoch() {
+fn a_root_that_is_recreated_takes_the_place_of_that_of_an_earlier_epoch() {
     let volume = |epoch: u64, complete| Some(FoundVolume { epoch: Epoch(epoch), complete });
     let actual = |guest, volume| Actual { guest, volume, strays: false };
     let mut desired = Desired { epoch: Epoch(2), rebuild: true, ..wanted(Intent::Stopped, 3, 1) };
@@ -121,8 +122,8 @@ fn a_root_that_is_made_anew_takes_the_place_of_that_of_an_earlier_epoch() {
         assert_eq!(last_phase(&steps), Some(Phase::Stopped));
     }
     // Killed after the volume was made: it is reported, and not made twice.
-    let told = [report(Phase::Stopped)];
-    assert_eq!(plan(&desired, &actual(None, volume(2, true))), told);
+    let report_step = [report(Phase::Stopped)];
+    assert_eq!(plan(&desired, &actual(None, volume(2, true))), report_step);
     // A newer epoch: this view does not have the later request yet.
     assert_eq!(plan(&desired, &actual(None, volume(3, true))), []);
     // A failed rebuild waits for a new request.
@@ -160,14 +161,14 @@ fn settled_and_as_wanted_means_nothing_to_do() {
 fn a_restart_stops_the_old_guest_first() {
     let desired = reported(wanted(Intent::Running, 4, 3), Phase::Running, 3);
     let steps = plan(&desired, &host(Some(guest(State::Running, 2))));
-    assert!(matches!(steps[..], [Step::Host(HostStep::Stop(_)), START, Step::Tell(Message::Report { .. })]));
+    assert!(matches!(steps[..], [Step::Host(HostStep::Stop(_)), START, Step::Notify(Message::Report { .. })]));
 }
 
 #[test]
 fn a_start_whose_report_was_lost_is_only_reported() {
     let desired = reported(wanted(Intent::Running, 4, 3), Phase::Stopped, 3);
     let steps = plan(&desired, &host(Some(guest(State::Running, 3))));
-    assert!(matches!(steps[..], [Step::Tell(Message::Report { phase: Phase::Running, .. })]));
+    assert!(matches!(steps[..], [Step::Notify(Message::Report { phase: Phase::Running, .. })]));
 }
 
 #[test]
@@ -347,11 +348,11 @@ fn perform(step: &Step, desired: &mut Desired, actual: &mut Actual) {
             | HostStep::Refresh(_)
             | HostStep::Destroy(Leftover::Strays),
         ) => {}
-        Step::Tell(Message::Report { phase, .. }) => {
+        Step::Notify(Message::Report { phase, .. }) => {
             let request = desired.run.request;
             *desired = reported(desired.clone(), *phase, request);
         }
-        Step::Tell(_) => {}
+        Step::Notify(_) => {}
     }
 }
 
@@ -401,17 +402,17 @@ fn a_refresh_is_settled_before_the_guest_starts() {
 }
 
 #[test]
-fn who_waits_for_a_snapshot_of_a_lost_volume_is_told() {
+fn who_waits_for_a_snapshot_of_a_lost_volume_is_reported() {
     let mut desired = reported(wanted(Intent::Stopped, 1, 1), Phase::Failed, 1);
     desired.snapshots = vec![SnapshotRequest::Take(snapshot())];
-    assert!(matches!(plan(&desired, &Actual::default())[..], [Step::Tell(Message::SnapshotFailed(..))]));
+    assert!(matches!(plan(&desired, &Actual::default())[..], [Step::Notify(Message::SnapshotFailed(..))]));
     // The view is older than the host's state: leave the instance alone.
     let newer = Actual { guest: None, volume: Some(FoundVolume { epoch: Epoch(2), complete: true }), strays: false };
     assert_eq!(plan(&desired, &newer), []);
 }
 
 #[test]
-fn a_failure_of_the_engine_is_told() {
+fn a_failure_of_the_engine_is_reported() {
     let failed = host(Some(GuestStatus { failure: Some("it was killed".into()), ..guest(State::Stopped, 1) }));
     let desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let reason = Some("it was killed".into());

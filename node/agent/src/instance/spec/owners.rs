@@ -10,7 +10,7 @@ use basalt_step::StepError;
 use basalt_storage::{Root, shift};
 
 use crate::Context;
-use crate::device::Lacking;
+use crate::device::MissingDevices;
 use crate::device::volume::Files;
 use crate::instance::id_map;
 
@@ -22,15 +22,15 @@ pub(super) async fn own(
     instance: &Instance,
     ids: Option<IdMap>,
     all: Vec<Files>,
-) -> Lacking {
-    let mut lacking = Lacking::new();
+) -> MissingDevices {
+    let mut missing = MissingDevices::new();
     for Files { device, volume, root } in all {
         let ids = ids.filter(|_| !root.idmap_mounts);
         if let Err(error) = give(ctx, view, instance, ids, (volume, &root)).await {
-            lacking.push((device.clone(), error.of_device(&device)));
+            missing.push((device.clone(), error.of_device(&device)));
         }
     }
-    lacking
+    missing
 }
 
 async fn give(

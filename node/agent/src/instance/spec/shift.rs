@@ -8,12 +8,13 @@ use basalt_model::keys::disk::{RECURSIVE, SHIFT};
 use basalt_step::StepError;
 use basalt_storage::idmap_mounts;
 
-use crate::device::Lacking;
+use crate::device::MissingDevices;
 
 /// Takes those out of `disks` that an unprivileged container cannot have. The reasons name the directory whose file system is
 /// in the way.
-pub(super) fn take_refused(disks: &mut Vec<Disk>) -> Lacking {
-    let refused: Lacking = disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
+pub(super) fn take_refused(disks: &mut Vec<Disk>) -> MissingDevices {
+    let refused: MissingDevices =
+        disks.iter().filter_map(|disk| Some((disk.device.clone(), check(disk).err()?))).collect();
     disks.retain(|disk| refused.iter().all(|(device, _)| *device != disk.device));
     refused
 }
@@ -83,7 +84,7 @@ mod tests {
         };
         let good = [disk("/proc", false), disk("/no/such", true)];
         let mut disks = good.to_vec();
-        assert_eq!((take_refused(&mut disks), &disks[..]), (Lacking::new(), &good[..]));
+        assert_eq!((take_refused(&mut disks), &disks[..]), (MissingDevices::new(), &good[..]));
         disks = vec![disk("/proc", true)];
         let refused = take_refused(&mut disks);
         assert_eq!((disks.len(), refused.len(), refused[0].0.as_str()), (0, 1, "data"));

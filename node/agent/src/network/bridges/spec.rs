@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_leave_room_for_their_headers() {
+    fn tunnels_leave_space_for_their_headers() {
         let mtu = |config: &[(&str, &str)]| {
             let bridge = bridge_with(&[&ADDRESSES[..], config].concat());
             (bridge.tunnels.into_keys().map(|name| name.to_string()).collect::<Vec<_>>().join(","), bridge.mtu)

@@ -17,7 +17,7 @@ impl Overlay {
             let pause = match self.identify().await {
                 Ok(facts) => {
                     backoff.reset();
-                    self.tell(&facts);
+                    self.notify(&facts);
                     None
                 }
                 Err(error) => {
@@ -54,7 +54,7 @@ impl Overlay {
     }
 
     /// Publishes the chassis name once the host also has a tunnel endpoint: without one, it could not forward traffic.
-    fn tell(&self, facts: &Facts) {
+    fn notify(&self, facts: &Facts) {
         let chassis = facts.system_id.clone().filter(|_| facts.encap_ip.is_some() && facts.remote.is_some());
         self.chassis.send_if_modified(|known| {
             let news = chassis.is_some() && *known != chassis;

@@ -173,8 +173,8 @@ async fn devices_take_the_places_of_others() {
     assert_eq!(fake.log(), ["-a eth0", "-b eth1", "+a eth1", "+a eth0", "+b eth1"]);
     assert_eq!(failed(&exchange)[1], ("b", "device a is still in its place"));
     let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
-    let told = exchange.failures["b"].clone().into_error(id, "b").user_message();
-    assert!(told.ends_with(": device b: device a is still in its place"), "{told}");
+    let reported = exchange.failures["b"].clone().into_error(id, "b").user_message();
+    assert!(reported.ends_with(": device b: device a is still in its place"), "{reported}");
 
     // The same if the other one, which can, comes first. The guest loses both only once.
     let [a, b] = wanted;

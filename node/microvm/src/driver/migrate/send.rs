@@ -97,7 +97,7 @@ impl Sending for Outgoing {
                 allowed.as_millis()
             )));
         }
-        self.monitor.tell(SEND, Request::PauseToSend).await
+        self.monitor.notify(SEND, Request::PauseToSend).await
     }
 
     async fn finish(&self) -> Result<(), Error> {

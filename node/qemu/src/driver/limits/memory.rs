@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_happen_is_told() {
+    fn what_does_not_happen_is_reported() {
         let shares = Shares { own: 1024 * MIB, more: 1024 * MIB };
         assert!(shares.is_reached(2040 * MIB) && shares.is_reached(2050 * MIB));
         assert!(!shares.is_reached(1024 * MIB) && !shares.is_reached(3072 * MIB));

@@ -48,7 +48,7 @@ pub(super) fn unfit(there: &Description, here: &Description) -> Option<String> {
         return Some(other_vsock(&there.vsock, &here.vsock));
     }
     match (&there.processor, &here.processor) {
-        (Some(there), Some(here)) => there.lacking(here),
+        (Some(there), Some(here)) => there.missing(here),
         (None, None) if there.qemu != here.qemu => {
             let (major, minor) = there.qemu;
             Some(format!("the VM is emulated, which needs the same QEMU on both members ({major}.{minor})"))
@@ -103,7 +103,7 @@ mod tests {
             Description { qemu: (10, 0), processor: Some(processor("AMD", "avx sse avx2", 48)), ..there.clone() };
         assert_eq!(unfit(&there, &newer), None);
         let emulated = Description { processor: None, ..there.clone() };
-        let emulated_anew = Description { processor: None, ..newer.clone() };
+        let emulated_again = Description { processor: None, ..newer.clone() };
         for (here, why) in [
             (Description { qemu: (8, 2), ..there.clone() }, "does not know the machine type pc-q35-9.1"),
             (Description { vsock: "none".into(), ..there.clone() }, "vsock"),
@@ -115,20 +115,20 @@ mod tests {
             (Description { processor: Some(processor("Intel", "sse avx", 43)), ..there.clone() }, "made by Intel"),
             (emulated.clone(), "no KVM"),
         ] {
-            let told = unfit(&there, &here).unwrap_or_default();
-            assert!(told.contains(why), "{told}");
+            let reported = unfit(&there, &here).unwrap_or_default();
+            assert!(reported.contains(why), "{reported}");
         }
         assert_eq!(unfit(&emulated, &emulated), None);
-        assert!(unfit(&emulated, &emulated_anew).unwrap().contains("the same QEMU"));
+        assert!(unfit(&emulated, &emulated_again).unwrap().contains("the same QEMU"));
         assert!(unfit(&emulated, &there).unwrap().contains("it has KVM"));
     }
 
     /// QEMU would end, and its memory be lost.
     #[test]
     fn an_emulated_vm_that_has_grown_stays() {
-        let told = |uses_kvm, has_grown| Growth { uses_kvm, has_grown }.obstacle(1 << 30);
-        assert_eq!([told(true, true), told(true, false), told(false, false)], [None, None, None]);
-        assert!(told(false, true).unwrap().ends_with("restart it, or set limits.memory=1024MiB"));
+        let reported = |uses_kvm, has_grown| Growth { uses_kvm, has_grown }.obstacle(1 << 30);
+        assert_eq!([reported(true, true), reported(true, false), reported(false, false)], [None, None, None]);
+        assert!(reported(false, true).unwrap().ends_with("restart it, or set limits.memory=1024MiB"));
     }
 
     #[test]
@@ -139,8 +139,8 @@ mod tests {
             (PROGRAM, "none", INSTALL),
             ("none", PROGRAM, ": install that on both"),
         ] {
-            let told = other_vsock(there, here);
-            assert!(told.contains(remedy), "{told}");
+            let reported = other_vsock(there, here);
+            assert!(reported.contains(remedy), "{reported}");
         }
     }
 
@@ -148,8 +148,8 @@ mod tests {
     fn windows_can_be_moved_after_another_start() {
         // The words of QEMU.
         let why = "'hv-passthrough' CPU flag prevents migration, use explicit set of hv-* flags instead";
-        let told = explained(why.into());
-        assert!(told.contains("migration.stateful=true, then stop it and start it again"), "{told}");
+        let reported = explained(why.into());
+        assert!(reported.contains("migration.stateful=true, then stop it and start it again"), "{reported}");
         assert_eq!(explained("State blocked".into()), "State blocked");
     }
 }

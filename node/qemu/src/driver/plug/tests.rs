@@ -143,12 +143,12 @@ impl Bed {
                 functions: BTreeSet::new(),
             };
             let mut slots = Slots { runner, directory, groups: Vec::new(), owner, qmp, deadline, record, devices };
-            let mut told = Vec::new();
+            let mut reported = Vec::new();
             for wanted in changes {
                 let failures = slots.change(wanted, &unknown.iter().copied().collect()).await.unwrap();
-                told = failures.into_iter().map(|(name, why)| format!("device {name}: {why}")).collect();
+                reported = failures.into_iter().map(|(name, why)| format!("device {name}: {why}")).collect();
             }
-            if told.is_empty() { Ok(()) } else { Err(told.join("; ")) }
+            if reported.is_empty() { Ok(()) } else { Err(reported.join("; ")) }
         };
         let ((), last) = tokio::join!(serve(listener, fake), client);
         std::fs::remove_file(socket).unwrap();

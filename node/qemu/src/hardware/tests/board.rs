@@ -41,8 +41,8 @@ fn a_tpm_comes_and_goes_only_at_a_start() {
     assert_eq!(waits(&without, Some(&name)), "device secrets: the VM gets its TPM at its next start");
     assert_eq!(waits(&with, None), "device secrets: the VM loses its TPM at its next start");
     assert_eq!((waits(&with, Some(&other)), waits(&without, None)), (String::new(), String::new()));
-    assert_eq!(without.anchor(), None);
-    assert!(with.anchor().unwrap().starts_with("device secrets is a TPM"));
+    assert_eq!(without.migration_blocker(), None);
+    assert!(with.migration_blocker().unwrap().starts_with("device secrets is a TPM"));
     assert!(!text(&guest(), &Vsock::Absent).iter().any(|word| word.contains("tpm")));
 }
 

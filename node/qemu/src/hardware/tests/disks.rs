@@ -64,7 +64,7 @@ fn disks_are_on_the_bus_that_they_name() {
     assert_eq!(seen("a"), ("virtio-blk-pci".into(), "port7".into(), None));
     let adapter = json!({ "driver": "usb-bot", "id": "usb-incus_b", "bus": "usb.0", "port": "1" });
     assert_eq!(seen("b"), ("scsi-hd".into(), "usb-incus_b.0".into(), Some(("usb-incus_b".into(), adapter))));
-    assert!(first.anchor().unwrap().contains("device root is a disk on nvme"));
+    assert!(first.migration_blocker().unwrap().contains("device root is a disk on nvme"));
 
     // One that is connected in another way gets another place, and costs no other device its own.
     let next =

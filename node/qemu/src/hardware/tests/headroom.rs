@@ -15,7 +15,7 @@ fn arguments_of(devices: &Devices, accelerator: Accelerator) -> Vec<String> {
 }
 
 #[test]
-fn a_vm_starts_with_room_for_more() {
+fn a_vm_starts_with_space_for_more() {
     let all = arguments_with(Some(Headroom { processors: 4, memory: 3 << 30 }), Accelerator::Kvm);
     assert!(all.contains(&"cpus=1,maxcpus=4,sockets=1,cores=4,threads=1".to_owned()), "{all:#?}");
     assert!(all.contains(&"1024M,maxmem=4096M".to_owned()), "{all:#?}");
@@ -69,7 +69,7 @@ fn disks_keep_their_queues_when_processors_are_added() {
 }
 
 #[test]
-fn a_vm_has_the_same_room_at_its_next_owner() {
+fn a_vm_has_the_same_space_at_its_next_owner() {
     let headroom = Some(Headroom { processors: 4, memory: 3 << 30 });
     let there = Devices { headroom, ..Devices::at_start(Vec::new()) };
     assert_eq!(Devices::like(&there, Vec::new()).unwrap(), there);

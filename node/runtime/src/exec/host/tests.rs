@@ -24,7 +24,7 @@ async fn feeds_stdin_and_closes_it() {
 }
 
 #[tokio::test]
-async fn a_failure_tells_what_ran() {
+async fn a_failure_reports_what_ran() {
     let script = "printf '%05000d' 7 >&2; exit 3";
     let error = HostRunner.run(sh(script)).await.unwrap_err();
     assert_eq!(error.exit_code(), Some(3));

@@ -128,12 +128,16 @@ impl Disk {
     /// Checks that the guest may access a range. Returns its offset.
     pub(super) fn check(&self, direction: Direction, offset: u64, length: u64) -> io::Result<u64> {
         // In this order, as it may grow in between. A write would extend the file, and leave zeros where the guest had data.
-        let (told, found) = (self.size(), self.size_on_host()?);
+        let (reported, found) = (self.size(), self.size_on_host()?);
         // The image of a CD may be being rewritten.
-        if found < told && !self.is_readonly() {
-            return Err(io::Error::other(Shrunk(format!("{} has shrunk from {told} to {found} bytes", self.name()))));
+        if found < reported && !self.is_readonly() {
+            return Err(io::Error::other(Shrunk(format!(
+                "{} has shrunk from {reported} to {found} bytes",
+                self.name()
+            ))));
         }
-        let is_allowed = offset.saturating_add(length) <= told && (direction == Direction::Read || !self.is_readonly());
+        let is_allowed =
+            offset.saturating_add(length) <= reported && (direction == Direction::Read || !self.is_readonly());
         if is_allowed { Ok(offset) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 

@@ -68,7 +68,7 @@ fn a_request_beyond_the_limits_waits_until_they_are_raised() {
 }
 
 #[test]
-fn each_change_is_told_once() {
+fn each_change_is_reported_once() {
     let (host, mut driver) = disk();
     write(&mut driver, 1500);
     assert!(host.disk.take_changes(0).is_err());

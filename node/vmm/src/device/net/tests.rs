@@ -16,7 +16,7 @@ fn config(driver: &Driver) -> [u8; 7] {
 }
 
 #[test]
-fn packets_wait_for_room_and_one_that_is_too_large_is_dropped() {
+fn packets_wait_for_space_and_one_that_is_too_large_is_dropped() {
     let host = Host::new().unwrap();
     let mut driver = Driver::new(host.card(2).unwrap()).unwrap();
     assert!(transmits(&host, &mut driver));

@@ -7,7 +7,7 @@ const INDIRECT: u16 = 4;
 /// For each type of device, a queue that it always takes from.
 const QUEUES: [usize; 7] = [0, 1, 1, 0, 3, 0, 0];
 
-fn told(error: anyhow::Error) -> String {
+fn reported(error: anyhow::Error) -> String {
     format!("{error:#}")
 }
 
@@ -32,12 +32,12 @@ fn every_device_stops_its_guest_for_a_chain_that_is_invalid() {
         ] {
             let mut driver = Driver::new(host.device(kind).unwrap()).unwrap();
             driver.offer_raw(queue, &chain).unwrap();
-            let error = told(driver.work().unwrap_err());
+            let error = reported(driver.work().unwrap_err());
             assert!(error.starts_with("the guest was stopped at its ") && error.contains(why), "{chain:x?}: {error}");
         }
         let driver = Driver::new(host.device(kind).unwrap()).unwrap();
         driver.memory.write_obj(QUEUE_SIZE + 1, GuestAddress(available + 2)).unwrap();
-        assert!(told(driver.work().unwrap_err()).contains("the queue is invalid"), "it has more than fit");
+        assert!(reported(driver.work().unwrap_err()).contains("the queue is invalid"), "it has more than fit");
     }
 }
 
@@ -47,10 +47,13 @@ fn every_device_stops_its_guest_for_a_queue_that_is_invalid() {
     for kind in 0..7 {
         let mut driver = Driver::unready(host.device(kind).unwrap()).unwrap();
         for size in [0, 3, 512, u16::MAX] {
-            assert!(told(driver.set_up(size, structures).unwrap_err()).contains("not a power of two up to"), "{size}");
+            assert!(
+                reported(driver.set_up(size, structures).unwrap_err()).contains("not a power of two up to"),
+                "{size}"
+            );
         }
         for places in [[0x1001, 0x2000, 0x3000], [0x1000, MEMORY - 2, 0x3000], [0x1000, 0x2000, u64::MAX - 3]] {
-            let error = told(driver.set_up(QUEUE_SIZE, |_| places).unwrap_err());
+            let error = reported(driver.set_up(QUEUE_SIZE, |_| places).unwrap_err());
             assert!(error.ends_with("is not aligned, or is outside of the memory"), "{error}");
         }
     }
@@ -87,7 +90,7 @@ fn a_balloon_gives_only_pages_of_the_guest_back() {
     driver.ask(0, &15u32.to_le_bytes(), 0).unwrap().unwrap();
     assert_eq!(driver.memory.read_obj::<u8>(GuestAddress(0xf000)).unwrap(), 0);
     assert!(
-        told(driver.ask(0, &512u32.to_le_bytes(), 0).unwrap_err()).contains("0x200000 is not a page of the memory")
+        reported(driver.ask(0, &512u32.to_le_bytes(), 0).unwrap_err()).contains("0x200000 is not a page of the memory")
     );
 }
 

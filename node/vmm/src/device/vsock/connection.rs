@@ -24,7 +24,7 @@ enum Input {
     Open,
     Ended,
     /// The guest knows that it has ended.
-    Told,
+    Reported,
 }
 
 /// Its counts of bytes wrap around.
@@ -38,7 +38,7 @@ pub(super) struct Connection {
     output: VecDeque<u8>,
     /// Bytes that it has read, and those of which the guest knows that.
     forwarded: u32,
-    told: u32,
+    reported: u32,
     /// The flags of the guest's shutdowns.
     closed: u32,
 }
@@ -46,7 +46,16 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn asking(stream: UnixStream) -> Self {
         let output = VecDeque::new();
-        Connection { stream, input: Input::Asking, credit: (0, 0), sent: 0, output, forwarded: 0, told: 0, closed: 0 }
+        Connection {
+            stream,
+            input: Input::Asking,
+            credit: (0, 0),
+            sent: 0,
+            output,
+            forwarded: 0,
+            reported: 0,
+            closed: 0,
+        }
     }
 
     pub(super) fn open(stream: UnixStream, request: &Header) -> Self {
@@ -76,13 +85,13 @@ impl Connection {
     }
 
     /// The count of forwarded bytes, for a packet that is sent now.
-    pub(super) fn tell_forwarded(&mut self) -> u32 {
-        self.told = self.forwarded;
-        self.told
+    pub(super) fn report_forwarded(&mut self) -> u32 {
+        self.reported = self.forwarded;
+        self.reported
     }
 
     /// How many bytes the guest takes now.
-    fn room(&self) -> usize {
+    fn capacity(&self) -> usize {
         let (size, left) = self.credit;
         let is_open = self.input == Input::Open && self.closed & RECEIVES_NO_MORE == 0;
         if is_open { size.saturating_sub(self.sent.wrapping_sub(left)) as usize } else { 0 }
@@ -90,7 +99,7 @@ impl Connection {
 
     /// Reads the data to send to the guest now. Returns the number of bytes.
     pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
-        let most = into.len().min(self.room());
+        let most = into.len().min(self.capacity());
         if most == 0 {
             return 0;
         }
@@ -111,7 +120,7 @@ impl Connection {
     }
 
     /// Passes output to the host, and has the guest notified of the result. Returns whether the connection stays open.
-    pub(super) fn advance(&mut self, mut tell: impl FnMut(Operation, u32)) -> bool {
+    pub(super) fn advance(&mut self, mut notify: impl FnMut(Operation, u32)) -> bool {
         while !self.output.is_empty() {
             let count = match self.stream.write(self.output.as_slices().0) {
                 Ok(count) => count,
@@ -123,22 +132,22 @@ impl Connection {
             self.forwarded = self.forwarded.wrapping_add(count as u32);
         }
         if self.output.is_empty() && self.closed == BOTH || self.input == Input::Asking && self.has_hung_up() {
-            tell(Operation::Reset, 0);
+            notify(Operation::Reset, 0);
             return false;
         }
         if self.output.is_empty() && self.closed & SENDS_NO_MORE != 0 {
             let _ = self.stream.shutdown(Shutdown::Write);
         }
-        if matches!(self.input, Input::Ended | Input::Told) && self.has_hung_up() {
-            tell(Operation::Shutdown, BOTH);
+        if matches!(self.input, Input::Ended | Input::Reported) && self.has_hung_up() {
+            notify(Operation::Shutdown, BOTH);
             return false;
         }
         if self.input == Input::Ended {
-            self.input = Input::Told;
-            tell(Operation::Shutdown, SENDS_NO_MORE);
-        } else if self.forwarded.wrapping_sub(self.told) >= CREDIT_STEP {
-            self.told = self.forwarded;
-            tell(Operation::CreditUpdate, 0);
+            self.input = Input::Reported;
+            notify(Operation::Shutdown, SENDS_NO_MORE);
+        } else if self.forwarded.wrapping_sub(self.reported) >= CREDIT_STEP {
+            self.reported = self.forwarded;
+            notify(Operation::CreditUpdate, 0);
         }
         true
     }
@@ -146,7 +155,7 @@ impl Connection {
     /// The events to wait for. Without any, poll(2) still reports a hang-up, which only [`Self::advance`] must then act
     /// on.
     pub(super) fn waits_for(&self, guest_has_space: bool) -> Option<(RawFd, i16)> {
-        let input = if guest_has_space && self.room() > 0 { POLLIN } else { 0 };
+        let input = if guest_has_space && self.capacity() > 0 { POLLIN } else { 0 };
         let events = input | if self.output.is_empty() { 0 } else { POLLOUT };
         (events != 0 || self.input != Input::Open).then_some((self.stream.as_raw_fd(), events))
     }

@@ -34,7 +34,7 @@ fn connected() -> (Host, Driver, UnixStream) {
 }
 
 #[test]
-fn the_guest_gets_what_it_has_room_for_and_then_the_end() {
+fn the_guest_gets_what_it_has_space_for_and_then_the_end() {
     let (_host, mut driver, mut client) = connected();
     send(&mut driver, (AGENT, Operation::Data), (4, 0), b"hello");
     assert_eq!(read(&mut client), "hello");

@@ -29,9 +29,9 @@ pub(super) fn check(state: &ClusterState, volume: &Volume, copy: &CopyOf, snapsh
     if volume.content == Content::Block && volume.size() < copied {
         return Err(invalid("config.size", format!("is smaller than the disk {} that is copied", source.name)));
     }
-    let (planned, coming): (BTreeSet<_>, BTreeSet<_>) =
+    let (planned, incoming): (BTreeSet<_>, BTreeSet<_>) =
         (copy.snapshots.iter().map(|(_, new)| new).collect(), snapshots.iter().map(|snapshot| &snapshot.id).collect());
-    if planned != coming || planned.len() != copy.snapshots.len() {
+    if planned != incoming || planned.len() != copy.snapshots.len() {
         return Err(invalid("snapshots", "are not those that the copy has"));
     }
     if copy.moves { takes_all(state, copy).and_then(|()| not_a_source(state, source.id, None)) } else { Ok(()) }

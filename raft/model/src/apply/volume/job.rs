@@ -26,9 +26,9 @@ pub(super) fn begin(state: &mut ClusterState, id: VolumeId, work: &Work, snapsho
         Work::Refresh(source) => copy::check(state, &found, source, snapshots)?,
         Work::Receive => {}
     }
-    let coming = snapshot::coming(state, id, snapshots)?;
+    let incoming = snapshot::incoming(state, id, snapshots)?;
     find(state, id)?.job = Job { number: found.job.number + 1, work: Some(work.clone()), failed: None };
-    snapshot::insert(state, coming);
+    snapshot::insert(state, incoming);
     Ok(())
 }
 

@@ -91,34 +91,34 @@ pub(super) fn delete(state: &mut ClusterState, key: Key) -> Outcome {
 }
 
 /// Returns the snapshots that will arrive with the content of a volume.
-pub(super) fn coming(
+pub(super) fn incoming(
     state: &ClusterState,
     volume: VolumeId,
     snapshots: &[VolumeSnapshot],
 ) -> Result<Vec<VolumeSnapshot>, Rejected> {
     let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
-    let mut coming = Vec::new();
+    let mut incoming = Vec::new();
     for snapshot in snapshots {
         if snapshot.volume != volume || !ids.insert(snapshot.id) || !names.insert(&snapshot.name) {
             return Err(invalid("snapshots", format!("{} comes twice, or is of another volume", snapshot.name)));
         }
         fresh(state, snapshot)?;
-        coming.push(VolumeSnapshot { stage: Stage::Receiving, ..snapshot.clone() });
+        incoming.push(VolumeSnapshot { stage: Stage::Receiving, ..snapshot.clone() });
     }
-    Ok(coming)
+    Ok(incoming)
 }
 
-pub(super) fn insert(state: &mut ClusterState, coming: Vec<VolumeSnapshot>) {
-    for snapshot in coming {
+pub(super) fn insert(state: &mut ClusterState, incoming: Vec<VolumeSnapshot>) {
+    for snapshot in incoming {
         state.volume_snapshots.insert((snapshot.volume, snapshot.id), snapshot);
     }
 }
 
 /// Makes the snapshots available that came with the content of a volume, or forgets them if it never came.
 pub(super) fn arrive(state: &mut ClusterState, volume: VolumeId, is_complete: bool) {
-    let coming: Vec<_> =
+    let incoming: Vec<_> =
         state.snapshots_of_volume(volume).filter(|s| s.stage == Stage::Receiving).map(|s| s.id).collect();
-    for id in coming {
+    for id in incoming {
         match state.volume_snapshots.get_mut(&(volume, id)).filter(|_| is_complete) {
             Some(snapshot) => snapshot.stage = Stage::Ready,
             None => bury(state, (volume, id)),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_routes_unless_told_otherwise() {
+    fn the_member_routes_unless_configured_otherwise() {
         let routed = Ipvlan {
             link: "eth0".into(),
             vlan: None,

@@ -23,7 +23,7 @@ pub(super) fn apart(state: &ClusterState, network: &Network) -> Outcome {
         } else {
             other.subnets().chain(theirs.iter().copied()).collect()
         };
-        let whose = || other.told_to(network);
+        let whose = || other.shown_to(network);
         if let Some(net) = routes.iter().find(|net| taken.iter().any(|taken| overlap(net, taken))) {
             return Err(invalid(key(net), format!("{net} overlaps a subnet of {}", whose())));
         }

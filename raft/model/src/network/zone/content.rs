@@ -176,8 +176,8 @@ fn hosts<'a>(state: &'a ClusterState, zone: &Zone, seen: &Seen) -> Vec<Host<'a>>
             }
         }
     }
-    let told = |host: &Host<'_>| zone.tells_of_nat() || !host.network.nat(host.ip.is_ipv4());
-    hosts.retain(told);
+    let reported = |host: &Host<'_>| zone.publishes_nat() || !host.network.nat(host.ip.is_ipv4());
+    hosts.retain(reported);
     hosts
 }
 
@@ -201,8 +201,9 @@ fn on_bridges<'a>(
         let Some(network) = on.and_then(|network| networks.get(&network.id()).copied()) else { continue };
         let mac = instance.spec.mac(&device, nic.mac);
         let fits = |ip: &IpAddr| nets(network).any(|net| net.contains(ip) && net.addr() != *ip);
-        let told = mac.and_then(|mac| seen.get(&mac)).into_iter().flatten().copied().filter(fits).take(SEEN_AT_MOST);
-        found.extend(nic.addresses().chain(told).map(|ip| (network, ip)));
+        let reported =
+            mac.and_then(|mac| seen.get(&mac)).into_iter().flatten().copied().filter(fits).take(SEEN_AT_MOST);
+        found.extend(nic.addresses().chain(reported).map(|ip| (network, ip)));
     }
     found
 }

@@ -34,7 +34,7 @@ fn peers_say_where_they_are_or_what_they_sign_with() {
     assert_eq!(peers["a"], ZonePeer { address: Some("192.0.2.1".parse().unwrap()), key: None });
     assert_eq!(peers["b"], ZonePeer { address: None, key: Some(b"secret".to_vec()) });
     assert_eq!(zone.nameservers(), ["ns1.example.org", "ns2.example.org"]);
-    assert!(zone.tells_of_nat());
+    assert!(zone.publishes_nat());
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn keys_that_mean_nothing_are_named() {
     ] {
         let wrong = check(&zone(&[(key, value)]), 2).unwrap_err();
         assert_eq!(wrong.key, format!("config.{key}"));
-        assert!(!key.ends_with(".key") || !wrong.why.contains(value), "a secret is told: {wrong:?}");
+        assert!(!key.ends_with(".key") || !wrong.why.contains(value), "a secret is shown: {wrong:?}");
     }
 }
 
@@ -118,7 +118,7 @@ fn an_alias_is_alone_and_nothing_is_there_twice() {
 }
 
 #[test]
-fn names_have_room() {
+fn names_have_space() {
     for good in ["@", "*", "*.web", "www", "_sip._tcp", "1"] {
         assert!(RecordName::new(good).is_ok(), "{good}");
     }

@@ -107,7 +107,7 @@ fn a_disk_in_several_files_has_them_beside_it() {
 }
 
 #[test]
-fn qemu_is_told_what_to_open() {
+fn qemu_is_reported_what_to_open() {
     let path = PathBuf::from("/tmp/a \"b\",c.ova");
     let whole = Image { format: "qcow2", file: Stored { path: path.clone(), part: None } };
     let member = Image { format: "vmdk", file: Stored { path, part: Some((1024, 1000)) } };

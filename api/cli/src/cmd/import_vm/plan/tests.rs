@@ -41,11 +41,11 @@ fn vm() -> Vm {
 #[test]
 fn a_vm_becomes_an_instance_and_volumes() {
     let mut warnings = Vec::new();
-    let wanted = Wanted {
+    let wanted = ImportOptions {
         profiles: vec!["default".into()],
         pool: Some("fast".into()),
         networks: map(&[("Storage", "san")]),
-        ..Wanted::default()
+        ..ImportOptions::default()
     };
     let sizes = [40 << 30, (1 << 30) + 512];
     let plan = Plan::new((&vm(), Firmware::Uefi, &sizes), wanted, &cluster(true), &mut warnings).unwrap();
@@ -71,7 +71,7 @@ fn a_vm_becomes_an_instance_and_volumes() {
 fn the_firmware_decides_on_the_keys() {
     let config = |firmware, secure_boot, keys| {
         let vm = Vm { secure_boot, ..vm() };
-        let plan = Plan::new((&vm, firmware, &[1, 1]), Wanted::default(), &cluster(keys), &mut Vec::new());
+        let plan = Plan::new((&vm, firmware, &[1, 1]), ImportOptions::default(), &cluster(keys), &mut Vec::new());
         plan.map(|plan| (plan.config.get(BIOS).cloned(), plan.config.get(SIGNED).cloned()))
     };
     let text = |text: &str| Some(text.to_owned());
@@ -95,7 +95,7 @@ fn disks_are_on_a_bus_that_their_system_knows() {
     let found = |is_windows, wanted, own, keys| {
         let vm = Vm { is_windows, disks: vec![disk(own)], ..vm() };
         let mut warnings = Vec::new();
-        let wanted = Wanted { bus: wanted, ..Wanted::default() };
+        let wanted = ImportOptions { bus: wanted, ..ImportOptions::default() };
         let plan = Plan::new((&vm, Firmware::Uefi, &[1]), wanted, &cluster(keys), &mut warnings).unwrap();
         (plan.devices["root"].get(BUS).cloned().unwrap_or_default(), warnings.len())
     };
@@ -112,7 +112,7 @@ fn disks_are_on_a_bus_that_their_system_knows() {
 fn windows_gets_hardware_that_it_has_drivers_for() {
     let plan = |disks: Vec<Disk>| {
         let vm = Vm { is_windows: true, disks, ..vm() };
-        Plan::new((&vm, Firmware::Uefi, &[1; 7]), Wanted::default(), &cluster(true), &mut Vec::new()).unwrap()
+        Plan::new((&vm, Firmware::Uefi, &[1; 7]), ImportOptions::default(), &cluster(true), &mut Vec::new()).unwrap()
     };
     let many = plan(vec![disk(None); 7]);
     assert_eq!(many.devices["net0"][BUS], "e1000e");
@@ -141,17 +141,17 @@ fn keys_are_carried_over_or_named() {
     let disks = vec![disk("a", None), disk("b", None), disk("c", Some(Bus::Sata))];
     let vm = Vm { disks, config: map(&[("boot.autostart", "true")]), has_tpm: true, ..vm() };
     let mut warnings = Vec::new();
-    let plan = Plan::new((&vm, Firmware::Uefi, &[1; 3]), Wanted::default(), &cluster, &mut warnings).unwrap();
+    let plan = Plan::new((&vm, Firmware::Uefi, &[1; 3]), ImportOptions::default(), &cluster, &mut warnings).unwrap();
     let readonly = |device: &Map| device.contains_key("readonly");
     let disks = [plan.devices["root"].clone(), plan.volumes[0].disk("p"), plan.volumes[1].disk("p")];
     assert_eq!(disks.each_ref().map(readonly), [false, true, false]);
-    let told = [
+    let reported = [
         "omitted: not supported by this server: boot.autostart",
         "disk a is no longer read-only: a root disk cannot be read-only",
         "disk c is no longer read-only: a disk on sata cannot be read-only",
         "omitted: not supported by this server: the TPM",
     ];
-    assert_eq!(warnings, told);
+    assert_eq!(warnings, reported);
 }
 
 #[test]

@@ -59,7 +59,7 @@ const FIRST: u32 = 1_000_000;
 
 /// Converts one line, or lists it as omitted.
 pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
-    if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || carry(vm, key, value).is_some() {
+    if RECORDS.contains(&key) || USUAL.contains(&(key, value)) || translate_key(vm, key, value).is_some() {
         return;
     }
     let word = key.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -70,7 +70,7 @@ pub(super) fn read(vm: &mut Vm, key: &str, value: &str) {
 }
 
 /// `None` if the line is not understood.
-fn carry(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
+fn translate_key(vm: &mut Vm, key: &str, value: &str) -> Option<()> {
     match key {
         "onboot" | "protection" => {
             let name = if key == "onboot" { "boot.autostart" } else { PROTECTED };

@@ -23,12 +23,12 @@ use crate::operation::{Handle, New};
 use crate::{instance_resource, spec, wait};
 
 /// What a request asks for.
-pub(crate) struct Wanted {
+pub(crate) struct ReceiveRequest {
     /// The earlier copy that is brought up to date.
     old: Option<Instance>,
     payload_kind: PayloadKind,
     name: InstanceName,
-    place: import::Wanted,
+    place: import::ReceiveRequest,
     config: wire::Instance,
     start: bool,
     /// Without snapshots.
@@ -43,7 +43,7 @@ pub(crate) struct Record {
     refresh: Option<u64>,
 }
 
-impl Wanted {
+impl ReceiveRequest {
     pub(crate) fn of(call: &Call, old: Option<Instance>, mut body: wire::Post) -> Result<Self, Error> {
         if body.stateful {
             return Err(Error::invalid(
@@ -72,7 +72,7 @@ impl Wanted {
             body.architecture
         };
         let target = new_instance::target(call, &project)?;
-        let place = import::Wanted { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
+        let place = import::ReceiveRequest { project, target, name: name.to_string(), pool: pool.unwrap_or_default() };
         let config = wire::Instance {
             name: name.to_string(),
             description: body.description,
@@ -85,7 +85,7 @@ impl Wanted {
             ..wire::Instance::default()
         };
         let source = &body.source;
-        Ok(Wanted {
+        Ok(ReceiveRequest {
             old,
             payload_kind: send::payload_kind(kind),
             name,
@@ -151,7 +151,7 @@ impl Wanted {
 }
 
 #[async_trait]
-impl receive::Wanted for Wanted {
+impl receive::ReceiveRequest for ReceiveRequest {
     type Record = Record;
 
     fn payload_kind(&self) -> PayloadKind {

@@ -94,7 +94,7 @@ fn lab() -> ClusterState {
 }
 
 #[test]
-fn a_zone_tells_of_its_project_on_the_networks_that_name_it() {
+fn a_zone_reports_its_project_on_the_networks_that_name_it() {
     let state = lab();
     assert_eq!(
         shown(&state, LAB, &Seen::new()),
@@ -132,7 +132,7 @@ fn addresses_lead_back_to_names_of_all_projects() {
 }
 
 #[test]
-fn guests_on_bridges_are_told_as_they_were_seen() {
+fn guests_on_bridges_are_reported_as_they_were_seen() {
     let mut state = lab();
     instance(&mut state, "dhcp", "default", &[("network", "br0"), ("hwaddr", "00:16:3e:00:00:09")], None);
     let mac: Mac = "00:16:3e:00:00:09".parse().unwrap();
@@ -140,8 +140,8 @@ fn guests_on_bridges_are_told_as_they_were_seen() {
     let mut addresses: Vec<IpAddr> = vec!["10.4.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap()];
     addresses.extend((10..60).map(|last| IpAddr::from([10, 4, 0, last])));
     let all = shown(&state, LAB, &Seen::from([(mac, addresses)]));
-    let told = all.iter().filter(|rr| rr.starts_with("dhcp.")).collect::<Vec<_>>();
-    assert_eq!((told.len(), told[0].as_str()), (8, "dhcp.lab.example 300 A(10.4.0.10)"));
+    let reported = all.iter().filter(|rr| rr.starts_with("dhcp.")).collect::<Vec<_>>();
+    assert_eq!((reported.len(), reported[0].as_str()), (8, "dhcp.lab.example 300 A(10.4.0.10)"));
 }
 
 #[test]

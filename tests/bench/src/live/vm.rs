@@ -16,9 +16,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use crate::trace::{between, last};
-use crate::{Report, Sample, Target, machines, repeats};
+use crate::{Report, Sample, Target, repeats, vms};
+use basalt_tests::migration;
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel;
 
 pub(super) const FIGURE: &str = "live migration of a VM, paused";
 const NAME: &str = "v1";
@@ -33,22 +33,22 @@ const OWN: [(&str, &str); 3] = [
 ];
 
 /// Starts the VM, without waiting for its system.
-pub(super) fn launch(bed: &Testbed, home: &Node) -> Result<()> {
-    travel::launch_machine(bed, NAME, home, &[&["-c", TRACE][..], &travel::SMALL].concat())
+pub(super) fn launch(bed: &Testbed, owner: &Node) -> Result<()> {
+    migration::launch_vm(bed, NAME, owner, &[&["-c", TRACE][..], &migration::SMALL].concat())
 }
 
 /// Migrates the VM from its first member round the cluster.
 pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Result<()> {
-    machines::remark_on_accelerator(report, first);
-    let api = first.api().timeout(travel::BOOT);
+    vms::remark_on_accelerator(report, first);
+    let api = first.api().timeout(migration::BOOT);
     let (mut pauses, mut ours) = (Sample::default(), Sample::default());
     let route = bed.nodes.iter().cycle().skip_while(|node| node.name != first.name);
     for (from, to) in route.clone().zip(route.skip(1)).take(MOVES) {
         // A VM that boots, or has just moved, cannot release its vsock device.
-        travel::wait_for_agent(from, NAME)?;
+        migration::wait_for_agent(from, NAME)?;
         // The source removes its log.
         let mut old = File::open(log(from)?).context("QEMU's log")?;
-        travel::relocate(&api, NAME, &to.name, None)?;
+        migration::relocate(&api, NAME, &to.name, None)?;
         let mut sent = String::new();
         old.read_to_string(&mut sent).context("QEMU's log at the source")?;
         let received = std::fs::read_to_string(log(to)?).context("QEMU's log at the target")?;
@@ -63,8 +63,8 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed, first: &Node) -> Resul
 
 /// The log of QEMU on the node that has the only VM.
 fn log(node: &Node) -> Result<PathBuf> {
-    let mut machines = std::fs::read_dir(node.dir.join("qemu")).context("the node's VMs")?;
-    let log = machines.find_map(|machine| Some(machine.ok()?.path().join("qemu.log")).filter(|log| log.exists()));
+    let mut vms = std::fs::read_dir(node.dir.join("qemu")).context("the node's VMs")?;
+    let log = vms.find_map(|vm| Some(vm.ok()?.path().join("qemu.log")).filter(|log| log.exists()));
     log.with_context(|| format!("{} has no VM", node.name))
 }
 
@@ -102,7 +102,7 @@ mod tests {
 ";
 
     #[test]
-    fn the_trace_tells_what_is_qemu_s_part() {
+    fn the_trace_reports_what_is_qemu_s_part() {
         let (pause, own) = pause(SENT, RECEIVED).unwrap();
         assert_eq!((pause.as_micros(), own.as_micros()), (624_155, 1079 + 2071 + 403));
         assert!(super::pause(SENT, "").is_err());

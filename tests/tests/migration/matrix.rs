@@ -8,10 +8,10 @@ use basalt_model::instance::Kind;
 use basalt_tests::{facility, require};
 use serde_json::json;
 
-use crate::travel::kill::{Run, Victim};
-use crate::travel::phase::Phase;
-use crate::travel::subject::Subject;
-use crate::travel::{live, machine};
+use crate::migration::kill::{Run, Victim};
+use crate::migration::phase::Phase;
+use crate::migration::subject::Subject;
+use crate::migration::{live, vm};
 
 /// Seconds of silence after which a member counts as offline. It cannot be shorter.
 const THRESHOLD: &str = "5";
@@ -20,7 +20,7 @@ const THRESHOLD: &str = "5";
 fn all(kind: Kind, victim: Victim, seeds: RangeInclusive<u64>) {
     require!(match kind {
         Kind::Container => facility::containers(),
-        Kind::VirtualMachine => facility::moving_machines(),
+        Kind::VirtualMachine => facility::live_migration(),
     });
     let only = std::env::var("BASALT_ROWS").unwrap_or_default();
     let runs = seeds.flat_map(|seed| Phase::of(kind).map(|phase| Run { kind, phase, victim, seed }));
@@ -30,7 +30,7 @@ fn all(kind: Kind, victim: Victim, seeds: RangeInclusive<u64>) {
     }
     let bed = match kind {
         Kind::Container => live::counting(false).unwrap(),
-        Kind::VirtualMachine => machine::counting(false).unwrap(),
+        Kind::VirtualMachine => vm::counting(false).unwrap(),
     };
     let threshold = json!({"config": {"cluster.offline_threshold": THRESHOLD}});
     bed.nodes[0].api().run("PATCH", "/1.0", &threshold).unwrap();
@@ -46,8 +46,8 @@ macro_rules! tests {
         mod $name {
             use super::{Kind, Victim, all};
 
-            tests!(@test $kind, $seeds, OldHome, the_source_is_killed);
-            tests!(@test $kind, $seeds, NewHome, the_target_is_killed);
+            tests!(@test $kind, $seeds, Source, the_source_is_killed);
+            tests!(@test $kind, $seeds, Target, the_target_is_killed);
             tests!(@test $kind, $seeds, Leader, the_leader_is_killed);
             tests!(@test $kind, $seeds, Link, the_link_is_cut);
             tests!(@test $kind, $seeds, Engine, the_engine_is_killed);

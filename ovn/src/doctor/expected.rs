@@ -12,7 +12,7 @@ use crate::topology;
 
 /// The expected configuration of one network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wanted {
+pub struct ExpectedNetwork {
     /// Prefix of the names of its rows.
     pub prefix: String,
     /// The unit of its rows.
@@ -27,7 +27,7 @@ pub struct Wanted {
     /// Member names by chassis name.
     pub members: BTreeMap<String, String>,
     /// Problems in the replicated state itself.
-    pub lacks: Vec<Finding>,
+    pub unmet: Vec<Finding>,
 }
 
 /// An interface of an instance.
@@ -43,7 +43,7 @@ pub struct Port {
     pub runs: bool,
 }
 
-impl Wanted {
+impl ExpectedNetwork {
     /// The member's name for a chassis.
     pub(super) fn member(&self, chassis: &str) -> String {
         self.members.get(chassis).cloned().unwrap_or_else(|| format!("chassis {chassis}"))
@@ -51,17 +51,19 @@ impl Wanted {
 }
 
 /// Derives the expected configuration from the replicated state.
-pub fn wanted(state: &ClusterState, network: &model::Network) -> Wanted {
+pub fn wanted(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
     let facts = topology::read(state);
-    let Some(net) = facts.networks.iter().find(|net| net.number == network.number) else { return Wanted::default() };
+    let Some(net) = facts.networks.iter().find(|net| net.number == network.number) else {
+        return ExpectedNetwork::default();
+    };
     let chassis: BTreeMap<&str, &[String]> =
         net.ports.iter().map(|port| (port.name.as_str(), port.chassis.as_slice())).collect();
-    let mut lacks = router(state, network);
+    let mut unmet = router(state, network);
     let mut ports = Vec::new();
     for port in port::all(state).into_iter().filter(|port| port.network.is(network)) {
         let label = label(&port);
         if let Some(why) = address::lacking(state, port.instance.id, &port.device) {
-            lacks.push(Finding::error(
+            unmet.push(Finding::error(
                 Component::State,
                 format!("{label} cannot be used: {why}"),
                 "enlarge its subnet or ipv4.dhcp.ranges, or remove instances",
@@ -72,7 +74,7 @@ pub fn wanted(state: &ClusterState, network: &model::Network) -> Wanted {
         ports.push(Port { name, label, chassis, runs: port.instance.runs() });
     }
     let members = state.members.values();
-    Wanted {
+    ExpectedNetwork {
         prefix: net.prefix(),
         unit: format!("net{}", net.number),
         mtu: net.mtu,
@@ -80,7 +82,7 @@ pub fn wanted(state: &ClusterState, network: &model::Network) -> Wanted {
         gateways: topology::gateways(state, network),
         ports,
         members: members.filter_map(|m| Some((m.announced.chassis.clone()?, m.name.to_string()))).collect(),
-        lacks,
+        unmet,
     }
 }
 
@@ -110,8 +112,8 @@ fn router(state: &ClusterState, network: &model::Network) -> Vec<Finding> {
         ("IPv4", "ipv4", network.subnet4().is_some() && uplink.subnet4().is_some(), router.ipv4.is_some() || pending.0),
         ("IPv6", "ipv6", network.subnet6().is_some() && uplink.subnet6().is_some(), router.ipv6.is_some() || pending.1),
     ];
-    let lacks = families.into_iter().filter(|(.., needs, has)| *needs && !has);
-    lacks
+    let unmet = families.into_iter().filter(|(.., needs, has)| *needs && !has);
+    unmet
         .map(|(family, word, ..)| {
             Finding::error(
                 Component::State,

@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use basalt_tests::api::Api;
+use basalt_tests::migration::{owner, relocate, standby_file};
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel::{home, relocate, standby_file};
 use basalt_tests::{census, facility, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::travel::SECOND;
-use crate::travel::counter::last;
-use crate::travel::live::{count, counting};
+use crate::migration::SECOND;
+use crate::migration::counter::last;
+use crate::migration::live::{count, counting};
 
 const ROUNDS: usize = 4;
 
@@ -72,8 +72,8 @@ fn a_copy_follows_and_a_move_begins_with_it() {
     relocate(&api, "c", &keeper.name, None).unwrap();
     assert!(begun.elapsed() < 90 * SECOND, "{:?}", begun.elapsed());
     limit("");
-    assert_eq!(home(&api, "c").unwrap(), keeper.name);
-    wait::until_true("the counter goes on", 30 * SECOND, || Ok(count(&api)? > before)).unwrap();
+    assert_eq!(owner(&api, "c").unwrap(), keeper.name);
+    wait::until_true("the counter continues", 30 * SECOND, || Ok(count(&api)? > before)).unwrap();
 
     // The next copy may have begun under the limit, and then takes more than two minutes.
     wait::until_true("another member keeps a copy", 240 * SECOND, || {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use basalt_tests::migration::{SMALL, launch_vm, wait_for_agent};
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::travel::{SMALL, launch_machine, wait_for_agent};
-use basalt_tests::{facility, machines, require};
+use basalt_tests::{facility, require, vms};
 
 /// The machine type as reported by the firmware, and the slot of an interface.
 const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
@@ -15,7 +15,7 @@ const HARDWARE: &str = "cat /sys/class/dmi/id/product_version; \
 fn hardware(node: &Node) -> String {
     wait_for_agent(node, "v1").unwrap();
     let look = || Ok(node.basalt(&["exec", "v1", "--", "sh", "-c", HARDWARE]).ok());
-    machines::until(node, "v1", "the machine shows its hardware", look).unwrap()
+    vms::until(node, "v1", "the VM shows its hardware", look).unwrap()
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn a_vm_keeps_its_hardware() {
     let bed = Testbed::cluster(&Options { slow_raft: true, ..Options::real(2) }).unwrap();
     let [first, second] = &bed.nodes[..] else { panic!("two nodes") };
     // As if it had first been started with an older QEMU.
-    launch_machine(&bed, "v1", first, &[&SMALL[..], &["-craw.qemu=-machine pc-q35-7.1"]].concat()).unwrap();
+    launch_vm(&bed, "v1", first, &[&SMALL[..], &["-craw.qemu=-machine pc-q35-7.1"]].concat()).unwrap();
     wait_for_agent(first, "v1").unwrap();
     for number in 1..3 {
         let (name, address) = (format!("more{number}"), format!("hwaddr=00:16:3e:00:00:0{number}"));
@@ -53,6 +53,6 @@ fn a_vm_keeps_its_hardware() {
     first.basalt(&move_back).unwrap();
     first.basalt(&["start", "v1"]).unwrap();
     let after = hardware(first);
-    let [now, then] = [&after, &before].map(|told| told.split_once('\n').unwrap());
+    let [now, then] = [&after, &before].map(|reported| reported.split_once('\n').unwrap());
     assert!(now.0 != then.0 && now.1 != then.1, "{after}, and before {before}");
 }

@@ -2,15 +2,15 @@
 
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
+use basalt_tests::migration::{BOOT, SMALL, launch_vm, owner, relocate, wait_for_agent};
 use basalt_tests::testbed::{Node, Options, Testbed};
-use basalt_tests::travel::{BOOT, SMALL, home, launch_machine, relocate, wait_for_agent};
-use basalt_tests::{facility, image, machines, require, wait};
+use basalt_tests::{facility, image, require, vms, wait};
 use serde_json::json;
 
-use crate::travel::counter::{self, last, run};
-use crate::travel::phase::Phase;
-use crate::travel::subject::Subject;
-use crate::travel::{SECOND, carried, kill};
+use crate::migration::counter::{self, last, run};
+use crate::migration::phase::Phase;
+use crate::migration::subject::Subject;
+use crate::migration::{SECOND, attached, kill};
 
 /// What the counter writes to the console before each line that is on the disk.
 pub(super) const SAVED: &str = "saved ";
@@ -20,19 +20,19 @@ const INSTALL: &str = "printf %s \"$0\" > /root/counter; printf %s \"$1\" >> /et
 /// Everything that the counter has written. The guest's agent answers again some time after a move.
 pub(super) fn counted(node: &Node) -> Result<String> {
     let read = || node.basalt(&["exec", "v1", "--", "cat", "/root/count"]).map(Some);
-    machines::until(node, "v1", "the agent of v1 responds", read)
+    vms::until(node, "v1", "the agent of v1 responds", read)
 }
 
-/// Three nodes, with a virtual machine `v1` that counts. If it `carries` storage volumes, these are a disk and a CD.
-pub(super) fn counting(carries: bool) -> Result<Testbed> {
+/// Three nodes, with a virtual machine `v1` that counts. If it `has_volume` storage volumes, these are a disk and a CD.
+pub(super) fn counting(has_volume: bool) -> Result<Testbed> {
     let bed = Testbed::cluster(&Options::real(3))?;
     let node = &bed.nodes[0];
-    launch_machine(&bed, "v1", node, &SMALL)?;
+    launch_vm(&bed, "v1", node, &SMALL)?;
     wait_for_agent(node, "v1")?;
     let mut first = String::new();
-    if carries {
+    if has_volume {
         give_volumes(&bed, node)?;
-        first = carried::write(Kind::VirtualMachine);
+        first = attached::write(Kind::VirtualMachine);
     }
     let program = counter::program((&first, &format!("echo {SAVED}$n $run > /dev/ttyS0")), "0.3");
     node.basalt(&["exec", "v1", "--", "sh", "-c", INSTALL, &program, counter::INIT])?;
@@ -41,7 +41,7 @@ pub(super) fn counting(carries: bool) -> Result<Testbed> {
 }
 
 fn give_volumes(bed: &Testbed, node: &Node) -> Result<()> {
-    carried::attach(node, "v1", Kind::VirtualMachine)?;
+    attached::attach(node, "v1", Kind::VirtualMachine)?;
     let file = bed.dir().join("setup.iso");
     std::fs::write(&file, [&b"hello"[..], &[0; (64 << 10) - 5]].concat())?;
     node.basalt(&["storage", "volume", "import", "default", file.to_str().context("a plain path")?, "setup"])?;
@@ -61,7 +61,7 @@ fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
     for (action, is_there) in [("evacuate", false), ("restore", true)] {
         api.run("POST", &path, &json!({"action": action}))?;
         for name in ["c", "v1"] {
-            let found = (home(&api, name)? == member.name, api.status(name)?);
+            let found = (owner(&api, name)? == member.name, api.status(name)?);
             ensure!(found == (is_there, "Running".to_owned()), "{name} after {action}: {found:?}");
         }
     }
@@ -70,7 +70,7 @@ fn evacuate_and_restore(bed: &Testbed, member: &Node) -> Result<()> {
 
 #[test]
 fn a_vm_keeps_its_memory() {
-    require!(facility::moving_machines());
+    require!(facility::live_migration());
     let bed = counting(true).unwrap();
     let (first, second) = (&bed.nodes[0], &bed.nodes[1]);
     let (api, before) = (first.api(), counted(first).unwrap());
@@ -79,12 +79,12 @@ fn a_vm_keeps_its_memory() {
     println!("the VM was paused for {down} ms");
     // The target copies the disk once. All further rounds happen while the VM runs, not during the pause.
     assert!(moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
-    assert_eq!((home(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
+    assert_eq!((owner(&api, "v1").unwrap(), api.status("v1").unwrap()), (second.name.clone(), "Running".into()));
     let after = counted(second).unwrap();
-    assert_eq!(run(&after), run(&before), "the counter has started anew");
-    wait::until_true("the counter goes on", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
+    assert_eq!(run(&after), run(&before), "the counter has restarted");
+    wait::until_true("the counter continues", 30 * SECOND, || Ok(last(&counted(second)?)? > last(&after)?)).unwrap();
     evacuate_and_restore(&bed, second).unwrap();
-    assert_eq!(run(&counted(second).unwrap()), run(&before), "the counter has started anew");
+    assert_eq!(run(&counted(second).unwrap()), run(&before), "the counter has restarted");
     assert_eq!(second.basalt(&["exec", "v1", "--", "head", "-c", "5", "/dev/sr0"]).unwrap().trim(), "hello");
     Subject::find(&bed, Kind::VirtualMachine).unwrap().is_whole(second, &counted(second).unwrap()).unwrap();
     // Here, as another VM would take long to boot.

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, ensure};
 use basalt_tests::api::Api;
+use basalt_tests::migration::{beside, cluster, successor, wait_for_copy, wait_for_guard, wait_for_leases};
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel::{beside, cluster, successor, wait_for_copy, wait_for_guard, wait_for_leases};
 use basalt_tests::{census, facility, require, wait};
 use serde_json::{Value, json};
 
-use crate::travel::SECOND;
-use crate::travel::container::{Container, delete_disk};
-use crate::travel::counter::last;
-use crate::travel::live::make;
+use crate::migration::SECOND;
+use crate::migration::container::{Container, delete_disk};
+use crate::migration::counter::last;
+use crate::migration::live::make;
 
 impl Container {
     fn count(&self, node: &Node) -> Result<u64> {
@@ -27,10 +27,10 @@ impl Container {
         let name = self.name;
         let heir = successor(bed, api, name, old)?;
         let before = self.count(heir)?;
-        wait::until_true(&format!("{name} goes on"), 30 * SECOND, || Ok(self.count(heir)? > before))?;
+        wait::until_true(&format!("{name} continues"), 30 * SECOND, || Ok(self.count(heir)? > before))?;
         let changed = |node, file| -> Result<SystemTime> { Ok(std::fs::metadata(self.file(node, file))?.modified()?) };
         let down = changed(heir, "begun")?.duration_since(changed(old, "count")?);
-        let down = down.map_err(|both| anyhow!("{name} has run at both homes for {:?}", both.duration()))?;
+        let down = down.map_err(|both| anyhow!("{name} has run at both owners for {:?}", both.duration()))?;
         println!("{name} was down for {down:?}, from its end on {} to its start on {}", old.name, heir.name);
         Ok((heir, down))
     }
@@ -50,31 +50,31 @@ impl Container {
 fn failover() {
     require!(facility::containers());
     let bed = cluster().unwrap();
-    let home = bed.follower().unwrap();
-    let api = beside(&bed, home);
+    let owner = bed.follower().unwrap();
+    let api = beside(&bed, owner);
     api.run("PATCH", "/1.0", &json!({"config": {"cluster.offline_threshold": "5"}})).unwrap();
     let configured = Instant::now();
     let [c, d] = [("c", "true"), ("d", "false")].map(|(name, failover)| {
         let config =
             json!({"replication.targets": "1", "replication.interval": "1s", "replication.failover": failover});
-        make(&api, name, home, &config).unwrap();
-        Container::start(&api, home, name).unwrap()
+        make(&api, name, owner, &config).unwrap();
+        Container::start(&api, owner, name).unwrap()
     });
-    wait_for_guard(home).unwrap();
+    wait_for_guard(owner).unwrap();
     wait_for_copy(&api, c.name).unwrap();
     wait_for_copy(&api, d.name).unwrap();
     wait_for_leases(configured).unwrap();
 
-    home.lose_power().unwrap();
-    let (heir, down) = c.taken_over(&bed, &api, home).unwrap();
+    owner.lose_power().unwrap();
+    let (heir, down) = c.taken_over(&bed, &api, owner).unwrap();
     assert!(down < 30 * SECOND, "{down:?}");
     counted(&bed).unwrap();
-    fenced(&bed, &api, home, &d);
-    let written = [&c, &d].map(|container| container.count(home).unwrap());
-    home.start().unwrap();
-    home.wait_ready().unwrap();
+    fenced(&bed, &api, owner, &d);
+    let written = [&c, &d].map(|container| container.count(owner).unwrap());
+    owner.start().unwrap();
+    owner.wait_ready().unwrap();
     for (container, written) in [&c, &d].into_iter().zip(written) {
-        let volume = container.set_aside(&api, home, written).unwrap();
+        let volume = container.set_aside(&api, owner, written).unwrap();
         assert_eq!(volume, format!("{}-lost-1", container.name));
         delete_disk(&api, &volume).unwrap();
     }
@@ -96,29 +96,29 @@ fn counted(bed: &Testbed) -> Result<()> {
 }
 
 /// Nobody takes over a container without `replication.failover` until an operator says that its member is off.
-fn fenced(bed: &Testbed, api: &Api, home: &Node, container: &Container) {
+fn fenced(bed: &Testbed, api: &Api, owner: &Node, container: &Container) {
     wait::until_true("the member is offline", 30 * SECOND, || {
         let members = api.members()?;
-        Ok(members.iter().any(|member| member["server_name"] == home.name.as_str() && member["status"] != "Online"))
+        Ok(members.iter().any(|member| member["server_name"] == owner.name.as_str() && member["status"] != "Online"))
     })
     .unwrap();
     let shown = api.get(&format!("/1.0/instances/{}", container.name)).unwrap();
-    assert_eq!(shown["location"], home.name.as_str());
-    bed.leader().unwrap().basalt(&["cluster", "fence", &home.name, "--confirm"]).unwrap();
-    container.taken_over(bed, api, home).unwrap();
+    assert_eq!(shown["location"], owner.name.as_str());
+    bed.leader().unwrap().basalt(&["cluster", "fence", &owner.name, "--confirm"]).unwrap();
+    container.taken_over(bed, api, owner).unwrap();
 }
 
 /// An owner's agent hangs: its guard terminates the container, which is paused, and no other.
-fn hangs(bed: &Testbed, home: &Node, container: &Container, unguarded: &Container) {
+fn hangs(bed: &Testbed, owner: &Node, container: &Container, unguarded: &Container) {
     let other = bed.nodes.iter().find_map(|node| unguarded.guest(node)).unwrap();
-    let api = beside(bed, home);
+    let api = beside(bed, owner);
     api.act(container.name, "freeze", false).unwrap();
-    home.freeze().unwrap();
-    let (heir, _) = container.taken_over(bed, &api, home).unwrap();
-    assert!(container.guest(home).is_none());
-    let written = container.count(home).unwrap();
-    home.thaw().unwrap();
-    let volume = container.set_aside(&api, home, written).unwrap();
+    owner.freeze().unwrap();
+    let (heir, _) = container.taken_over(bed, &api, owner).unwrap();
+    assert!(container.guest(owner).is_none());
+    let written = container.count(owner).unwrap();
+    owner.thaw().unwrap();
+    let volume = container.set_aside(&api, owner, written).unwrap();
     delete_disk(&api, &volume).unwrap();
     assert!(container.guest(heir).is_some());
     assert!(other.is_running(), "{} has ended, too", unguarded.name);

@@ -13,8 +13,8 @@ use nix::unistd::Pid;
 use super::bare::Original;
 use super::turns;
 use crate::{Report, Sample, Target, repeats};
+use basalt_tests::migration::{self, BOOT};
 use basalt_tests::testbed::Testbed;
-use basalt_tests::travel::{self, BOOT};
 use basalt_tests::{host, wait};
 
 const NAME: &str = "writer";
@@ -29,7 +29,7 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
     let device = format!("data,type=disk,source={}", disk.display());
     // Without an interface, which only one of the two could have.
     let options = ["--no-profiles", "-s", "default", "-d", &device];
-    travel::launch_machine(bed, NAME, node, &[&options[..], &travel::SMALL].concat())?;
+    migration::launch_vm(bed, NAME, node, &[&options[..], &migration::SMALL].concat())?;
     let first = Original::of(node)?;
     api.act(NAME, "stop", true)?;
     host::run(&["cp", "-a", &first.volume.to_string_lossy(), &volume.to_string_lossy()])?;

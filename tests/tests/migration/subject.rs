@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
+use basalt_tests::migration::owner;
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel::home;
-use basalt_tests::{census, machines, wait};
+use basalt_tests::{census, vms, wait};
 
-use crate::travel::{carried, live, machine};
+use crate::migration::{attached, live, vm};
 
 /// How much of a file is read to find its last line.
 const TAIL: u64 = 4096;
@@ -28,8 +28,8 @@ pub(super) struct Subject<'a> {
     pub(super) id: String,
     /// What each of a container's other files contains.
     noise: Option<Vec<u8>>,
-    /// Whether it has a storage volume: see [`carried`].
-    carries: bool,
+    /// Whether it has a storage volume: see [`attached`].
+    has_volume: bool,
 }
 
 impl<'a> Subject<'a> {
@@ -37,8 +37,8 @@ impl<'a> Subject<'a> {
     pub(super) fn find(bed: &'a Testbed, kind: Kind) -> Result<Self> {
         let id = bed.nodes.iter().find_map(|node| census::guests(node).into_keys().next());
         let noise = (kind == Kind::Container).then(live::noise);
-        let carries = bed.leader()?.api().instances()?.iter().any(|found| found["devices"]["data"].is_object());
-        Ok(Subject { bed, kind, id: id.context("no guest runs")?, noise, carries })
+        let has_volume = bed.leader()?.api().instances()?.iter().any(|found| found["devices"]["data"].is_object());
+        Ok(Subject { bed, kind, id: id.context("no guest runs")?, noise, has_volume })
     }
 
     pub(super) fn name(&self) -> &'static str {
@@ -67,7 +67,7 @@ impl<'a> Subject<'a> {
         let (file, mark) = match self.kind {
             Kind::Container => (self.volume(node).join("rootfs/root/count"), ""),
             // Nobody can read its disk while it runs, but it says what it has saved.
-            Kind::VirtualMachine => (self.runtime(node).join("console.log"), machine::SAVED),
+            Kind::VirtualMachine => (self.runtime(node).join("console.log"), vm::SAVED),
         };
         let tail = tail(&file).ok()?;
         let whole = &tail[..=tail.rfind('\n')?];
@@ -94,19 +94,19 @@ impl<'a> Subject<'a> {
     pub(super) fn written(&self, through: &Node) -> Result<String> {
         match self.kind {
             Kind::Container => live::counted(&through.api()),
-            Kind::VirtualMachine => machine::counted(through),
+            Kind::VirtualMachine => vm::counted(through),
         }
     }
 
-    /// Waits until it counts on at its `home`. If it has ended, its user starts it again.
-    pub(super) fn runs_on(&self, home: &Node, through: &Node, has_ended: bool) -> Result<()> {
+    /// Waits until it counts on at its `owner`. If it has ended, its user starts it again.
+    pub(super) fn runs_on(&self, owner: &Node, through: &Node, has_ended: bool) -> Result<()> {
         let (api, mut before) = (through.api(), None);
-        machines::until(home, self.name(), "it runs on", || {
+        vms::until(owner, self.name(), "it runs on", || {
             if has_ended && api.status(self.name())? != "Running" {
                 api.act(self.name(), "start", false)?;
             }
             // Not by asking the guest: each call takes a second of an emulated processor.
-            let now = self.saved(home).context("it has saved nothing there")?;
+            let now = self.saved(owner).context("it has saved nothing there")?;
             Ok((now != *before.get_or_insert_with(|| now.clone())).then_some(()))
         })
     }
@@ -118,25 +118,25 @@ impl<'a> Subject<'a> {
         wait::until_true("nothing else is left of the move", CLEANED.saturating_sub(begun.elapsed()), || {
             let api = self.bed.leader()?.api();
             let moves = api.get("/1.0/migrations")?;
-            ensure!(moves.as_array().is_some_and(Vec::is_empty), "it goes on: {moves}");
-            let home = home(&api, self.name())?;
+            ensure!(moves.as_array().is_some_and(Vec::is_empty), "it continues: {moves}");
+            let owner = owner(&api, self.name())?;
             for node in &self.bed.nodes {
                 ensure!(census::is_clean(node), "{} has parts of its volume", node.name);
                 let programs = census::programs(node, &self.id);
-                ensure!(node.name == home || programs.is_empty(), "{} runs {programs:?}", node.name);
+                ensure!(node.name == owner || programs.is_empty(), "{} runs {programs:?}", node.name);
             }
             Ok(true)
         })
     }
 
     /// Checks the files that it does not change, and that its storage volume has what it has `written`.
-    pub(super) fn is_whole(&self, home: &Node, written: &str) -> Result<()> {
-        if self.carries {
-            carried::check(home, (&self.id, self.kind), written)?;
+    pub(super) fn is_whole(&self, owner: &Node, written: &str) -> Result<()> {
+        if self.has_volume {
+            attached::check(owner, (&self.id, self.kind), written)?;
         }
         let Some(noise) = &self.noise else { return Ok(()) };
         for number in live::NOISE {
-            let file = self.volume(home).join(format!("rootfs/root/noise{number}"));
+            let file = self.volume(owner).join(format!("rootfs/root/noise{number}"));
             let content = std::fs::read(&file).with_context(|| file.display().to_string())?;
             ensure!(content == *noise, "{} has changed", file.display());
         }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // runs commands as a user would; fails by panicking
 
-mod carried;
+mod attached;
 mod container;
 mod counter;
 mod failover;
@@ -10,20 +10,20 @@ mod fencing;
 mod hardware;
 mod kill;
 mod live;
-mod machine;
 mod matrix;
 mod outcome;
 mod phase;
 mod standby;
 mod subject;
+mod vm;
 
 use std::time::{Duration, Instant};
 
 use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
 use basalt_tests::compat::{Cli, Client, Rows};
+use basalt_tests::migration::{owner, relocate};
 use basalt_tests::testbed::{Options, Testbed};
-use basalt_tests::travel::{home, relocate};
 use basalt_tests::{census, facility, image, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -161,7 +161,7 @@ fn all(client: Client) {
 
 /// Gives `s1` a storage volume that should move along with it, and a snapshot `uno` that also has the device.
 fn give_volume(bed: &Testbed, cli: &Cli) {
-    carried::attach(&bed.nodes[0], "s1", Kind::Container).unwrap();
+    attached::attach(&bed.nodes[0], "s1", Kind::Container).unwrap();
     cli.run(&["start", "s1"]);
     exec(cli, "s1", "echo stopped > /data/diary; echo then > /root/diary");
     snapshot(cli, "delete", "s1", &["uno"]);
@@ -365,7 +365,7 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
         api.run("PUT", "/1.0/instances/a", &json!({"restore": format!("s{round}")})).unwrap();
         assert_eq!(read(&api, "a").unwrap(), format!("round {round}"));
     }
-    carry_and_kill(&bed, &mut random);
+    move_volume_and_kill(&bed, &mut random);
     api.delete("a").unwrap();
     bed.nodes[0].basalt(&["storage", "volume", "delete", "default", "data"]).unwrap();
     census::agree(&bed, 60 * SECOND).unwrap();
@@ -375,20 +375,20 @@ fn killed_at_any_moment(storage: &str, rounds: u32) {
 }
 
 /// Moves `a` with a storage volume: stopped, with an agent that is killed, and then while it runs.
-fn carry_and_kill(bed: &Testbed, random: &mut StdRng) {
+fn move_volume_and_kill(bed: &Testbed, random: &mut StdRng) {
     let (first, api) = (&bed.nodes[0], bed.nodes[0].api());
-    let from = bed.node(&home(&api, "a").unwrap()).unwrap();
+    let from = bed.node(&owner(&api, "a").unwrap()).unwrap();
     let to = bed.nodes.iter().find(|node| node.name != from.name).unwrap();
     let note =
         |text: &str| first.basalt(&["exec", "a", "--", "sh", "-c", &format!("echo {text} >> /data/diary")]).unwrap();
-    carried::attach(from, "a", Kind::Container).unwrap();
+    attached::attach(from, "a", Kind::Container).unwrap();
     api.act("a", "start", false).unwrap();
     note("stopped");
     api.act("a", "stop", true).unwrap();
     let step = Step {
         name: "move",
         request: &|api| api.run("POST", &format!("/1.0/instances/a?target={}", to.name), &json!({"migration": true})),
-        done: &|api| Ok(home(api, "a")? == to.name),
+        done: &|api| Ok(owner(api, "a")? == to.name),
     };
     let victim = if random.random() { from } else { to };
     run_and_kill(bed, victim, &step, Duration::from_micros(random.random_range(0..500_000)));

@@ -4,7 +4,7 @@
 //!   8 phases  x  the agents of both members, the leader, the guest's engine, the network between them  x  seeds
 //! ```
 //! Afterwards one copy runs, with everything that the guest had saved; no member keeps any leftovers; and the operation
-//! has reported where the instance is: see [`crate::travel::outcome`]. `make test` has one run for each container phase
+//! has reported where the instance is: see [`crate::migration::outcome`]. `make test` has one run for each container phase
 //! and a few for VMs, `make deep` the whole [matrix](super::matrix).
 
 use std::fmt;
@@ -14,16 +14,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use basalt_model::instance::Kind;
 use basalt_tests::census::{self, Guest};
+use basalt_tests::migration::{ask, owner};
 use basalt_tests::testbed::{Cut, Node, Testbed};
-use basalt_tests::travel::{ask, home};
 use basalt_tests::{facility, host, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::travel::outcome::Outcome;
-use crate::travel::phase::{Phase, Watch};
-use crate::travel::subject::Subject;
-use crate::travel::{SECOND, live};
+use crate::migration::outcome::Outcome;
+use crate::migration::phase::{Phase, Watch};
+use crate::migration::subject::Subject;
+use crate::migration::{SECOND, live};
 
 /// How long a fault lasts with every fifth seed: in the matrix, the member counts as offline by then.
 const LOST: Duration = Duration::from_secs(8);
@@ -36,9 +36,9 @@ const TRIES: u32 = 6;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Victim {
     /// The agent of the member that the instance leaves.
-    OldHome,
+    Source,
     /// The agent of the member to which it moves.
-    NewHome,
+    Target,
     /// The agent that leads the cluster, whichever of the three members that is.
     Leader,
     /// The network between source and target.
@@ -47,7 +47,7 @@ pub(super) enum Victim {
     Engine,
 }
 
-const VICTIMS: [Victim; 5] = [Victim::OldHome, Victim::NewHome, Victim::Leader, Victim::Link, Victim::Engine];
+const VICTIMS: [Victim; 5] = [Victim::Source, Victim::Target, Victim::Leader, Victim::Link, Victim::Engine];
 
 /// One fault in one move. The seed decides where the instance moves, when exactly the fault comes, and how long it lasts.
 #[derive(Debug, Clone, Copy)]
@@ -95,15 +95,15 @@ impl Run {
         wait::until_true("the leader has all members online", 60 * SECOND, || {
             Ok(bed.leader()?.api().members()?.iter().all(|member| member["status"] == "Online"))
         })?;
-        let from = bed.node(&home(&bed.leader()?.api(), subject.name())?)?;
+        let from = bed.node(&owner(&bed.leader()?.api(), subject.name())?)?;
         let guest = census::guests(from).remove(&subject.id).context("it does not run")?;
         let others: Vec<&Node> = bed.nodes.iter().filter(|node| node.name != from.name).collect();
         let cell = ((self.phase as u64) << 4) + self.victim as u64;
         let mut random = StdRng::seed_from_u64((self.seed << 8) + cell);
         let (to, third) = if random.random() { (others[0], others[1]) } else { (others[1], others[0]) };
         let fault = match self.victim {
-            Victim::OldHome => Fault::Agent(from),
-            Victim::NewHome => Fault::Agent(to),
+            Victim::Source => Fault::Agent(from),
+            Victim::Target => Fault::Agent(to),
             Victim::Leader => Fault::Agent(bed.leader()?),
             Victim::Link => Fault::Link,
             Victim::Engine => Fault::Engine,
@@ -121,15 +121,15 @@ impl Run {
         })?;
         let body = answer.json();
         let operation = body["operation"].as_str().context("an operation")?;
-        let watch = Watch { subject, api: &api, operation, homes: [from, to], guest };
+        let watch = Watch { subject, api: &api, operation, owners: [from, to], guest };
         let over = AtomicBool::new(false);
         let (settled, saved) = std::thread::scope(|scope| {
-            let saved = scope.spawn(|| subject.acknowledged(watch.homes, &over));
+            let saved = scope.spawn(|| subject.acknowledged(watch.owners, &over));
             let ended = scope.spawn(|| api.finish(&answer));
             let struck = self.inject(&watch, fault, (&mut random, attempt));
             let ended = ended.join().unwrap();
             let settled = struck.and_then(|(is_hit, killed)| {
-                let outcome = Outcome::read(subject, watch.homes, asked, &ended, killed)?;
+                let outcome = Outcome::read(subject, watch.owners, asked, &ended, killed)?;
                 outcome.settles()?;
                 Ok((is_hit, outcome))
             });
@@ -150,8 +150,8 @@ impl Run {
         fault: Fault<'a>,
         (random, attempt): (&mut StdRng, u32),
     ) -> Result<(bool, Option<&'a Node>)> {
-        let [from, to] = watch.homes;
-        let delay = self.phase.room(self.kind).mul_f64(random.random()) / 4_u32.pow(attempt);
+        let [from, to] = watch.owners;
+        let delay = self.phase.max_delay(self.kind).mul_f64(random.random()) / 4_u32.pow(attempt);
         let short = Duration::from_millis(50_u64 << random.random_range(0..7_u32));
         let lasts = if self.seed.is_multiple_of(5) { LOST } else { short };
         let is_hit = watch.until(self.phase, delay)?;
@@ -181,7 +181,7 @@ impl Run {
     /// The engine to kill, and where it runs. A VM has two during live migration. A container that is down has none:
     /// its next one is killed as soon as it appears.
     fn engine<'a>(self, watch: &Watch<'a>) -> Result<(&'a Node, Guest)> {
-        let [from, to] = watch.homes;
+        let [from, to] = watch.owners;
         let is_other = self.seed.is_multiple_of(2) && (Phase::Memory..=Phase::Sent).contains(&self.phase);
         if self.phase < Phase::Committed && watch.guest.is_running() && !is_other {
             return Ok((from, watch.guest));

@@ -5,16 +5,16 @@ use std::ops::Range;
 use anyhow::Result;
 use basalt_model::instance::Kind;
 use basalt_tests::api::Api;
+use basalt_tests::migration::{cluster, owner, relocate};
 use basalt_tests::testbed::{Node, Testbed};
-use basalt_tests::travel::{cluster, home, relocate};
 use basalt_tests::{census, facility, require, wait};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::travel::counter::{self, last};
-use crate::travel::subject::Subject;
-use crate::travel::{SECOND, carried};
+use crate::migration::counter::{self, last};
+use crate::migration::subject::Subject;
+use crate::migration::{SECOND, attached};
 
 /// Everything that the counter has written.
 pub(super) fn counted(api: &Api) -> Result<String> {
@@ -27,9 +27,9 @@ pub(super) fn count(api: &Api) -> Result<u64> {
 }
 
 /// Makes a container that counts while it runs.
-pub(super) fn make(api: &Api, name: &str, home: &Node, config: &Value) -> Result<()> {
-    api.create(name, "busybox", Some(&home.name), config)?;
-    let first = format!("if [ -d /data ]; then {}; fi", carried::write(Kind::Container));
+pub(super) fn make(api: &Api, name: &str, owner: &Node, config: &Value) -> Result<()> {
+    api.create(name, "busybox", Some(&owner.name), config)?;
+    let first = format!("if [ -d /data ]; then {}; fi", attached::write(Kind::Container));
     api.write_file(name, "/root/counter", counter::program((&first, ""), "0.01").as_bytes())?;
     api.write_file(name, "/etc/inittab", format!("::sysinit:/etc/init.d/rcS\n{}", counter::INIT).as_bytes())
 }
@@ -44,8 +44,8 @@ pub(super) fn noise() -> Vec<u8> {
     noise
 }
 
-/// Three nodes, with a container `c` that counts and has 64 MiB of other files, and a storage volume if it `carries` one.
-pub(super) fn counting(carries: bool) -> Result<Testbed> {
+/// Three nodes, with a container `c` that counts and has 64 MiB of other files, and a storage volume if it `has_volume` one.
+pub(super) fn counting(has_volume: bool) -> Result<Testbed> {
     let bed = cluster()?;
     let api = bed.nodes[0].api();
     make(&api, "c", &bed.nodes[0], &Value::Null)?;
@@ -56,8 +56,8 @@ pub(super) fn counting(carries: bool) -> Result<Testbed> {
     for number in NOISE {
         api.write_file("c", &format!("/root/noise{number}"), &noise)?;
     }
-    if carries {
-        carried::attach(&bed.nodes[0], "c", Kind::Container)?;
+    if has_volume {
+        attached::attach(&bed.nodes[0], "c", Kind::Container)?;
     }
     api.act("c", "start", false)?;
     wait::until_true("the counter runs", 30 * SECOND, || Ok(count(&api).is_ok_and(|n| n > 0)))?;
@@ -73,13 +73,13 @@ fn a_container_runs_while_it_is_moved() {
     let error = relocate(&api, "c", &bed.nodes[2].name, Some(1)).unwrap_err();
     let error = format!("{error:#}");
     assert!(error.contains("the last changes would take") && error.contains("allow more"), "{error}");
-    assert_eq!((home(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[0].name.clone(), "Running".into()));
+    assert_eq!((owner(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[0].name.clone(), "Running".into()));
     let before = count(&api).unwrap();
     let moved = relocate(&api, "c", &bed.nodes[1].name, Some(5000)).unwrap();
     let down = moved["metadata"]["downtime_ms"].as_u64().unwrap_or_else(|| panic!("{moved}"));
     assert!(down > 0 && moved["metadata"]["rounds"].as_u64().is_some_and(|rounds| rounds > 1), "{moved}");
-    assert_eq!((home(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[1].name.clone(), "Running".into()));
-    wait::until_true("the counter goes on", 30 * SECOND, || Ok(count(&api)? > before + 10)).unwrap();
+    assert_eq!((owner(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[1].name.clone(), "Running".into()));
+    wait::until_true("the counter continues", 30 * SECOND, || Ok(count(&api)? > before + 10)).unwrap();
     let metrics = bed.nodes[1].api().call("GET", "/1.0/metrics", &Value::Null).unwrap();
     let metrics = String::from_utf8(metrics.bytes).unwrap();
     assert!(metrics.contains("basalt_migration_downtime_seconds_count 1"), "{metrics}");
@@ -96,10 +96,10 @@ fn a_container_runs_while_it_is_moved() {
         api.run("POST", &path, &json!({"action": action})).unwrap();
     };
     evacuate("evacuate");
-    assert_ne!(home(&api, "c").unwrap(), bed.nodes[1].name);
+    assert_ne!(owner(&api, "c").unwrap(), bed.nodes[1].name);
     assert_eq!(api.status("c").unwrap(), "Running");
     evacuate("restore");
-    assert_eq!((home(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[1].name.clone(), "Running".into()));
+    assert_eq!((owner(&api, "c").unwrap(), api.status("c").unwrap()), (bed.nodes[1].name.clone(), "Running".into()));
     count(&api).unwrap();
     census::agree(&bed, 60 * SECOND).unwrap();
     let subject = Subject::find(&bed, Kind::Container).unwrap();

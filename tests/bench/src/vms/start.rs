@@ -47,7 +47,7 @@ pub(super) fn measure(report: &mut Report, bed: &Testbed) -> Result<()> {
 }
 
 fn bare(node: &Node, line: &Line, directory: &Path) -> Result<Duration> {
-    let _machine = line.start(node)?;
+    let _vm = line.start(node)?;
     let (ran, log) = ran(directory)?;
     Ok(between(log.lines().next().and_then(moment).context("the time at which bare QEMU was started")?, ran))
 }

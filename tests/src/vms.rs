@@ -68,7 +68,7 @@ fn describe(node: &Node) -> String {
 }
 
 fn description(directory: &Path, programs: &[String]) -> String {
-    let mut text = format!("---- machine in {} ----\n", directory.display());
+    let mut text = format!("---- VM in {} ----\n", directory.display());
     for log in ["console.log", "vsock.log", "qemu.log"] {
         text.push_str(&format!("{log}:\n{}\n", tail(&directory.join(log))));
     }

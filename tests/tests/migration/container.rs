@@ -9,7 +9,7 @@ use basalt_tests::testbed::Node;
 use basalt_tests::wait;
 use serde_json::Value;
 
-use crate::travel::SECOND;
+use crate::migration::SECOND;
 
 const VOLUMES: &str = "/1.0/storage-pools/default/volumes/custom";
 
@@ -22,10 +22,10 @@ pub(super) struct Container {
 
 impl Container {
     /// Starts a container on its owner.
-    pub(super) fn start(api: &Api, home: &Node, name: &'static str) -> Result<Self> {
+    pub(super) fn start(api: &Api, owner: &Node, name: &'static str) -> Result<Self> {
         api.act(name, "start", false)?;
         let pid = api.get(&format!("/1.0/instances/{name}/state"))?["pid"].as_i64();
-        let found = census::guests(home).into_iter().find(|(_, guest)| Some(i64::from(guest.pid)) == pid);
+        let found = census::guests(owner).into_iter().find(|(_, guest)| Some(i64::from(guest.pid)) == pid);
         Ok(Container { name, id: found.context("no guest has its pid")?.0 })
     }
 

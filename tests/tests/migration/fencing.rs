@@ -16,8 +16,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use basalt_tests::migration::{beside, cluster, owner, standby_file, successor, wait_for_guard, wait_for_leases};
 use basalt_tests::testbed::{Cut, Node, Testbed};
-use basalt_tests::travel::{beside, cluster, home, standby_file, successor, wait_for_guard, wait_for_leases};
 use basalt_tests::{census, facility, require, wait};
 use nix::sys::time::TimeValLike as _;
 use nix::time::{ClockId, clock_gettime};
@@ -25,9 +25,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use crate::travel::SECOND;
-use crate::travel::container::{Container, delete_disk};
-use crate::travel::subject::tail;
+use crate::migration::SECOND;
+use crate::migration::container::{Container, delete_disk};
+use crate::migration::subject::tail;
 
 const NAME: &str = "ticker";
 /// Seconds of silence after which a member counts as offline, and so the length of the leases. It cannot be shorter.
@@ -54,7 +54,7 @@ const RUN: usize = 8;
 #[derive(Debug, Clone, Copy)]
 enum Victim {
     /// The one that runs the container.
-    Home,
+    Owner,
     /// The one that leads the cluster. It may be the same.
     Leader,
 }
@@ -82,15 +82,15 @@ enum End {
 
 /// Each of them comes with every tenth seed.
 const KINDS: [(Victim, Fault, End); 10] = [
-    (Victim::Home, Fault::Cut(Cut::Both), End::TakenOver),
-    (Victim::Home, Fault::Cut(Cut::Deaf), End::TakenOver),
-    (Victim::Home, Fault::Cut(Cut::Mute), End::TakenOver),
-    (Victim::Home, Fault::Killed, End::TakenOver),
-    (Victim::Home, Fault::Stopped, End::TakenOver),
-    (Victim::Home, Fault::Hung, End::TakenOver),
-    (Victim::Home, Fault::Cut(Cut::Both), End::WithLease),
-    (Victim::Home, Fault::Killed, End::WithLease),
-    (Victim::Home, Fault::Stopped, End::WithLease),
+    (Victim::Owner, Fault::Cut(Cut::Both), End::TakenOver),
+    (Victim::Owner, Fault::Cut(Cut::Deaf), End::TakenOver),
+    (Victim::Owner, Fault::Cut(Cut::Mute), End::TakenOver),
+    (Victim::Owner, Fault::Killed, End::TakenOver),
+    (Victim::Owner, Fault::Stopped, End::TakenOver),
+    (Victim::Owner, Fault::Hung, End::TakenOver),
+    (Victim::Owner, Fault::Cut(Cut::Both), End::WithLease),
+    (Victim::Owner, Fault::Killed, End::WithLease),
+    (Victim::Owner, Fault::Stopped, End::WithLease),
     (Victim::Leader, Fault::Stopped, End::WithLease),
 ];
 
@@ -152,9 +152,9 @@ impl Run {
     /// Returns by how many milliseconds the copies overlap, if another member has taken over.
     fn perform(self, bed: &Testbed, container: &Container) -> Result<Option<i64>> {
         let leader = bed.leader()?;
-        let old = bed.node(&home(&leader.api(), NAME)?)?;
+        let old = bed.node(&owner(&leader.api(), NAME)?)?;
         let victim = match self.victim {
-            Victim::Home => old,
+            Victim::Owner => old,
             Victim::Leader => leader,
         };
         let api = beside(bed, victim);
@@ -170,7 +170,7 @@ impl Run {
         // Until the former lease has ended, others may still take over.
         let steady = now()? + if self.lasts.is_some() { (LEASE + 1) * 1000 } else { 0 };
         let heir = wait::until("it runs on", 60 * SECOND, || {
-            let heir = bed.node(&home(&api, NAME)?)?;
+            let heir = bed.node(&owner(&api, NAME)?)?;
             let end = tail(&container.file(heir, "ticks"))?;
             Ok(ticks(&end).next_back().is_some_and(|(last, _)| last > steady).then_some(heir))
         })?;
@@ -270,8 +270,8 @@ fn copies_never_overlap(seeds: RangeInclusive<u64>) {
     for run in &runs {
         let begun = Instant::now();
         let overlap = run.perform(&bed, &container).unwrap_or_else(|error| panic!("{run}: {error:#}"));
-        let told = overlap.map_or("it has stayed".to_owned(), |time| format!("taken over, overlap {time} ms"));
-        println!("{run}: {told}; all is well after {:?}", begun.elapsed());
+        let reported = overlap.map_or("it has stayed".to_owned(), |time| format!("taken over, overlap {time} ms"));
+        println!("{run}: {reported}; all is well after {:?}", begun.elapsed());
         overlaps.extend(overlap);
     }
     println!("{} runs, {} takeovers", runs.len(), overlaps.len());

@@ -2,24 +2,24 @@
 
 use anyhow::{Context, Result, ensure};
 use basalt_model::instance::Kind;
+use basalt_tests::migration::owner;
 use basalt_tests::testbed::Node;
-use basalt_tests::travel::home;
 use serde_json::Value;
 
-use crate::travel::counter::{last, run};
-use crate::travel::subject::Subject;
+use crate::migration::counter::{last, run};
+use crate::migration::subject::Subject;
 
 /// A move that has ended.
 #[derive(Debug)]
 pub(super) struct Outcome<'a> {
     subject: &'a Subject<'a>,
     /// Its source and its intended target.
-    homes: [&'a Node; 2],
+    owners: [&'a Node; 2],
     /// A member that had no fault. It has the operation.
     asked: &'a Node,
     /// Whether the instance is on the target, and everything reported to the user.
     has_moved: bool,
-    told: String,
+    reported: String,
     /// Where its engine was killed, if that was the fault.
     killed: Option<&'a Node>,
 }
@@ -28,40 +28,40 @@ impl<'a> Outcome<'a> {
     /// Reads what the operation reported.
     pub(super) fn read(
         subject: &'a Subject<'a>,
-        homes: [&'a Node; 2],
+        owners: [&'a Node; 2],
         asked: &'a Node,
         ended: &Result<Value>,
         killed: Option<&'a Node>,
     ) -> Result<Self> {
-        let (has_moved, told) = match ended {
+        let (has_moved, reported) = match ended {
             Ok(_) => (true, "success".to_owned()),
             Err(why) => {
                 let why = format!("{why:#}");
                 (has_moved(&why)?, why)
             }
         };
-        Ok(Outcome { subject, homes, asked, has_moved, told, killed })
+        Ok(Outcome { subject, owners, asked, has_moved, reported, killed })
     }
 
-    fn home(&self) -> &'a Node {
-        self.homes[usize::from(self.has_moved)]
+    fn owner(&self) -> &'a Node {
+        self.owners[usize::from(self.has_moved)]
     }
 
     /// Whether the guest itself has ended, and not only what would have become of it at the other member.
     fn was_killed(&self) -> bool {
-        self.killed.is_some_and(|node| node.name == self.homes[0].name || self.has_moved)
+        self.killed.is_some_and(|node| node.name == self.owners[0].name || self.has_moved)
     }
 
     /// Waits until the instance is running on the member reported to the user, and nothing of it remains elsewhere.
     pub(super) fn settles(&self) -> Result<()> {
         let settled = || -> Result<()> {
-            self.subject.runs_on(self.home(), self.asked, self.was_killed())?;
+            self.subject.runs_on(self.owner(), self.asked, self.was_killed())?;
             self.subject.is_alone()?;
-            let home = home(&self.asked.api(), self.subject.name())?;
-            ensure!(home == self.home().name, "its home is {home}, not {}", self.home().name);
+            let owner = owner(&self.asked.api(), self.subject.name())?;
+            ensure!(owner == self.owner().name, "its owner is {owner}, not {}", self.owner().name);
             Ok(())
         };
-        settled().with_context(|| format!("after {:?}", self.told))
+        settled().with_context(|| format!("after {:?}", self.reported))
     }
 
     /// Checks that it has everything that it had saved, of which these are some lines, the first one from before the fault.
@@ -69,12 +69,12 @@ impl<'a> Outcome<'a> {
         let written = self.subject.written(self.asked)?;
         let end = last(&written)?;
         let lost = saved.iter().find(|line| !written.lines().any(|written| written == *line));
-        ensure!(lost.is_none(), "{lost:?} was saved, and is lost after {:?}: the file ends with {end}", self.told);
-        self.subject.is_whole(self.home(), &written)?;
+        ensure!(lost.is_none(), "{lost:?} was saved, and is lost after {:?}: the file ends with {end}", self.reported);
+        self.subject.is_whole(self.owner(), &written)?;
         let first = saved.first().context("it has saved nothing meanwhile")?;
         let keeps_memory = self.subject.kind == Kind::VirtualMachine && !self.was_killed();
         let is_same = first.split(' ').nth(1) == run(&written);
-        ensure!(is_same || !keeps_memory, "the machine has started anew after {:?}", self.told);
+        ensure!(is_same || !keeps_memory, "the VM has restarted after {:?}", self.reported);
         Ok(())
     }
 }

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::api::{Answer, Api};
 use crate::testbed::{Node, Options, Testbed};
-use crate::{census, image, machines, wait};
+use crate::{census, image, vms, wait};
 
-pub use crate::machines::BOOT;
+pub use crate::vms::BOOT;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -35,12 +35,12 @@ pub fn cluster() -> Result<Testbed> {
 ///
 /// # Errors
 /// If a step fails.
-pub fn launch_machine(bed: &Testbed, name: &str, home: &Node, options: &[&str]) -> Result<()> {
+pub fn launch_vm(bed: &Testbed, name: &str, owner: &Node, options: &[&str]) -> Result<()> {
     let file = bed.dir().join("tiny.tar.gz");
     image::machine(&file)?;
-    home.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "tiny"])?;
-    let launch = ["launch", "tiny", name, "--vm", "--target", &home.name];
-    home.basalt(&[&launch[..], options].concat()).map(drop)
+    owner.basalt(&["image", "import", file.to_str().context("a plain path")?, "--alias", "tiny"])?;
+    let launch = ["launch", "tiny", name, "--vm", "--target", &owner.name];
+    owner.basalt(&[&launch[..], options].concat()).map(drop)
 }
 
 /// Waits until the agent in a VM responds, which takes some time after a start or a move.
@@ -51,7 +51,7 @@ pub fn wait_for_agent(node: &Node, name: &str) -> Result<()> {
     // Not with the client: starting that program again and again would slow down the guest.
     let (api, body) = (node.api(), json!({"command": ["true"], "wait-for-websocket": false}));
     let responds = || api.run("POST", &format!("/1.0/instances/{name}/exec"), &body).map(|_| Some(()));
-    machines::until(node, name, &format!("the agent of {name} responds"), responds)
+    vms::until(node, name, &format!("the agent of {name} responds"), responds)
 }
 
 /// Asks for a move while the instance runs, for which the last changes may take `budget` milliseconds.
@@ -75,7 +75,7 @@ pub fn relocate(api: &Api, name: &str, to: &str, budget: Option<u64>) -> Result<
 ///
 /// # Errors
 /// If there is no such instance.
-pub fn home(api: &Api, name: &str) -> Result<String> {
+pub fn owner(api: &Api, name: &str) -> Result<String> {
     Ok(api.get(&format!("/1.0/instances/{name}"))?["location"].as_str().context("a location")?.to_owned())
 }
 
@@ -110,8 +110,10 @@ pub fn wait_for_copy(api: &Api, name: &str) -> Result<()> {
 ///
 /// # Errors
 /// If there is no guard.
-pub fn wait_for_guard(home: &Node) -> Result<()> {
-    wait::until_true(&format!("{} has a guard", home.name), 30 * SECOND, || Ok(home.dir.join("guard.json").exists()))?;
+pub fn wait_for_guard(owner: &Node) -> Result<()> {
+    wait::until_true(&format!("{} has a guard", owner.name), 30 * SECOND, || {
+        Ok(owner.dir.join("guard.json").exists())
+    })?;
     let begun = Instant::now();
     wait::until_true("the cluster knows that", 10 * SECOND, || Ok(begun.elapsed() > 3 * SECOND))
 }
@@ -129,8 +131,8 @@ pub fn wait_for_leases(configured: Instant) -> Result<()> {
 ///
 /// # Panics
 /// If there is no other one.
-pub fn beside(bed: &Testbed, home: &Node) -> Api {
-    let other = bed.nodes.iter().find(|node| node.name != home.name).expect("there are several");
+pub fn beside(bed: &Testbed, owner: &Node) -> Api {
+    let other = bed.nodes.iter().find(|node| node.name != owner.name).expect("there are several");
     other.api().timeout(120 * SECOND)
 }
 
@@ -141,8 +143,8 @@ pub fn beside(bed: &Testbed, home: &Node) -> Api {
 pub fn successor<'a>(bed: &'a Testbed, api: &Api, name: &str, old: &Node) -> Result<&'a Node> {
     wait::until(&format!("another member runs {name}"), 60 * SECOND, || {
         let found = api.get(&format!("/1.0/instances/{name}"))?;
-        let home = found["location"].as_str().context("a location")?;
-        let is_successor = home != old.name && found["status"] == "Running";
-        is_successor.then(|| bed.node(home)).transpose()
+        let owner = found["location"].as_str().context("a location")?;
+        let is_successor = owner != old.name && found["status"] == "Running";
+        is_successor.then(|| bed.node(owner)).transpose()
     })
 }

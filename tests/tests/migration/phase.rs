@@ -9,7 +9,7 @@ use basalt_tests::api::{Api, Connection};
 use basalt_tests::census::{self, Guest};
 use basalt_tests::testbed::Node;
 
-use crate::travel::subject::Subject;
+use crate::migration::subject::Subject;
 
 /// Time between two looks. The shortest phases last for some milliseconds. Each look costs about one, so there are fewer as long
 /// as the phase is far away.
@@ -56,7 +56,7 @@ impl Phase {
     }
 
     /// For how long a fault in this phase may wait: less than the phase usually lasts.
-    pub(super) fn room(self, kind: Kind) -> Duration {
+    pub(super) fn max_delay(self, kind: Kind) -> Duration {
         Duration::from_millis(match (self, kind) {
             (Phase::Accepted, _) => 0,
             (Phase::FirstCopy | Phase::Stopping | Phase::Arrived, _) => 500,
@@ -78,7 +78,7 @@ pub(super) struct Watch<'a> {
     pub(super) api: &'a Api,
     pub(super) operation: &'a str,
     /// Its source and its target.
-    pub(super) homes: [&'a Node; 2],
+    pub(super) owners: [&'a Node; 2],
     /// The instance as it runs at the old one.
     pub(super) guest: Guest,
 }
@@ -110,7 +110,7 @@ impl Watch<'_> {
 
     /// Whether a slow step comes first, judging by the disks and processes of both members.
     fn is_far(&self, wanted: Phase) -> bool {
-        let (subject, [_, to]) = (self.subject, self.homes);
+        let (subject, [_, to]) = (self.subject, self.owners);
         let is_held_up = match subject.kind {
             Kind::Container => wanted > Phase::Stopping && self.guest.is_running(),
             Kind::VirtualMachine => wanted > Phase::Memory && !subject.runtime(to).exists(),
@@ -120,7 +120,7 @@ impl Watch<'_> {
 
     /// Whether the move is before this phase (`Less`), in it, or past it.
     fn compare(&self, connection: &mut Connection, wanted: Phase) -> Result<Ordering> {
-        let (kind, [from, to]) = (self.subject.kind, self.homes);
+        let (kind, [from, to]) = (self.subject.kind, self.owners);
         let shown = connection.request("GET", self.operation, "application/json", &[])?.metadata()?;
         ensure!(shown["err"].as_str().unwrap_or_default().is_empty(), "the move has failed by itself: {shown}");
         let (has_ended, has_left) = (shown["status_code"] == 200, !self.subject.runtime(from).exists());
