@@ -19,6 +19,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
+use basalt_runtime::ignore_missing;
 use rustix::fs::{self, AtFlags, Mode, OFlags, ResolveFlags};
 
 pub use chroot::{Chroot, Directory, Listing};
@@ -96,10 +97,7 @@ impl Tree {
         let mut name = OsString::from(".basalt-");
         name.push(path.file_name().ok_or_else(|| invalid_path("names no file"))?);
         let temp = path.with_file_name(name);
-        match self.remove(&temp) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        ignore_missing(self.remove(&temp))?;
         let mut file = self.create(&temp, mode)?;
         io::Write::write_all(&mut file, bytes)?;
         file.sync_data()?;

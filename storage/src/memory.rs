@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use basalt_model::PoolName;
+use basalt_runtime::ignore_missing;
 
 use crate::confined::Tree;
 use crate::{Error, StorageHost};
@@ -73,12 +74,8 @@ impl Memory {
 
     /// Forgets a pool that is about to be removed.
     pub(crate) fn forget(&self) -> Result<(), Error> {
-        match std::fs::remove_file(self.directory.join(&self.name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::io(&self.pool, "forget its place", error))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_missing(std::fs::remove_file(self.directory.join(&self.name)))
+            .map_err(|error| Error::io(&self.pool, "forget its place", error))
     }
 }
 

@@ -7,10 +7,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use basalt_driver::host::record::ignore_missing;
 use basalt_driver::{Error, State};
 use basalt_model::InstanceId;
 use basalt_model::instance::{Instance, Intent};
+use basalt_runtime::ignore_missing;
 use basalt_step::StepError;
 
 use crate::{Agent, Context};

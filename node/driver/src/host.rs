@@ -21,11 +21,13 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use basalt_model::InstanceId;
+use basalt_model::instance::StopMode;
 use tokio::sync::Notify;
 
-use crate::Error;
+use crate::{Error, GuestStatus};
 use record::{Directory, Stamp};
 
 /// Finds a program in the host's usual directories.
@@ -114,6 +116,22 @@ pub fn stamps(root: &Path, locks: &InstanceLocks) -> Result<Vec<Stamp>, Error> {
     }
     all.sort_by_key(|stamp| stamp.id);
     Ok(all)
+}
+
+/// Returns the status of a guest for a list. One that cannot be inspected must not hide the others.
+pub fn listed(id: InstanceId, status: Result<GuestStatus, Error>) -> Option<GuestStatus> {
+    status
+        .inspect_err(|error| tracing::error!(instance = %id, %error, "cannot inspect the guest; omitted from the list"))
+        .ok()
+}
+
+/// Waits for a clean shutdown, for as long as `mode` allows.
+pub async fn await_shutdown<F>(id: InstanceId, mode: StopMode, shutdown: F) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Error>>,
+{
+    let Some(secs) = mode.timeout_secs else { return shutdown.await };
+    tokio::time::timeout(Duration::from_secs(secs.into()), shutdown).await.unwrap_or(Err(Error::Timeout { id, secs }))
 }
 
 /// Per-instance locks. Listing must neither wait for nor clean up after an instance that an operation is working on.

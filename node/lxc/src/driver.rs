@@ -19,20 +19,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use basalt_driver::host::sockets::Sockets;
-use basalt_driver::host::{InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, stamps};
+use basalt_driver::host::{
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, listed, stamps,
+};
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestSpec, GuestStatus, InstanceDriver, Links, Probe, State, Usage,
 };
 use basalt_model::instance::{Engine, StopMode};
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::CommandRunner;
+use basalt_runtime::{CommandRunner, ignore_missing};
 use tokio::sync::mpsc;
 
 use crate::cgroup::Group;
 use crate::config::Host;
 use crate::process::Process;
 use crate::programs::Programs;
-use crate::record::{Directory, Stamp, ignore_missing};
+use crate::record::{Directory, Stamp};
 use crate::sealed::SealedProgram;
 use crate::watch::Watcher;
 use crate::{LxcOptions, probe, staged};
@@ -202,12 +204,7 @@ impl InstanceDriver for LxcDriver {
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
         for stamp in stamps(&self.lxc_path, &self.locks)? {
-            match self.status(&stamp, !self.locks.is_locked(stamp.id)).await {
-                Ok(found) => all.push(found),
-                Err(error) => {
-                    tracing::error!(instance = %stamp.id, %error, "cannot inspect the guest; omitted from the list")
-                }
-            }
+            all.extend(listed(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
         Ok(all)
     }
@@ -255,12 +252,7 @@ impl InstanceDriver for LxcDriver {
                 }
                 self.ask_to_stop(id, init).await
             };
-            match mode.timeout_secs {
-                None => asked.await?,
-                Some(secs) => tokio::time::timeout(std::time::Duration::from_secs(secs.into()), asked)
-                    .await
-                    .unwrap_or(Err(Error::Timeout { id, secs }))?,
-            }
+            await_shutdown(id, mode, asked).await?;
         }
         self.kill_guest(&stamp).await
     }

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::{Disk, Error, GuestSpec, MountOptions};
 use basalt_model::mount::MountFlag;
+use basalt_runtime::ignore_missing;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -31,7 +32,6 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, ope
 
 use crate::device_file;
 use crate::guest::on_thread;
-use crate::record::ignore_missing;
 
 const ROOT: &str = "/run/basalt/mounts";
 /// The longest name of a file, in bytes.

@@ -20,7 +20,8 @@ use basalt_driver::host::process::Process;
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
 use basalt_driver::host::{
-    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, find_program, stamps, step,
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, find_program, listed, stamps,
+    step,
 };
 use basalt_driver::{
     DiskUsage, Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestSpec, GuestStatus, InstanceDriver, Links,
@@ -141,10 +142,7 @@ impl InstanceDriver for MicroDriver {
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
         for stamp in stamps(&self.host.root, &self.locks)? {
-            let found = self.status(&stamp).await;
-            all.extend(
-                found.inspect_err(|error| tracing::error!(%error, "cannot inspect a guest; omitted from the list")),
-            );
+            all.extend(listed(stamp.id, self.status(&stamp).await));
         }
         Ok(all)
     }
@@ -180,10 +178,7 @@ impl InstanceDriver for MicroDriver {
         if !mode.force
             && let (_, Some(process)) = self.discover(id, true).await?
         {
-            let (asked, secs) = (self.ask_to_stop(id, process), mode.timeout_secs.unwrap_or(u32::MAX));
-            tokio::time::timeout(Duration::from_secs(secs.into()), asked)
-                .await
-                .unwrap_or(Err(Error::Timeout { id, secs }))?;
+            await_shutdown(id, mode, self.ask_to_stop(id, process)).await?;
         }
         self.kill_guest(id).await
     }

@@ -13,8 +13,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use basalt_driver::host::record::ignore_missing;
 use basalt_model::InstanceId;
+use basalt_runtime::ignore_missing;
 use basalt_vmm::protocol::Processor;
 use rustix::fs::{MemfdFlags, SealFlags, SeekFrom, fcntl_add_seals, memfd_create, seek};
 use rustix::io::Errno;

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use basalt_runtime::ignore_missing;
+
 use crate::{Error, IfName};
 
 #[derive(Debug, Clone)]
@@ -102,13 +104,6 @@ pub(crate) fn bridges(root: &Path) -> Result<Vec<IfName>, Error> {
     match list() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other.map_err(|source| Error::File { step: "list", path: root.to_owned(), source }),
-    }
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 

@@ -34,7 +34,8 @@ use basalt_driver::host::record::{Directory, Stamp};
 use basalt_driver::host::sockets::Sockets;
 use basalt_driver::host::watch::Watcher;
 use basalt_driver::host::{
-    InstanceLocks, boot_id, check_cgroup_prefix, create_engine_directory, instances, stamps, step,
+    InstanceLocks, await_shutdown, boot_id, check_cgroup_prefix, create_engine_directory, instances, listed, stamps,
+    step,
 };
 use basalt_driver::{
     Error, Event, GuestAccess, GuestCalls, GuestFiles, GuestScreen, GuestSpec, GuestStatus, InstanceDriver, Links,
@@ -262,12 +263,7 @@ impl InstanceDriver for QemuDriver {
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut all = Vec::new();
         for stamp in stamps(&self.host.root, &self.locks)? {
-            match self.status(&stamp, !self.locks.is_locked(stamp.id)).await {
-                Ok(found) => all.push(found),
-                Err(error) => {
-                    tracing::error!(instance = %stamp.id, %error, "cannot inspect the guest; omitted from the list")
-                }
-            }
+            all.extend(listed(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
         }
         Ok(all)
     }
@@ -305,12 +301,7 @@ impl InstanceDriver for QemuDriver {
         }
         if let Some(process) = self.discover(&stamp, true).await?.process {
             let asked = self.ask_to_stop(id, process);
-            match mode.timeout_secs {
-                None => asked.await?,
-                Some(secs) => tokio::time::timeout(Duration::from_secs(secs.into()), asked)
-                    .await
-                    .unwrap_or(Err(Error::Timeout { id, secs }))?,
-            }
+            await_shutdown(id, mode, asked).await?;
         }
         self.clean_up(id).await
     }

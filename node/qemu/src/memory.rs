@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use basalt_driver::host::record::ignore_missing;
+use basalt_runtime::ignore_missing;
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 

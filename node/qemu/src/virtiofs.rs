@@ -14,8 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_driver::host::record::ignore_missing;
-use basalt_runtime::{CommandRunner, ExecError};
+use basalt_runtime::{CommandRunner, ExecError, ignore_missing};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 /// Where packages install the program, out of the search path.

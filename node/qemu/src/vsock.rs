@@ -17,8 +17,7 @@ use std::os::unix::fs::{DirBuilderExt, chown};
 use std::path::{Path, PathBuf};
 
 use basalt_driver::host::find_program;
-use basalt_driver::host::record::ignore_missing;
-use basalt_runtime::{CommandRunner, ExecError};
+use basalt_runtime::{CommandRunner, ExecError, ignore_missing};
 use basalt_vm::launch::{Launch, wait_for_socket};
 
 pub(crate) use listener::Listener;

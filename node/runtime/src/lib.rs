@@ -21,6 +21,7 @@
 mod backoff;
 pub mod clock;
 mod exec;
+mod fs;
 mod gate;
 pub mod host_info;
 pub mod inherited;
@@ -34,6 +35,7 @@ pub use exec::{
     Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming,
     scripted::{Answer, ScriptedRunner},
 };
+pub use fs::ignore_missing;
 pub use gate::{Gate, Guard};
 pub use shutdown::Shutdown;
 pub use supervisor::{OnExit, Supervisor};

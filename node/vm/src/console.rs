@@ -6,10 +6,11 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Directory, ignore_missing};
+use basalt_driver::host::record::Directory;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestIo, GuestProcess};
 use basalt_model::InstanceId;
+use basalt_runtime::ignore_missing;
 use tokio::net::UnixStream;
 
 /// How much of the log is returned, in bytes.

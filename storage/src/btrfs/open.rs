@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_model::{PoolName, keys};
-use basalt_runtime::{CommandRunner, Invocation};
+use basalt_runtime::{CommandRunner, Invocation, ignore_missing};
 
 use super::send::BtrfsStreams;
 use super::source::{self, Content, Source};
@@ -252,17 +252,13 @@ impl Setup {
 
     /// Removes the directory that the file system was mounted on, and then the file if it is at our default path.
     fn remove_files(&self) -> io::Result<()> {
-        let gone = |removed: io::Result<()>| match removed {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        };
         match &self.source {
             Source::Directory(_) => Ok(()),
-            Source::Device(_) | Source::File { own: false, .. } => gone(std::fs::remove_dir(&self.directory)),
+            Source::Device(_) | Source::File { own: false, .. } => ignore_missing(std::fs::remove_dir(&self.directory)),
             Source::File { path, own: true, .. } => {
-                gone(std::fs::remove_dir(&self.directory))?;
-                gone(std::fs::remove_file(unfinished(path)))?;
-                gone(std::fs::remove_file(path))
+                ignore_missing(std::fs::remove_dir(&self.directory))?;
+                ignore_missing(std::fs::remove_file(unfinished(path)))?;
+                ignore_missing(std::fs::remove_file(path))
             }
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
-use basalt_runtime::{CommandRunner, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, Invocation, ignore_missing, spawn_blocking};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::call;
@@ -174,10 +174,7 @@ fn parts(trees: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> i
 /// Removes the files that belong to one place only. The other end has removed its own from the state that is changed.
 fn remove_stamps(volume: &Path) -> io::Result<()> {
     for stamp in transfer::STAMPS {
-        match std::fs::remove_file(volume.join(stamp)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        ignore_missing(std::fs::remove_file(volume.join(stamp)))?;
     }
     Ok(())
 }

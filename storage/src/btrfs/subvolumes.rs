@@ -13,6 +13,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use basalt_runtime::ignore_missing;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
@@ -199,10 +200,7 @@ impl Trees for Subvolumes {
             call::set_read_only(pool.top(copy)?, true)?;
         }
         for name in exclude {
-            match std::fs::remove_file(to.join(name)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+            ignore_missing(std::fs::remove_file(to.join(name)))?;
         }
         Ok(())
     }

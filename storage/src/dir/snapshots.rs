@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
+use basalt_runtime::ignore_missing;
 
 use super::cancellation::Cancellation;
 use super::stamp::{STAMPS, SnapshotStamp};
@@ -172,13 +173,9 @@ fn gather(arrived: &Path, directory: &Path) -> io::Result<()> {
         found => found?,
     };
     make_directory(directory, 0o700)?;
-    let done = |moved: io::Result<()>| match moved {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    };
     for entry in entries {
         let entry = entry?;
-        done(std::fs::rename(entry.path(), directory.join(entry.file_name())))?;
+        ignore_missing(std::fs::rename(entry.path(), directory.join(entry.file_name())))?;
     }
-    done(std::fs::remove_dir(arrived))
+    ignore_missing(std::fs::remove_dir(arrived))
 }

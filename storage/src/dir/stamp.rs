@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, VolumeId};
+use basalt_runtime::ignore_missing;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::de::DeserializeOwned;
@@ -95,10 +96,7 @@ impl PoolStamp {
     pub(super) fn write(&self, base: &Path) -> io::Result<()> {
         let temp = base.join(NEW_POOL);
         // Left by an agent that was killed.
-        match std::fs::remove_file(&temp) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        ignore_missing(std::fs::remove_file(&temp))?;
         write(&temp, self)?;
         std::fs::rename(temp, Self::path(base))?;
         File::open(base)?.sync_all()

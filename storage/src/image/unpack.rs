@@ -13,7 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use basalt_runtime::{CommandRunner, spawn_blocking};
+use basalt_runtime::{CommandRunner, ignore_missing, spawn_blocking};
 use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
@@ -48,10 +48,8 @@ async fn unpack_parts(runner: &dyn CommandRunner, job: Job<'_>) -> Result<(), Er
             qcow2::unpack(runner, (&source, &job.into.join(disk::DISK)), rules).await?;
             let into = job.into.to_owned();
             // The packed disk of a unified image was unpacked into this directory.
-            let removed = spawn_blocking("remove packed disk", move || match std::fs::remove_file(into.join(DISK)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                Ok(()) | Err(_) => Ok(()),
-            });
+            let removed =
+                spawn_blocking("remove packed disk", move || ignore_missing(std::fs::remove_file(into.join(DISK))));
             removed.await?.map_err(|error| Error::io(job.place, "remove packed disk", error))
         }
     }

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 
 use super::{Move, capability};
@@ -57,8 +58,5 @@ pub(super) fn apply(volume: &Tree, tree: &Tree, change: Move) -> io::Result<()> 
 
 /// Removes the journal; a missing one is a success.
 pub(super) fn remove(volume: &Tree) -> io::Result<()> {
-    match volume.remove(FILE) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    ignore_missing(volume.remove(FILE))
 }

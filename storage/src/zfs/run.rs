@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use basalt_runtime::{CommandRunner, ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{CommandRunner, ExecError, Invocation, ignore_missing, spawn_blocking};
 
 use super::argv::{self, Scope};
 use super::names::{self, Dataset, Names};
@@ -252,12 +252,8 @@ impl Zfs {
     /// Removes an empty directory that was a mount point.
     pub(super) async fn remove_directory(&self, directory: &Path) -> Result<(), Error> {
         let removed = directory.to_owned();
-        match spawn_blocking("remove mount point", move || std::fs::remove_dir(removed)).await? {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Error::io(&self.place, format!("remove {}", names::text(directory)), error))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_missing(spawn_blocking("remove mount point", move || std::fs::remove_dir(removed)).await?)
+            .map_err(|error| Error::io(&self.place, format!("remove {}", names::text(directory)), error))
     }
 
     /// A file system that does not answer must not block the agent.

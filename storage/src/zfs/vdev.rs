@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use basalt_model::{PoolName, keys};
+use basalt_runtime::ignore_missing;
 
 use super::names;
 use crate::dir::make_directory;
@@ -112,7 +113,7 @@ impl PoolStorage {
 
     /// Removes the mark: the pool is complete.
     pub(super) fn made(&self) -> io::Result<()> {
-        gone(std::fs::remove_file(self.mark()))
+        ignore_missing(std::fs::remove_file(self.mark()))
     }
 
     fn mark(&self) -> PathBuf {
@@ -137,27 +138,20 @@ impl PoolStorage {
         make_directory(&self.import, 0o700)?;
         let (Source::File { path, own: false, .. } | Source::Device(path)) = &self.source else { return Ok(()) };
         let link = self.import.join("vdev");
-        gone(std::fs::remove_file(&link))?;
+        ignore_missing(std::fs::remove_file(&link))?;
         std::os::unix::fs::symlink(zpool::labelled(path)?, link)
     }
 
     /// Removes what we created around the vdev, and the file itself if it is at our default path.
     pub(super) fn remove(&self) -> io::Result<()> {
-        gone(std::fs::remove_file(self.mark()))?;
+        ignore_missing(std::fs::remove_file(self.mark()))?;
         match &self.source {
-            Source::File { path, own: true, .. } => gone(std::fs::remove_file(path)),
+            Source::File { path, own: true, .. } => ignore_missing(std::fs::remove_file(path)),
             Source::File { .. } | Source::Device(_) | Source::Existing(_) => {
-                gone(std::fs::remove_file(self.import.join("vdev")))?;
-                gone(std::fs::remove_dir(&self.import))
+                ignore_missing(std::fs::remove_file(self.import.join("vdev")))?;
+                ignore_missing(std::fs::remove_dir(&self.import))
             }
         }
-    }
-}
-
-fn gone(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 

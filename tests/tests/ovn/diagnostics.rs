@@ -28,19 +28,6 @@ fn wait_output(node: &Node, arguments: &[&str], part: &str, code: i32) -> String
     last
 }
 
-/// Name of the chassis of the network's gateway, according to the southbound database.
-fn gateway(world: &World) -> String {
-    let central = world.bed.central().unwrap();
-    let find = ["--bare", "--columns=chassis", "find", "port_binding", "type=chassisredirect"];
-    wait::until("a gateway", TIMEOUT, || {
-        let row = central.sbctl(&find)?;
-        let Some(chassis) = row.lines().find(|line| line.len() == 36) else { return Ok(None) };
-        let name = central.sbctl(&["--bare", "get", "chassis", chassis, "name"])?;
-        Ok(Some(name.trim().trim_matches('"').to_owned()))
-    })
-    .unwrap()
-}
-
 pub(super) fn operators_see_paths_and_problems(world: &World) {
     world.inner();
     world.launch("c1", 1, "inner");
@@ -53,7 +40,7 @@ pub(super) fn operators_see_paths_and_problems(world: &World) {
     world.reaches("c1", outside);
 
     // Any member knows the path, even one without an instance.
-    let active = gateway(world);
+    let active = super::faults::active_gateway(world).unwrap();
     wait::until("the third member reports the path", TIMEOUT, || {
         let state = third.api().get("/1.0/networks/inner/state")?;
         anyhow::ensure!(state["ovn"]["chassis"] == json!(active), "{state}");

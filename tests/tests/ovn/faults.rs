@@ -68,7 +68,7 @@ fn another_gateway_takes_over() {
 }
 
 /// Name of the node that is the gateway now.
-fn active_gateway(world: &World) -> anyhow::Result<String> {
+pub(super) fn active_gateway(world: &World) -> anyhow::Result<String> {
     let central = world.bed.central()?;
     wait::until("a gateway", TIMEOUT, || {
         let row = central.sbctl(&[

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use basalt_model::InstanceId;
+use basalt_runtime::ignore_missing;
 use uuid::Uuid;
 
 use super::slot::{Guest, Op};
 use super::{FakeDriver, FakeHost};
-use crate::host::record::ignore_missing;
 use crate::host::step;
 use crate::{Error, State, Stateful};
 

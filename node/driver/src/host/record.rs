@@ -16,6 +16,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, Generation, InstanceId, Timestamp};
+use basalt_runtime::ignore_missing;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -173,14 +174,6 @@ impl Directory {
         }
         ignore_missing(std::fs::remove_file(self.file("runtime.json")))?;
         ignore_missing(std::fs::remove_dir(&self.0))
-    }
-}
-
-/// Treats a missing file as success.
-pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 

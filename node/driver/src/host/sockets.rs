@@ -14,12 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, spawn};
+use basalt_runtime::{Task, ignore_missing, spawn};
 use tokio::net::UnixListener;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::calls::Call;
-use crate::host::record::ignore_missing;
 
 /// Connections that one guest may have at a time. More wait in the kernel.
 pub const PLACES: usize = 16;

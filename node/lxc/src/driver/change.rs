@@ -18,7 +18,7 @@ use std::io;
 use basalt_driver::error::CHANGE;
 use basalt_driver::host::interface_exists;
 use basalt_driver::{Error, GuestSpec};
-use basalt_runtime::chain;
+use basalt_runtime::{chain, ignore_missing};
 
 use super::follow::{Failure, Failures, Follower, Hotplug, Spoiled};
 use super::plug::Running;
@@ -27,7 +27,7 @@ use crate::cgroup::live_settings;
 use crate::config::{Config, Section};
 use crate::device::{Entry, Parts, changes};
 use crate::process::Process;
-use crate::record::{Directory, ignore_missing};
+use crate::record::Directory;
 use crate::{device_file, staged};
 
 const BEGUN: &str = "config.begun";

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::record::ignore_missing;
+use basalt_runtime::ignore_missing;
 
 /// Directory where LXC keeps a lock file for each container name it was ever given.
 fn locks(lxc_path: &Path) -> PathBuf {

@@ -8,12 +8,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use async_trait::async_trait;
 use basalt_driver::host::instances;
 use basalt_driver::{Call, Error, GuestCalls, GuestSpec};
+use basalt_runtime::ignore_missing;
 use tokio::sync::mpsc;
 
 use super::{LxcDriver, step};
 use crate::config::API;
 use crate::device_file::root_of;
-use crate::record::ignore_missing;
 
 /// The socket's name in the directory.
 const SOCKET: &str = "sock";

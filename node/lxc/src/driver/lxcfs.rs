@@ -6,12 +6,13 @@
 use std::path::Path;
 
 use basalt_driver::{GuestStatus, State};
+use basalt_runtime::ignore_missing;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::LxcDriver;
 use crate::mount::Disk;
 use crate::process::Process;
-use crate::record::{Directory, ignore_missing};
+use crate::record::Directory;
 use crate::{lxcfs, mount};
 
 /// Lists the guest's init, then the files that the guest is missing until lxcfs runs again: a later init has its own.

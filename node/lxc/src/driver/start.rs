@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use basalt_driver::host::interface_exists;
 use basalt_driver::{Attachment, Error, GuestSpec};
 use basalt_model::{Generation, InstanceId, Timestamp};
-use basalt_runtime::{ExecError, Invocation, spawn_blocking};
+use basalt_runtime::{ExecError, Invocation, ignore_missing, spawn_blocking};
 
 use super::cause::{Terms, cause};
 use super::change::{Outcome, forget_change};
@@ -17,7 +17,7 @@ use crate::config::{Config, GuestContext, Section, render};
 use crate::init::Init;
 use crate::made::Made;
 use crate::process::{Process, REBOOT_SCRIPT, init_of};
-use crate::record::{Directory, Stamp, Started, Starting, ignore_missing};
+use crate::record::{Directory, Stamp, Started, Starting};
 use crate::watch::WatchTarget;
 use crate::{device_file, modules, reboot, seccomp, staged};
 

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use basalt_model::device::{Proxy, Socket};
 use basalt_model::keys::proxy::{GID, UID};
+use basalt_runtime::ignore_missing;
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
@@ -18,7 +19,6 @@ use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chmodat, chownat
 
 use crate::guest::{Guest, on_thread};
 use crate::process::Process;
-use crate::record::ignore_missing;
 
 /// Where this process finds its open files, also when it sees the paths of a guest.
 const DESCRIPTORS: &str = "/proc/self/fd";

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use basalt_driver::host::boot_id;
 use basalt_model::device::Side;
+use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 
 use super::listen::{remove_in_guest, remove_on_host};
 use super::{Proxy, TIMEOUT};
 use crate::process::Process;
-use crate::record::ignore_missing;
 
 /// Name of the directory with the records, in the guest's runtime directory.
 pub(super) const DIRECTORY: &str = "proxies";

@@ -8,10 +8,10 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Directory, ignore_missing};
+use basalt_driver::host::record::Directory;
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::InstanceId;
-use basalt_runtime::Backoff;
+use basalt_runtime::{Backoff, ignore_missing};
 use basalt_vm::agent::run_script;
 use basalt_vm::process::kill;
 use basalt_vmm::protocol::Stage;

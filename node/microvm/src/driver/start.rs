@@ -16,11 +16,12 @@ use std::sync::Arc;
 
 use basalt_driver::host::cgroup::settings;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Stamp, Started, Starting, ignore_missing};
+use basalt_driver::host::record::{Stamp, Started, Starting};
 use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::keys::instance::{VM_INITRD, VM_KERNEL};
 use basalt_model::{Generation, InstanceId};
+use basalt_runtime::ignore_missing;
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, with_status_file};
 use basalt_vm::process::{process_of, started};

@@ -6,7 +6,8 @@
 use std::io;
 
 use basalt_driver::guest::CRASHED;
-use basalt_driver::host::record::{Directory, ignore_missing};
+use basalt_driver::host::record::Directory;
+use basalt_runtime::ignore_missing;
 use basalt_vm::console::with_last_words;
 
 const FILE: &str = "crash";

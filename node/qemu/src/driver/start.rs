@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use basalt_driver::host::cgroup::settings;
 use basalt_driver::host::process::Process;
-use basalt_driver::host::record::{Stamp, Started, Starting, ignore_missing};
+use basalt_driver::host::record::{Stamp, Started, Starting};
 use basalt_driver::host::{self, step};
 use basalt_driver::{Error, GuestSpec};
 use basalt_model::{Generation, InstanceId};
-use basalt_runtime::{chain, spawn_blocking};
+use basalt_runtime::{chain, ignore_missing, spawn_blocking};
 use basalt_vm::agent::cd;
 use basalt_vm::launch::{Launch, command_error, log_tail, with_status_file};
 use basalt_vm::process::{process_of, started};

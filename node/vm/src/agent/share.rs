@@ -16,6 +16,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -323,10 +324,7 @@ impl Directory {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
-    }
+    ignore_missing(std::fs::remove_file(path))
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use basalt_runtime::ignore_missing;
+
 use super::State;
 use super::content::{PIECE, is_zero, read, sum};
 use super::kept::Kept;
@@ -39,10 +41,7 @@ impl Next {
 
 /// Removes the description beside the files.
 pub(super) fn remove(volume: &Path) -> io::Result<()> {
-    match Tree::open(volume)?.remove(CHECKSUMS) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(Tree::open(volume)?.remove(CHECKSUMS))
 }
 
 /// Describes a state. With `settled`, for the next time: files that were changed since get no checksums.

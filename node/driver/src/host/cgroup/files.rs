@@ -4,9 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use basalt_runtime::ignore_missing;
+
 use super::{Layout, Setting, Version};
 use crate::host::process::Process;
-use crate::host::record::ignore_missing;
 
 /// Time limit for freezing or emptying a group.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,11 +7,10 @@ use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use basalt_driver::host::record::ignore_missing;
 use basalt_driver::host::step;
 use basalt_driver::{Error, GuestSpec, Lines};
 use basalt_model::InstanceId;
-use basalt_runtime::{chain, spawn, spawn_blocking};
+use basalt_runtime::{chain, ignore_missing, spawn, spawn_blocking};
 use basalt_vm::launch::{command_error, log_tail};
 use serde_json::json;
 use tokio::io::AsyncReadExt;

@@ -7,11 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use basalt_driver::host::record::ignore_missing;
 use basalt_driver::host::step;
 use basalt_driver::{ByteStream, Error, Lines, Sending};
 use basalt_model::InstanceId;
-use basalt_runtime::{Task, spawn};
+use basalt_runtime::{Task, ignore_missing, spawn};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
