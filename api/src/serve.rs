@@ -11,8 +11,8 @@
 //! Cancelling `shutdown` stops accepting, gives running requests [`Limits::drain`] to finish, and returns.
 
 mod connection_limit;
+mod final_response;
 mod proxy;
-mod tap;
 pub mod tls;
 
 use std::convert::Infallible;
@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use self::connection_limit::{Crowd, Place};
-use self::tap::Tap;
+use self::final_response::Tap;
 use crate::auth::Origin;
 
 /// Connections beyond the limit that are sent a 503 at the same time. Any more are closed without a response.

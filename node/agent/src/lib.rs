@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  Cluster --view--> loop --wakes--> one task per instance (serial)  --plan--> steps --> drivers, pools, networks
-//!     ^                ^    |         and per storage volume (`custom`)
+//!     ^                ^    |         and per storage volume (`custom_volume`)
 //!     |                |    |                 |
 //!     |                |    +-------> one task each for pools, networks, images, full pass (timer): see `background`
 //!     |                +-- driver events      |
@@ -20,7 +20,7 @@
 
 mod applied;
 mod background;
-mod custom;
+mod custom_volume;
 mod device;
 mod digest;
 pub mod guest;
@@ -100,7 +100,7 @@ pub struct Agent {
     ctx: Context,
     migration: basalt_migration::Context,
     tasks: Tasks<InstanceId>,
-    volumes: custom::Volumes,
+    volumes: custom_volume::Volumes,
     id_maps: id_map::IdMaps,
     pending_starts: autostart::PendingStarts,
     restarts: Mutex<BTreeMap<InstanceId, Vec<Instant>>>,
@@ -121,7 +121,7 @@ impl Agent {
             migration: migration::context(&ctx),
             ctx,
             tasks: Tasks::default(),
-            volumes: custom::Volumes::default(),
+            volumes: custom_volume::Volumes::default(),
             id_maps: id_map::IdMaps::default(),
             pending_starts: autostart::PendingStarts::default(),
             restarts: Mutex::default(),

@@ -4,7 +4,7 @@
 //!   agent --> LxcDriver --lxc-start-->  [lxc monitor] --> init of the guest        own session, own cgroup: not ours
 //!                 |  \--lxc-attach, lxc-console: exec, console (end with us)
 //!                 |--- STATE/lxc/<id>/   config, seccomp, runtime.json, run.json, logs    see `host::record`
-//!                 |                      devices/, proxies/, made                 see `device_file`, `proxy`, `made`
+//!                 |                      devices/, proxies/, made                 see `device_file`, `proxy`, `mount_points`
 //!                 |--- cgroup files: limits, usage, freezer                               see `host::cgroup`
 //!                 |--- ip, and a thread in its mount namespace: devices of a running guest    see `driver::change`
 //!                 |--- a socket for each guest, to call its host                        see `driver::guest_api`
@@ -33,9 +33,9 @@ mod guest;
 mod init;
 mod links;
 mod lxcfs;
-mod made;
 mod modules;
 mod mount;
+mod mount_points;
 mod probe;
 mod process;
 mod programs;

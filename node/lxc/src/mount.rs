@@ -21,7 +21,7 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount};
 
 use crate::guest::{Guest, on_thread};
-use crate::made::Made;
+use crate::mount_points::Made;
 use crate::process::Process;
 use crate::staged::restrictions;
 

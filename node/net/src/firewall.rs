@@ -1,10 +1,12 @@
-//! The nftables rules of a bridge: one table each.
+//! The nftables rules of a bridge: one table each. `acl` adds the rules that users write.
+
+mod acl;
 
 use basalt_runtime::CommandRunner;
 
 use crate::state::State;
 use crate::table::{Table, hooked};
-use crate::{BridgeSpec, Error, IfName, NatOrder, acl, forward};
+use crate::{BridgeSpec, Error, IfName, NatOrder, forward};
 
 pub(crate) async fn ensure(runner: &dyn CommandRunner, state: &State, spec: &BridgeSpec) -> Result<(), Error> {
     table(state, &spec.name).ensure(runner, &chains(spec)).await

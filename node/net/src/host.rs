@@ -144,12 +144,12 @@ impl Host {
     /// Applies these translations, and removes all others.
     pub async fn ensure_translations(&self, all: &[Translation]) -> Result<(), Error> {
         let _one = self.changes.lock().await;
-        translation::ensure(&*self.runner, &State::of_proxies(&self.state_dir), all).await
+        proxy_nat::ensure(&*self.runner, &State::of_proxies(&self.state_dir), all).await
     }
 
     /// Returns a test of whether a translation is among those that were applied last, perhaps by an earlier process.
     pub fn last_translations(&self) -> Result<impl Fn(&Translation) -> bool + use<>, Error> {
-        translation::last(&State::of_proxies(&self.state_dir))
+        proxy_nat::last(&State::of_proxies(&self.state_dir))
     }
 
     /// Creates a veth pair with both ends on this host, and brings both up. [`Host::remove_port`] of one end removes

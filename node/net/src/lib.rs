@@ -23,7 +23,6 @@
 //! [`TableDeletions`]. It neither creates the veth pairs of containers (LXC does) nor remembers which container should
 //! have one.
 
-mod acl;
 mod deletions;
 pub mod dns;
 mod dnsmasq;
@@ -36,11 +35,11 @@ mod name;
 mod netlink;
 mod netns;
 mod ports;
+mod proxy_nat;
 mod spec;
 mod state;
 mod sysctl;
 mod table;
-mod translation;
 
 pub use deletions::TableDeletions;
 pub use dnsmasq::lease::Lease;
@@ -50,5 +49,5 @@ pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
 pub use netns::netns_addresses;
 pub use ports::{PortRules, Source};
+pub use proxy_nat::Translation;
 pub use spec::{AclPolicy, AclRule, BridgeSpec, ExternalPort, Forward, NatOrder, NicAcl, StaticLease, Verdict};
-pub use translation::Translation;

@@ -2,7 +2,7 @@
 //! (`basalt_backup`) use the same connections.
 //!
 //! ```text
-//!   look  --> streams (simplestreams) | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
+//!   look  --> simplestreams | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
 //!   pull  --> fetch --bytes--> size and hash of each file --> Import --fingerprint--> rules --> the store
 //!   push  --> the store --multipart--> another server
 //! ```
@@ -26,7 +26,7 @@ pub mod meter;
 pub mod proxy;
 mod push;
 pub mod server;
-mod streams;
+mod simplestreams;
 pub mod url;
 
 use std::path::PathBuf;
@@ -93,13 +93,13 @@ impl NodeRemotes {
         let base = Url::parse(&wanted.source.server)?;
         match wanted.source.protocol {
             Protocol::Simplestreams => {
-                let query = streams::Query {
+                let query = simplestreams::Query {
                     name: &wanted.name,
                     kind: wanted.source.kind.unwrap_or(basalt_model::instance::Kind::Container),
                     architectures: &self.architectures(),
                     squashfs: basalt_storage::image::squashfs_readable(),
                 };
-                streams::look(&self.fetcher, &access, &base, &query).await
+                simplestreams::look(&self.fetcher, &access, &base, &query).await
             }
             Protocol::Lxd | Protocol::Incus => server::look(&self.fetcher, &access, &base, wanted).await,
             Protocol::Direct => direct::look(&self.fetcher, &access, &base, wanted, &self.architectures()).await,

@@ -20,7 +20,7 @@
 
 mod backoff;
 pub mod clock;
-mod exec;
+mod command;
 mod fs;
 mod gate;
 pub mod host_info;
@@ -31,7 +31,7 @@ mod supervisor;
 mod task;
 
 pub use backoff::Backoff;
-pub use exec::{
+pub use command::{
     Attached, CommandOutput, CommandRunner, ExecError, HostRunner, Invocation, Streaming,
     scripted::{Answer, ScriptedRunner},
 };

@@ -330,6 +330,6 @@ pub fn write_run(file: &File, offset: u64, run: &[u8]) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod honest;
-#[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod valid_images;

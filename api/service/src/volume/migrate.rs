@@ -1,6 +1,6 @@
 //! Volumes in transit to or from another server.
 
-mod wanted;
+mod request;
 
 use basalt_model::backup::Subject;
 use basalt_model::pool::Pool;
@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::migration::{self, Mode, receive};
 use crate::outcome::Outcome;
 use crate::volume_resource::operation;
-use wanted::ReceiveRequest;
+use request::ReceiveRequest;
 
 /// Sends a volume to `target`, or to whoever connects: as it is now and with its snapshots unless it goes `alone`, or as it
 /// was when the snapshot in the path was taken.

@@ -15,7 +15,7 @@ use super::files::remove_lock;
 use super::{Discovered, LxcDriver, step};
 use crate::config::{Config, GuestContext, Section, render};
 use crate::init::Init;
-use crate::made::Made;
+use crate::mount_points::Made;
 use crate::process::{Process, REBOOT_SCRIPT, init_of};
 use crate::record::{Directory, Stamp, Started, Starting};
 use crate::watch::WatchTarget;

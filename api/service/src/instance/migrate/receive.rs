@@ -6,7 +6,7 @@
 //!  other server: its snapshots --'              '--> Receive --> the new content of an old one
 //! ```
 
-mod wanted;
+mod request;
 
 use basalt_types::instance::Post;
 use basalt_types::volume::Target;
@@ -17,7 +17,7 @@ use crate::instance::import::owner;
 use crate::instance::{new_instance, refresh};
 use crate::migration::{Mode, receive};
 use crate::outcome::Outcome;
-use wanted::ReceiveRequest;
+use request::ReceiveRequest;
 
 /// The member that handles the request owns a new instance.
 pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
